@@ -113,6 +113,7 @@ spec:
     items:
       - { name: business-days, title: { en: Business days, zh: 营业日 }, path: /v1/reports/business-days }
       - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
+      - { name: restores, title: { en: Restores, zh: 数据恢复 }, path: /v1/reports/restores }
 ---
 # Each replica's host and port are chosen by free capacity.
 kind: Unit

@@ -121,6 +121,7 @@ async fn check(
         &report.units.values().map(|unit| &unit.dc).collect(),
     )
     .await;
+    audit.notes.extend(report.notes());
     if report.backlog > 0 {
         // A drill, which has a journal, has stopped its load and must leave no backlog.
         let findings = if journal.is_some() {

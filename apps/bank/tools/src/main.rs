@@ -336,6 +336,7 @@ fn describe(report: &Report) -> String {
             report.backlog
         )
     }));
+    lines.extend(report.notes());
     lines.extend(report.violations.iter().map(ToString::to_string));
     lines.extend(report.is_clean().then(|| {
         format!(

@@ -26,6 +26,8 @@ mod payments;
 mod postings;
 mod receivables;
 mod reports;
+mod restores;
+mod restores_report;
 pub(crate) mod routes;
 pub(crate) mod scheduled_files;
 pub(crate) mod state;

@@ -32,7 +32,7 @@ const CONCURRENCY: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Responses by unit name; `None` if the unit did not respond.
-type UnitResponses<T> = BTreeMap<String, Option<T>>;
+pub(super) type UnitResponses<T> = BTreeMap<String, Option<T>>;
 
 /// Reporting date of the consolidated trial balance.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -79,7 +79,7 @@ pub(super) async fn report_trial_balance(
 }
 
 /// Reads `resource` from every unit. A unit's rejection, such as a denial or an unclosed day, fails the report.
-async fn query_units<T: DeserializeOwned>(
+pub(super) async fn query_units<T: DeserializeOwned>(
     context: &InstanceContext,
     headers: &HeaderMap,
     resource: &str,
@@ -125,7 +125,7 @@ async fn query_units<T: DeserializeOwned>(
 }
 
 /// The `unknown` report, if any unit did not respond.
-fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
+pub(super) fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
     let missing = units
         .iter()
         .filter(|(_, response)| response.is_none())
@@ -147,7 +147,7 @@ fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
     })
 }
 
-fn column(en: &str, zh: &str, numeric: bool) -> ReportColumn {
+pub(super) fn column(en: &str, zh: &str, numeric: bool) -> ReportColumn {
     ReportColumn {
         title: Text::new(en, zh),
         numeric,
@@ -289,26 +289,41 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
         ));
     }
 
-    let (status, summary) = if balanced {
-        (
-            ReportStatus::Ok,
-            Text::new("All ledgers balance", "所有账簿借贷平衡"),
-        )
-    } else {
-        (
-            ReportStatus::Failed,
-            Text::new(
-                "The ledgers do not balance; investigate immediately",
-                "账簿借贷不平，请立即核查",
-            ),
-        )
-    };
+    let open = units
+        .values()
+        .flatten()
+        .map(|trial| trial.open_discrepancies)
+        .sum();
+    let (status, summary) = verdict(balanced, open);
 
     AppReport {
         status,
         summary,
         notes,
         tables: vec![trial_balance_table(accounts, totals, day)],
+    }
+}
+
+fn verdict(balanced: bool, open_discrepancies: i64) -> (ReportStatus, Text) {
+    match (balanced, open_discrepancies) {
+        (true, 0) => (
+            ReportStatus::Ok,
+            Text::new("All ledgers balance", "所有账簿借贷平衡"),
+        ),
+        (true, open) => (
+            ReportStatus::Failed,
+            Text::new(
+                format!("Open discrepancies of a restore: {open}; see the report `restores`"),
+                format!("数据恢复遗留 {open} 笔未处理差错，详见“数据恢复”报表"),
+            ),
+        ),
+        (false, _) => (
+            ReportStatus::Failed,
+            Text::new(
+                "The ledgers do not balance; investigate immediately",
+                "账簿借贷不平，请立即核查",
+            ),
+        ),
     }
 }
 
@@ -354,7 +369,7 @@ fn trial_balance_table(
 }
 
 /// Formats minor units with thousands separators and the currency's decimals.
-fn amount(minor: i128, currency: Currency) -> String {
+pub(super) fn amount(minor: i128, currency: Currency) -> String {
     let decimals = usize::from(currency.decimals());
     let digits = format!("{:0>width$}", minor.unsigned_abs(), width = decimals + 1);
     let (whole, fraction) = digits.split_at(digits.len() - decimals);

@@ -10,8 +10,8 @@ use super::state::ApiState;
 use super::{
     account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog,
     credit_lines, customers, exchange, holds, kyc, loans, members, officers, orders, pacs008,
-    pain001, payments, postings, receivables, reports, statement, suspense, time_deposits,
-    trial_balance, vouchers,
+    pain001, payments, postings, receivables, reports, restores, restores_report, statement,
+    suspense, time_deposits, trial_balance, vouchers,
 };
 use crate::api::events::endpoint;
 
@@ -54,6 +54,8 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
             suspense::list_suspense
         ))
         .routes(routes!(suspense::release))
+        .routes(routes!(restores::list_restores))
+        .routes(routes!(restores::resolve_discrepancy))
         .routes(routes!(receivables::list))
         .routes(routes!(
             account_states::get_state,
@@ -111,4 +113,5 @@ pub(crate) fn instance_router() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(reports::report_business_days))
         .routes(routes!(reports::report_trial_balance))
+        .routes(routes!(restores_report::report_restores))
 }

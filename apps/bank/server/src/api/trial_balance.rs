@@ -19,6 +19,8 @@ use crate::ledger::turnover::{
 };
 use crate::operations::year_end::{self, is_year_end};
 
+const OPEN_DISCREPANCIES: &str = "SELECT open_discrepancies()";
+
 /// Reporting date of a trial balance.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -40,6 +42,9 @@ pub(super) struct TrialBalanceReport {
     pub(super) day: Date,
     /// True if every ledger balances. False indicates corruption and needs immediate investigation.
     pub(super) balanced: bool,
+    /// The discrepancies of restores that await a correction now. Until then, balances may be wrong.
+    #[serde(default)]
+    pub(super) open_discrepancies: i64,
     /// By member, branch and currency.
     pub(super) ledgers: Vec<BranchLedger>,
 }
@@ -120,11 +125,16 @@ impl TransactionBody for GetTrialBalance {
             trial.merge(&now);
         }
 
-        report(self.day.unwrap_or(days.open), &trial)
+        let open = tx.query_one(OPEN_DISCREPANCIES, &[]).await?.try_get(0)?;
+        report(self.day.unwrap_or(days.open), &trial, open)
     }
 }
 
-fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure> {
+fn report(
+    day: Date,
+    trial: &TrialBalance,
+    open_discrepancies: i64,
+) -> Result<TrialBalanceReport, Failure> {
     let to_i64 = |minor: i128| {
         i64::try_from(minor).map_err(|_| Failure::internal("a turnover is out of range"))
     };
@@ -164,6 +174,7 @@ fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure
     Ok(TrialBalanceReport {
         day,
         balanced: trial.imbalances().is_empty(),
+        open_discrepancies,
         ledgers: all.into_values().collect(),
     })
 }

@@ -13,11 +13,13 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use tokio_postgres::Row;
 
+// A debit that a restore has replayed is exempt from fees and product limits.
 macro_rules! entries {
     ($which:literal) => {
         concat!(
             "SELECT entry, posting::text AS posting, postings.account AS ordered_for, entries.account,
-                coalesce(CASE kind WHEN 'reversal' THEN (
+                coalesce(CASE WHEN kind IN ('transfer_out', 'payment_out') AND balance_after IS NOT NULL AND details ? 'replayed_by'
+                    THEN 'replayed' WHEN kind = 'reversal' THEN (
                     SELECT kind || '_reversed' FROM postings AS original WHERE original.posting = postings.reverses
                 ) END, kind) AS kind,
                 entries.amount_minor, entries.currency, entries.booking_day, entries.value_day, gl,

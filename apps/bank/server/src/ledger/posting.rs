@@ -73,6 +73,8 @@ text_enum! {
         Migration = "migration",
         /// From an account in the legacy system.
         LegacyCredit = "legacy_credit",
+        /// Resolution of a discrepancy that a restore has left.
+        Correction = "correction",
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 pub(crate) mod closing_hold;
 pub(crate) mod customers;
 pub(crate) mod cut_off;
+pub(crate) mod discrepancies;
 pub(crate) mod exchange;
 pub(crate) mod lending;
 pub(crate) mod members;

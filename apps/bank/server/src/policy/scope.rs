@@ -123,6 +123,7 @@ impl Scope {
             (
                 "POST",
                 "accounts/{account}/postings/{posting}/reversal"
+                | "accounts/{account}/discrepancies/{discrepancy}/resolution"
                 | "members/{member}/vouchers"
                 | "members/{member}/vouchers/{posting}/reversal",
             ) => Self::Corrections,
@@ -138,6 +139,8 @@ impl Scope {
                 | "accounts/{account}/business-day"
                 | "reports/business-days"
                 | "reports/trial-balance"
+                | "reports/restores"
+                | "accounts/{account}/restores"
                 | "accounts/{account}/suspense"
                 | "accounts/{account}/kyc-expired-customers"
                 | "accounts/{account}/orders"

@@ -12,6 +12,7 @@ use super::task::Task;
 use crate::common::chart::CENTRE;
 use crate::common::errors::{account_not_found, forbidden};
 use crate::common::rows::{currency_of, parse_account_number};
+use crate::operations::discrepancies::responsible_member;
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
 use crate::operations::staff::{self, LOCK_STAFF, OfficerChange};
@@ -70,7 +71,9 @@ impl Task {
             | Self::Withdrawal { value_day, .. }
             | Self::Transfer { value_day, .. } => value_day.map(|_| Scope::Corrections),
             Self::Opening(opening) => opening.is_privileged().then_some(Scope::Credit),
-            Self::AccountStep { to, .. } => to.map(|_| Scope::Payments),
+            Self::AccountStep { to, .. } | Self::DiscrepancyResolution { to, .. } => {
+                to.map(|_| Scope::Payments)
+            }
             Self::Relation { relation, .. } => relation
                 .holder_customer
                 .is_some()
@@ -82,7 +85,9 @@ impl Task {
     /// True if the task can release more than its assessed amount, such as unsettled interest or an overdraft, or changes a debt.
     pub(crate) async fn always_needs_checker(&self, tx: &Transaction) -> Result<bool, Failure> {
         Ok(match self {
-            Self::Lift { .. } | Self::AccountStep { to: Some(_), .. } => true,
+            Self::Lift { .. }
+            | Self::AccountStep { to: Some(_), .. }
+            | Self::DiscrepancyResolution { .. } => true,
             Self::Opening(opening) => opening.interest_to.is_some(),
             Self::Reversal { posting, .. } => tx.query_opt(OF_LOAN, &[posting]).await?.is_some(),
             _ => false,
@@ -96,6 +101,7 @@ impl Task {
         principal: &Principal,
     ) -> Result<(), Failure> {
         let (kind, object) = self.object();
+        let responsible;
         let mut resources = vec![match self {
             Self::Officer(_) | Self::Limits { .. }
                 if principal.kind() != PrincipalType::Officer =>
@@ -112,6 +118,15 @@ impl Task {
             }
             Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => {
                 Resource::Member(member)
+            }
+            // The restore may have discarded the account.
+            Self::DiscrepancyResolution {
+                account,
+                discrepancy,
+                ..
+            } => {
+                responsible = responsible_member(tx, *account, *discrepancy).await?;
+                Resource::Member(&responsible)
             }
             _ if kind == "customer" => Resource::Customer(&object),
             _ if kind == "account" => Resource::Account(parse_account_number(&object)?),
@@ -133,6 +148,7 @@ impl Task {
                 );
                 resources.extend(opening.interest_to.map(Resource::Account));
             }
+            Self::DiscrepancyResolution { to, .. } => resources.extend(to.map(Resource::Account)),
             // Reversing a transfer debits its payee.
             Self::Reversal { posting, .. } => {
                 if let Some(row) = tx.query_opt(PAYEE, &[posting]).await? {
@@ -271,7 +287,9 @@ impl Task {
             | Self::Relation { .. }
             | Self::RelationEnd { .. }
             | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
-            Self::WriteOff { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
+            Self::WriteOff { .. } | Self::DiscrepancyResolution { .. } => {
+                Ok(Authority::Duty(Duty::WriteOffs))
+            }
             Self::SuspenseRelease { item, to, .. } => {
                 let business = if to.is_some() {
                     TransactionType::Transfer

@@ -17,6 +17,7 @@ use crate::operations::customers::kyc::{
 };
 use crate::operations::customers::registration::PutCustomer;
 use crate::operations::cut_off::TakeCutOff;
+use crate::operations::discrepancies::ResolveDiscrepancy;
 use crate::operations::exchange::conversion::ExchangeCurrency;
 use crate::operations::exchange::rates::AnnounceExchangeRate;
 use crate::operations::lending::credit_lines::DrawCredit;
@@ -284,6 +285,23 @@ impl Task {
                     to: *to,
                     text,
                     key,
+                }
+                .run(tx)
+                .await
+            }
+            &Self::DiscrepancyResolution {
+                account,
+                discrepancy,
+                resolution,
+                to,
+                ..
+            } => {
+                ResolveDiscrepancy {
+                    account,
+                    discrepancy,
+                    resolution,
+                    to,
+                    officer,
                 }
                 .run(tx)
                 .await

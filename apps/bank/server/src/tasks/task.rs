@@ -18,6 +18,7 @@ use crate::ledger::details::PaymentDetails;
 use crate::operations::accounts::opening::OpenAccount;
 use crate::operations::catalog::{LaunchRequest, RateRequest, TableRequest};
 use crate::operations::customers::kyc::{DocumentRequest, RelationRequest};
+use crate::operations::discrepancies::DiscrepancyResolution;
 use crate::operations::exchange::rates::ExchangeRateRequest;
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
@@ -153,6 +154,14 @@ pub(crate) enum Task {
     SuspenseRelease {
         account: AccountNumber,
         item: Uuid,
+        to: Option<AccountNumber>,
+        text: String,
+    },
+    /// A discrepancy of a restore is booked or dismissed.
+    DiscrepancyResolution {
+        account: AccountNumber,
+        discrepancy: Uuid,
+        resolution: DiscrepancyResolution,
         to: Option<AccountNumber>,
         text: String,
     },
@@ -296,6 +305,7 @@ impl Task {
             | Self::Lift { account, .. }
             | Self::AccountStep { account, .. }
             | Self::WriteOff { loan: account }
+            | Self::DiscrepancyResolution { account, .. }
             | Self::Suspense { account, .. }
             | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
             Self::Customer { customer, .. }
@@ -343,6 +353,7 @@ impl Task {
             Self::WriteOff { .. } => "write_off",
             Self::Suspense { .. } => "suspense",
             Self::SuspenseRelease { .. } => "suspense_release",
+            Self::DiscrepancyResolution { .. } => "discrepancy_resolution",
             Self::Document { .. } => "document",
             Self::Relation { .. } => "relation",
             Self::RelationEnd { .. } => "relation_end",
@@ -372,6 +383,7 @@ impl Task {
                 | Self::Lift { .. }
                 | Self::AccountStep { .. }
                 | Self::WriteOff { .. }
+                | Self::DiscrepancyResolution { .. }
                 | Self::Document { .. }
                 | Self::Relation { .. }
                 | Self::RelationEnd { .. }

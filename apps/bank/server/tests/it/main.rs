@@ -8,6 +8,7 @@ mod api;
 mod batching;
 mod catalog;
 mod clearing;
+mod discrepancies;
 mod durability;
 mod end_of_day;
 mod events;

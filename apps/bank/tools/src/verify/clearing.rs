@@ -96,7 +96,7 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
     let Some(expected) = account.map(counterparty::expected_outcome) else {
         return;
     };
-    if out.state == expected.state() {
+    if out.state == expected.state() || ledger.withheld.contains(&id) {
         return;
     }
 
@@ -105,7 +105,7 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
         out.state
     );
     if out.state == "in_transit" {
-        violations.add_unsettled(id, &ledger.unit, message);
+        violations.add_unsettled(out.created_s, &ledger.unit, message);
     } else {
         violations.add(Rule::ClearingMismatch, Some(&ledger.unit), message);
     }

@@ -114,7 +114,7 @@ fn check_out(
         violations.add(Rule::TransferMismatch, unit, what);
     } else if legs.is_in_transit() || out.state == "in_transit" {
         violations.add_unsettled(
-            id,
+            out.created_s,
             &ledger.unit,
             format!("transfer {id} is still in transit"),
         );
@@ -129,7 +129,7 @@ fn check_out(
             // A legacy number does not reveal its account.
             out.to_account
                 .as_ref()
-                .is_some_and(|to| *to == entry.account || is_alias(to, 18))
+                .is_some_and(|to| to == entry.party() || is_alias(to, 18))
                 && entry.amount_minor == out.amount_minor
                 && entry.currency == out.currency
         });
@@ -148,7 +148,7 @@ fn check_out(
         .map(|message| message.state.as_str());
     match (message, out.state.as_str()) {
         (Some("pending"), "in_transit") | (Some("done"), "completed" | "reversed") => {}
-        (None, "completed" | "reversed") if may_be_pruned(id) => {}
+        (None, "completed" | "reversed") if may_be_pruned(out) => {}
         (message, state) => {
             let message = message.unwrap_or("missing");
             let what = format!("transfer {id} is {state} and its message is {message}");
@@ -158,10 +158,8 @@ fn check_out(
 }
 
 /// The SDK prunes a settled message after 30 days.
-fn may_be_pruned(id: Uuid) -> bool {
-    id.get_timestamp().is_some_and(|sent| {
-        sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second()
-    })
+fn may_be_pruned(out: &Posting) -> bool {
+    out.created_s + 29 * 86_400 < jiff::Timestamp::now().as_second()
 }
 
 /// Compares the in-transit accounts with the outstanding transfers.

@@ -52,7 +52,7 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
             reversed
                 .entries
                 .iter()
-                .map(|entry| (entry.account.as_str(), -i128::from(entry.amount_minor)))
+                .map(|entry| (entry.party(), -i128::from(entry.amount_minor)))
                 .collect()
         }
         "transit_return" => {
@@ -74,7 +74,7 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
                 .entries
                 .iter()
                 .find(|entry| entry.account != IN_TRANSIT)?;
-            vec![(IN_TRANSIT, -amount), (payee.account.as_str(), amount)]
+            vec![(IN_TRANSIT, -amount), (payee.party(), amount)]
         }
         "payment_out" => vec![(own, -amount), (CLEARING, amount)],
         "payment_settled" => vec![(CLEARING, -amount), (NOSTRO, amount)],
@@ -89,15 +89,17 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
 }
 
 fn check_shape(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Violations) {
-    // The auditor verifies these amounts.
-    if is_system_posting(posting) || matches!(posting.kind.as_str(), "voucher" | "exchange") {
+    // The auditor verifies these amounts, except that a correction is compared with its discrepancy.
+    if is_system_posting(posting)
+        || matches!(posting.kind.as_str(), "voucher" | "exchange" | "correction")
+    {
         return;
     }
 
     let mut actual: Vec<_> = posting
         .entries
         .iter()
-        .map(|entry| (entry.account.as_str(), i128::from(entry.amount_minor)))
+        .map(|entry| (entry.party(), i128::from(entry.amount_minor)))
         .collect();
     actual.sort_unstable();
 

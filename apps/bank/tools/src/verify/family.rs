@@ -62,6 +62,8 @@ fn absorb(family: &mut Ledger, part: Ledger) {
     family.incoming.extend(part.incoming);
     family.recalls.extend(part.recalls);
     family.orphans.extend(part.orphans);
+    family.discrepancies.extend(part.discrepancies);
+    family.withheld.extend(part.withheld);
 }
 
 /// A local transfer whose parties were separated is reversed by two postings through the transit account. Joins them into

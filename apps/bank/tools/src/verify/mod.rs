@@ -5,6 +5,7 @@
 
 mod clearing;
 mod cross_unit;
+mod discrepancies;
 mod double_entry;
 mod family;
 mod holds;
@@ -117,6 +118,7 @@ fn check(
         double_entry::check(ledger, violations);
         holds::check(ledger, violations);
         clearing::check(ledger, violations);
+        discrepancies::check(ledger, violations);
     }
 
     cross_unit::check(all, violations);

@@ -402,11 +402,11 @@ fn check_unexplained(all: &[Ledger], journal: &Journal, violations: &mut Violati
             let known = match (&posting.key, posting.kind.as_str()) {
                 (Some(key), _) if journal.operations.contains_key(client_key(key)) => true,
                 _ if is_smoke_test(ledger, posting) || is_system_posting(posting) => true,
-                // The transfer and clearing checks match these with their origin.
+                // Other checks match these with their origin.
                 (
                     None,
                     "transfer_in" | "transit_return" | "payment_settled" | "payment_return"
-                    | "payment_in",
+                    | "payment_in" | "correction",
                 ) => true,
                 // A recall from another unit, which is checked there.
                 (None, "reversal") => {

@@ -6,7 +6,6 @@ use std::fmt;
 use dujiang_api::{DcId, UnitId};
 use jiff::Timestamp;
 use serde::Serialize;
-use uuid::Uuid;
 
 /// Further violations of a rule are only counted.
 const LISTED_PER_RULE: usize = 10;
@@ -59,6 +58,8 @@ pub enum Rule {
     Misplaced,
     /// An account of a legacy system exists once across all units.
     ImportedTwice,
+    /// The unreconciled account equals the open discrepancies of restores, and each correction matches a resolved one.
+    DiscrepancyMismatch,
     /// Only one replica of a unit accepts writes.
     SplitBrain,
 }
@@ -104,11 +105,8 @@ pub(super) struct Violations {
 
 impl Violations {
     /// Counts a payment in transit as backlog if it is recent, and otherwise as a violation.
-    pub(super) fn add_unsettled(&mut self, posting: Uuid, unit: &UnitId, message: String) {
-        let age = posting
-            .get_timestamp()
-            .map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
-        if age.is_some_and(|age| age < BACKLOG_AGE_MAX_S) {
+    pub(super) fn add_unsettled(&mut self, created_s: i64, unit: &UnitId, message: String) {
+        if Timestamp::now().as_second() - created_s < BACKLOG_AGE_MAX_S {
             self.backlog += 1;
         } else {
             self.add(Rule::NotSettled, Some(unit), message);
@@ -153,6 +151,14 @@ pub struct Report {
 }
 
 impl Report {
+    /// One line for each unit whose ledger is consistent only together with its open discrepancies.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        self.units.iter().filter_map(|(name, unit)| {
+            let open = unit.open_discrepancies;
+            (open > 0).then(|| format!("{name}: open discrepancies of a restore: {open}"))
+        })
+    }
+
     /// True if every rule holds.
     pub fn is_clean(&self) -> bool {
         self.violation_count == 0
@@ -174,6 +180,8 @@ pub struct UnitReport {
     pub postings: usize,
     /// Entries.
     pub entries: usize,
+    /// Discrepancies of restores that await a correction.
+    pub open_discrepancies: usize,
     /// Balances of all customers together, in minor units by currency.
     pub balances_minor: BTreeMap<String, i128>,
 }
@@ -208,13 +216,7 @@ mod tests {
         let mut violations = Violations::default();
         let unit = UnitId::new("unit-1").unwrap();
         for age_s in [0, 60, 600] {
-            let sent = uuid::Timestamp::from_unix_time(
-                Timestamp::now().as_second().cast_unsigned() - age_s,
-                0,
-                0,
-                0,
-            );
-            violations.add_unsettled(Uuid::new_v7(sent), &unit, String::new());
+            violations.add_unsettled(Timestamp::now().as_second() - age_s, &unit, String::new());
         }
 
         assert_eq!((violations.backlog, violations.count), (2, 1));

@@ -23,6 +23,8 @@ pub(super) const SUSPENSE: &str = "suspense";
 pub(super) const CLEARING: &str = "clearing";
 /// House account: the bank's balance with the clearing system.
 pub(super) const NOSTRO: &str = "nostro";
+/// House account: entries that a restore could not book to their customer's account.
+pub(super) const UNRECONCILED: &str = "unreconciled";
 
 /// One unit's ledger.
 #[derive(Debug, Clone)]
@@ -50,6 +52,24 @@ pub(super) struct Ledger {
     pub(super) orphans: Vec<(Uuid, Entry)>,
     /// Messages to other units.
     pub(super) messages: BTreeMap<Uuid, Message>,
+    /// Open and resolved discrepancies of restores.
+    pub(super) discrepancies: Vec<Discrepancy>,
+    /// Interbank payments that are not sent, because the bank was restored into another environment.
+    pub(super) withheld: BTreeSet<Uuid>,
+}
+
+/// What a restore could not resolve by itself.
+#[derive(Debug, Clone)]
+pub(super) struct Discrepancy {
+    /// The house account that a correction is booked against, or `gap`.
+    pub(super) kind: String,
+    /// Minor units that are owed to the customer.
+    pub(super) amount_minor: i64,
+    /// Currency code; empty for a gap.
+    pub(super) currency: String,
+    pub(super) is_open: bool,
+    /// The posting that resolved it.
+    pub(super) correction: Option<Uuid>,
 }
 
 /// A customer's account.
@@ -117,6 +137,8 @@ pub(super) struct Posting {
     pub(super) peer: Option<Uuid>,
     /// The posting that this one reverses.
     pub(super) reverses: Option<Uuid>,
+    /// Unix time of its creation.
+    pub(super) created_s: i64,
     /// Entries, oldest first.
     pub(super) entries: Vec<Entry>,
 }
@@ -133,6 +155,27 @@ pub(super) struct Entry {
     pub(super) currency: String,
     /// Balance of the account after it; none for house accounts.
     pub(super) balance_after: Option<i64>,
+    /// The customer's account, if that could not take the entry and a house account has.
+    pub(super) intended_for: Option<String>,
+}
+
+impl Entry {
+    /// The account that the kind of its posting prescribes.
+    pub(super) fn party(&self) -> &str {
+        self.intended_for.as_deref().unwrap_or(&self.account)
+    }
+}
+
+impl Posting {
+    fn attach(&mut self, mut entry: Entry) {
+        let is_diverted = match entry.account.as_str() {
+            UNRECONCILED => self.kind != "correction",
+            SUSPENSE => matches!(self.kind.as_str(), "transit_return" | "payment_return"),
+            _ => false,
+        };
+        entry.intended_for = is_diverted.then(|| self.account.clone());
+        self.entries.push(entry);
+    }
 }
 
 /// A message to another unit.
@@ -166,6 +209,11 @@ impl Ledger {
             accounts: self.accounts.len(),
             postings: self.postings.len(),
             entries: self.entries().count(),
+            open_discrepancies: self
+                .discrepancies
+                .iter()
+                .filter(|discrepancy| discrepancy.is_open)
+                .count(),
             balances_minor,
         }
     }
@@ -218,6 +266,8 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         recalls: BTreeMap::new(),
         orphans: Vec::new(),
         messages: BTreeMap::new(),
+        discrepancies: Vec::new(),
+        withheld: BTreeSet::new(),
     };
 
     if !ledger.initialized {
@@ -233,6 +283,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         .await?;
     read_books(primary, &mut ledger).await?;
     read_payment_states(primary, &mut ledger).await?;
+    read_restores(primary, &mut ledger).await?;
     Ok(ledger)
 }
 
@@ -268,7 +319,7 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
     .await?;
 
     let query = "SELECT posting, kind::text, state::text, account, to_account, amount_minor, currency::text, \
-                 idempotency_key, peer_posting, reverses FROM postings";
+                 idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint FROM postings";
     for_each_row(primary, "postings", query, |row| {
         ledger.postings.insert(row.try_get(0)?, posting(row)?);
         Ok(())
@@ -281,7 +332,7 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
         let id = row.try_get(0)?;
         let entry = entry(row)?;
         match ledger.postings.get_mut(&id) {
-            Some(posting) => posting.entries.push(entry),
+            Some(posting) => posting.attach(entry),
             None => ledger.orphans.push((id, entry)),
         }
         Ok(())
@@ -340,6 +391,30 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
     Ok(())
 }
 
+/// Reads what restores have left.
+async fn read_restores(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
+    let query = "SELECT kind, coalesce(amount_minor, 0), coalesce(currency, ''), resolution IS NULL, correction FROM discrepancies";
+    for_each_row(primary, "discrepancies", query, |row| {
+        ledger.discrepancies.push(Discrepancy {
+            kind: row.try_get(0)?,
+            amount_minor: row.try_get(1)?,
+            currency: row.try_get(2)?,
+            is_open: row.try_get(3)?,
+            correction: row.try_get(4)?,
+        });
+        Ok(())
+    })
+    .await?;
+
+    let query = "SELECT posting FROM payments_out JOIN postings USING (posting) \
+                 WHERE state = 'in_transit' AND next_attempt IS NULL AND created_at < (SELECT max(at) FROM restores)";
+    for_each_row(primary, "payments_out", query, |row| {
+        ledger.withheld.insert(row.try_get(0)?);
+        Ok(())
+    })
+    .await
+}
+
 fn posting(row: &Row) -> Result<Posting, tokio_postgres::Error> {
     Ok(Posting {
         kind: row.try_get(1)?,
@@ -351,6 +426,7 @@ fn posting(row: &Row) -> Result<Posting, tokio_postgres::Error> {
         key: row.try_get(7)?,
         peer: row.try_get(8)?,
         reverses: row.try_get(9)?,
+        created_s: row.try_get(10)?,
         entries: Vec::with_capacity(2),
     })
 }
@@ -373,6 +449,7 @@ fn entry(row: &Row) -> Result<Entry, tokio_postgres::Error> {
         amount_minor: row.try_get(3)?,
         currency: row.try_get(4)?,
         balance_after: row.try_get(5)?,
+        intended_for: None,
     })
 }
 

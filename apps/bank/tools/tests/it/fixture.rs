@@ -20,13 +20,15 @@ const TABLES: &str = "
     INSERT INTO dujiang.fence VALUES ('u', 1);
     CREATE TABLE journal_id (id text);
     CREATE TABLE splits ();
+    CREATE TABLE restores (at timestamptz);
+    CREATE TABLE discrepancies (kind text, amount_minor bigint, currency text, resolution text, correction uuid);
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,
         held_minor bigint NOT NULL DEFAULT 0, import_id text, legacy_number text);
     CREATE TABLE imports (import_id text, state text);
     INSERT INTO imports VALUES ('one', 'live'), ('two', 'live'), ('abandoned', 'discarded');
     CREATE TABLE postings (posting uuid, kind text, state text, account text, to_account text, amount_minor bigint,
-        currency text, text text, idempotency_key text, peer_posting uuid, reverses uuid, reason text);
+        currency text, text text, idempotency_key text, peer_posting uuid, reverses uuid, reason text, created_at timestamptz DEFAULT 'epoch');
     CREATE TABLE entries (entry bigserial, posting uuid, account text, amount_minor bigint, currency text,
         balance_after bigint);
     CREATE TABLE holds (hold uuid, account text, amount_minor bigint, currency text, state text, idempotency_key text,

@@ -67,6 +67,11 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
         ("imported_elsewhere", 1, set("accounts", "import_id = 'two', legacy_number = '620001'", "account = '{a}'"),
             vec![Rule::ImportedTwice]),
         ("import_discarded", 1, set("accounts", "import_id = 'abandoned', legacy_number = '620001'", "account = '{b}'"), vec![]),
+        ("unbooked_discrepancy", 1, "INSERT INTO discrepancies VALUES ('unreconciled', 5, 'CNY')".into(), vec![Rule::DiscrepancyMismatch]),
+        ("missing_correction", 1, "INSERT INTO discrepancies VALUES ('cash', 5, 'CNY', 'book', gen_random_uuid())".into(),
+            vec![Rule::DiscrepancyMismatch]),
+        ("unreconciled_credit", 2, "UPDATE entries SET account = 'unreconciled', balance_after = NULL WHERE amount_minor > 0;
+            UPDATE accounts SET balance_minor = 0; INSERT INTO discrepancies VALUES ('unreconciled', 200, 'CNY')".into(), vec![]),
         ("closed", 2, "DELETE FROM customers".into(), vec![Rule::AcknowledgedMissing, Rule::Misplaced]),
         ("limit", 1, set("accounts", "limit_minor = 1", "account = '{b}'"), vec![Rule::Altered, Rule::BelowLimit]),
         (

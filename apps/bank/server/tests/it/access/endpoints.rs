@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_sdk::testing::TestIssuer;
 use serde_json::{Value, json};
 
+use crate::discrepancies::cash_discrepancy;
 use crate::end_of_day::launch_product;
 use crate::end_of_day::lending::{revolving, term_loan_product};
 use crate::exchange::open_sibling;
@@ -79,6 +80,7 @@ impl Fixture {
             ("officer", "qian".into()),
             ("code", "personal-loan.test".into()),
             ("block", "1".into()),
+            ("discrepancy", cash_discrepancy(&world, &account, 1).await),
             ("relation", "1".into()),
         ]);
 
@@ -575,6 +577,6 @@ async fn every_account_number_field_resolves_legacy_numbers() {
         }
     }
 
-    let expected = "accounts transfers bulk-transfers bulk-transfers pain.001 pain.001 pacs.008 exchanges capture release state";
+    let expected = "accounts transfers bulk-transfers bulk-transfers pain.001 pain.001 pacs.008 exchanges capture release resolution state";
     assert_eq!(found.join(" "), expected);
 }

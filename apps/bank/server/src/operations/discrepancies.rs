@@ -1,0 +1,122 @@
+//! Resolves the discrepancies that a restore has left. The booking itself is in `migrations/010_restores.sql`.
+
+use dujiang_bank_domain::{AccountNumber, BankCode};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::common::business_day::open_day;
+use crate::common::rows::enum_to_text;
+
+/// A gap has no account, so the one in the request only selects the unit.
+const RESPONSIBLE_MEMBER: &str = "
+    SELECT responsible_member(CASE WHEN NOT EXISTS (SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL) THEN $2::text END)";
+const LOCK: &str = "
+    SELECT resolution IS NOT NULL FROM discrepancies WHERE discrepancy = $1 AND coalesce(account = $2, true) FOR UPDATE";
+const RESOLVE: &str = "SELECT resolve_discrepancy($1, $2, $3, $4)";
+const CORRECTION: &str = "SELECT correction FROM discrepancies WHERE discrepancy = $1";
+
+/// What becomes of a discrepancy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DiscrepancyResolution {
+    /// Its amount is posted to the customer's account.
+    Book,
+    /// The customer's balance stays as it is. An unreconciled amount moves to the centre's account 122101.
+    Dismiss,
+}
+
+/// The outcome of a resolution.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ResolvedDiscrepancy {
+    /// Its ID.
+    discrepancy: Uuid,
+    /// ID of the correction, if one was posted.
+    posting: Option<Uuid>,
+}
+
+/// The member whose officers and channels may resolve a discrepancy.
+pub(crate) async fn responsible_member(
+    tx: &Transaction,
+    account: AccountNumber,
+    discrepancy: Uuid,
+) -> Result<String, Failure> {
+    let row = tx
+        .query_one(RESPONSIBLE_MEMBER, &[&discrepancy, &account.to_string()])
+        .await?;
+    Ok(row.try_get(0)?)
+}
+
+pub(crate) struct ResolveDiscrepancy<'a> {
+    pub(crate) account: AccountNumber,
+    pub(crate) discrepancy: Uuid,
+    pub(crate) resolution: DiscrepancyResolution,
+    /// The account to book to, in place of `account`.
+    pub(crate) to: Option<AccountNumber>,
+    pub(crate) officer: Option<&'a str>,
+}
+
+impl TransactionBody for ResolveDiscrepancy<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        // Lock order: the day before accounts.
+        open_day(tx).await?;
+
+        let discrepancy = self.discrepancy;
+        let account = self.account.to_string();
+        let Some(row) = tx.query_opt(LOCK, &[&discrepancy, &account]).await? else {
+            let detail = "the account has no discrepancy with this ID";
+            return Err(Failure::rejected(Code::NotFound, detail));
+        };
+        if row.try_get::<_, bool>(0)? {
+            let detail = "the discrepancy is already resolved";
+            return Err(Failure::rejected(Code::Rejected, detail));
+        }
+
+        let resolution = enum_to_text(&self.resolution)?;
+        let to = self.to.map(|number| number.to_string());
+        let row = tx
+            .query_one(RESOLVE, &[&discrepancy, &resolution, &to, &self.officer])
+            .await?;
+        if let Some(code) = row.try_get::<_, Option<&str>>(0)? {
+            return Err(rejection(code));
+        }
+
+        let row = tx.query_one(CORRECTION, &[&discrepancy]).await?;
+        let resolved = ResolvedDiscrepancy {
+            discrepancy,
+            posting: row.try_get(0)?,
+        };
+        StoredResponse::json(StatusCode::CREATED, &resolved)
+    }
+}
+
+/// The failure for an error code of `resolve_discrepancy`.
+fn rejection(code: &str) -> Failure {
+    let (code, detail) = match code {
+        "account.not_found" => (
+            BankCode::AccountNotFound,
+            "the account does not exist; open another, and name it in `to`",
+        ),
+        "account.blocked" => (
+            BankCode::AccountBlocked,
+            "the account is not an open current account; name one in `to`",
+        ),
+        "account.insufficient_funds" => (
+            BankCode::InsufficientFunds,
+            "the account lacks the funds; book its credits first, or collect the amount",
+        ),
+        "money.currency_mismatch" => (
+            BankCode::CurrencyMismatch,
+            "the account has another currency; name a suitable one in `to`",
+        ),
+        "money.amount_invalid" => (
+            BankCode::AmountInvalid,
+            "a gap has no amount; dismiss it once tills and clearing statements are checked",
+        ),
+        _ => return Failure::internal(format!("unknown error code {code:?}")),
+    };
+    Failure::rejected(code, detail)
+}

@@ -1,0 +1,77 @@
+//! Tests of the reports and the resolution of discrepancies.
+
+use serde_json::json;
+
+use crate::officers::{approve, post, staff};
+use crate::support::{World, fresh_key, tokens};
+
+/// Records that a restore has discarded a cash deposit, or with a negative amount a withdrawal. Returns the ID.
+pub(crate) async fn cash_discrepancy(world: &World, account: &str, minor: i64) -> String {
+    let sql = "
+        WITH restored AS (INSERT INTO restores (restore, restored_to, is_complete) VALUES ('op', now(), true) ON CONFLICT DO NOTHING)
+        INSERT INTO discrepancies (discrepancy, restore, kind, account, amount_minor, currency, gl, posting)
+        VALUES (gen_random_uuid(), 'op', 'cash', $1, $2, 'CNY', '0001/0001/100101', '{}') RETURNING discrepancy::text";
+    let admin = world.units[0].postgres.admin().await;
+    admin
+        .query_one(sql, &[&account, &minor])
+        .await
+        .unwrap()
+        .get(0)
+}
+
+#[tokio::test]
+async fn reports_fail_until_each_discrepancy_is_resolved_once() {
+    let world = World::new(1).await;
+    let account = world.account(0, 0, 0).await;
+    let other = world.account(0, 0, 0).await;
+    staff(&world).await;
+    let deposit = cash_discrepancy(&world, &account, 700).await;
+    let withdrawal = cash_discrepancy(&world, &account, -900).await;
+
+    let path =
+        |account: &str, id: &str| format!("/v1/accounts/{account}/discrepancies/{id}/resolution");
+    let resolve = async |account: &str, id: &str, resolution: &str| {
+        let body = json!({"resolution": resolution});
+        world.post(&path(account, id), &fresh_key(), body).await
+    };
+    let assert_reports = async |status: &str| {
+        for name in ["restores", "trial-balance"] {
+            let report = world.get(&format!("/v1/reports/{name}")).await.body;
+            assert_eq!(report["status"], status, "{report}");
+        }
+    };
+    assert_reports("failed").await;
+
+    for (member, is_listed) in [("0001", true), ("0002", false)] {
+        let caller = world
+            .gateway
+            .with_token(&tokens::token("channel", member, "app"));
+        let response = caller
+            .request("GET", "/v1/reports/restores")
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.text().await.unwrap().contains(&deposit), is_listed);
+    }
+
+    assert_eq!(resolve(&other, &deposit, "book").await.status, 404);
+    let order = post(
+        &world,
+        "sun",
+        &path(&account, &deposit),
+        json!({"resolution": "book"}),
+    )
+    .await;
+    assert_eq!((order.status, world.balance(&account).await), (202, 0));
+    assert_eq!(approve(&world, "zhou", &order).await.status, 201);
+    assert_eq!(resolve(&account, &deposit, "book").await.status, 409);
+
+    assert_eq!(
+        resolve(&account, &withdrawal, "book").await.brief(),
+        (422, "account.insufficient_funds")
+    );
+    assert_eq!(resolve(&account, &withdrawal, "dismiss").await.status, 201);
+    assert_eq!(world.balance(&account).await, 700);
+    assert_reports("ok").await;
+}
