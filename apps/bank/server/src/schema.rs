@@ -55,6 +55,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         version: 10,
         sql: include_str!("../migrations/010_restores.sql"),
     },
+    Migration {
+        component: "bank",
+        version: 11,
+        sql: include_str!("../migrations/011_restore_check.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

@@ -19,8 +19,9 @@ const TERMINATION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(2);
 /// For one call of a split hook.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause after a cleanup batch, relative to its duration.
-const CLEANUP_PAUSE_FACTOR: u32 = 1;
+/// Lets requests take the locks of a batch. It does not grow with the batch's duration, which on a busy host is mostly spent
+/// waiting for a CPU; the replicated commit already keeps the cleanup from outrunning the standbys.
+const CLEANUP_PAUSE: Duration = Duration::from_millis(10);
 
 impl Replica {
     /// The fence's slots; `None` before the unit's first transfer or restore.
@@ -289,7 +290,6 @@ impl Replica {
         let session = self.maintenance_session().await?;
 
         loop {
-            let started = Instant::now();
             if !self.begin_cleanup_batch(&session, hooks).await? {
                 return Ok(());
             }
@@ -300,7 +300,7 @@ impl Replica {
                 )
                 .await?;
 
-            sleep(started.elapsed() * CLEANUP_PAUSE_FACTOR).await;
+            sleep(CLEANUP_PAUSE).await;
         }
     }
 }

@@ -21,6 +21,8 @@ const ENFORCE_INTERVAL: Duration = Duration::from_secs(10);
 const ENFORCE_RETRY: Duration = Duration::from_millis(50);
 /// How soon a primary notices that the keyring has a new active version.
 const KEYRING_POLL: Duration = Duration::from_millis(500);
+/// How soon a primary begins the cleanup of a split by itself, so that both units clean up at once.
+const CLEANUP_POLL: Duration = Duration::from_secs(1);
 /// Allows for the agent's watch to lag behind the control plane.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -84,14 +86,19 @@ impl Maintenance {
     /// Finishes the cleanup of a split even if its operation is gone. Never returns.
     pub(super) async fn resume_cleanups(&self) {
         loop {
-            sleep(ENFORCE_INTERVAL).await;
+            sleep(CLEANUP_POLL).await;
             let is_due = lock(&self.fence)
                 .as_ref()
                 .is_some_and(|fence| fence.needs_cleanup && !fence.admitted.is_empty());
 
-            if is_due && let Err(error) = self.clean_up_split().await {
+            if !is_due {
+                continue;
+            }
+
+            if let Err(error) = self.clean_up_split().await {
                 tracing::warn!(unit = %self.name(), error = error.chain(), "cannot clean up after a split");
             }
+            sleep(ENFORCE_INTERVAL).await;
         }
     }
 

@@ -11,6 +11,7 @@ use dujiang_api::validation::join;
 use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
+use tokio::time::{Instant, sleep};
 
 use super::comparison::refresh_and_compare;
 use super::dump::{DUMP_ARGS, executable_sql};
@@ -30,6 +31,9 @@ use crate::state::Upstream;
 /// Not a valid host name, so the subscriber never counts for the publisher's sync set.
 const APPLICATION_NAME: &str = "-transfer-";
 const PASSWORD_FILE: &str = "publisher.pgpass";
+/// The control plane repeats a task ever more rarely, and would otherwise notice the end of a copy late.
+const PROGRESS_WAIT: Duration = Duration::from_secs(15);
+const PROGRESS_POLL: Duration = Duration::from_millis(100);
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(1800);
 
 async fn major_version(session: &Session) -> Result<u32, PostgresError> {
@@ -253,18 +257,25 @@ impl Replica {
         drop_slots(&session).await
     }
 
-    /// The state of the initial copy. Fails if replication has stopped.
+    /// The state of the initial copy, as soon as it is complete or after 15 seconds. Fails if replication has stopped.
     pub async fn copy_progress(&self) -> Result<CopyProgress, PostgresError> {
         let session = self.new_session().await?;
-        self.check_subscription(&session).await?;
-
+        let deadline = Instant::now() + PROGRESS_WAIT;
         let sql =
             "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
-        let row = session.row("read the copy's progress", sql).await?;
-        Ok(CopyProgress {
-            ready: field(&row, 0).unwrap_or_default(),
-            tables: field(&row, 1).unwrap_or(u64::MAX),
-        })
+
+        loop {
+            self.check_subscription(&session).await?;
+
+            let row = session.row("read the copy's progress", sql).await?;
+            let ready = field(&row, 0).unwrap_or_default();
+            let tables = field(&row, 1).unwrap_or(u64::MAX);
+            if ready == tables || Instant::now() >= deadline {
+                return Ok(CopyProgress { ready, tables });
+            }
+
+            sleep(PROGRESS_POLL).await;
+        }
     }
 
     /// Subscribes to the unit that is about to take over, which proves that the way back works.
