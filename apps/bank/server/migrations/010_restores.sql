@@ -510,7 +510,9 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION run_replays(operation text, slots int4multirange) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION run_replays(operation text, slots int4multirange) RETURNS void LANGUAGE plpgsql
+    -- Plans are cached while the tables may still be small.
+    SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     replay record;
     draft postings;

@@ -34,7 +34,7 @@ BEGIN
             SELECT key FROM pg_temp.restore_facts WHERE kind = 'dujiang.received' AND role IN ('live', 'restored')
         )
         SELECT FROM public.dujiang_outbox
-        WHERE created_at >= (request ->> 'to')::timestamptz - interval '2 minutes' AND outcome ->> 'outcome' = 'applied'
+        WHERE created_at >= (request ->> 'to')::timestamptz - interval '30 seconds' AND outcome ->> 'outcome' = 'applied'
             AND NOT EXISTS (SELECT FROM received WHERE key = message::text)
             AND NOT EXISTS (SELECT FROM public.dujiang_inbox WHERE key = message::text)
         UNION ALL

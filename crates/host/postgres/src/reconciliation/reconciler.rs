@@ -16,7 +16,7 @@ use crate::error::PostgresError;
 use crate::sql::{field, identifier, literal};
 
 /// Facts begin this long before the restored time, to allow for running transactions and for clock skew between hosts.
-const OVERLAP: SignedDuration = SignedDuration::from_mins(5);
+const OVERLAP: SignedDuration = SignedDuration::from_mins(1);
 /// Bounds the agent's memory. A longer body is cut off, and then fails as invalid JSON.
 const BODY_CHARS_MAX: usize = 4 << 20;
 /// Fits into an index entry.

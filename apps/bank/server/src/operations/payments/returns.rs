@@ -16,7 +16,8 @@ use crate::ledger::usage::{UsageRows, fee_posting_id, read_conditions_on};
 use crate::ledger::writer::{Leg, NewPosting};
 
 const ORIGINAL: &str = "
-    SELECT kind, account, amount_minor, currency, text, booking_day FROM postings WHERE posting = $1";
+    SELECT kind, account, amount_minor, currency, text, booking_day, details -> 'replayed_by' IS NOT NULL AS is_replayed
+    FROM postings WHERE posting = $1";
 /// Marks a fee as reversed and returns its income entry.
 const REVERSE_FEE: &str = "
     WITH fee AS (
@@ -62,7 +63,10 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
     }
 
     writer.post(tx, postings).await?;
-    if !accounts.have_conditions() {
+
+    // A posting that a restore has replayed was not counted.
+    let is_replayed: bool = row.try_get("is_replayed")?;
+    if is_replayed || !accounts.have_conditions() {
         return Ok(());
     }
 
