@@ -5,6 +5,7 @@ Both replay the WAL of a round of transfers, to a time at which transfers betwee
 
 import datetime
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from backup import bare_restore, start_archiving, stop_archiving
@@ -16,6 +17,8 @@ ACCOUNTS, CONNECTIONS = 200_000, 256
 # The duration of the load whose transfers are kept, and of that whose transfers are discarded.
 KEPT_S, DISCARDED_S = 12, 3
 PEER_RUNS = 2
+# A reconciliation examines the minute before the restored time, in which no real bank has its whole history.
+SEED_AGE_S = 60
 
 
 def measure():
@@ -23,8 +26,10 @@ def measure():
     with ShippedBank(len(UNITS)) as bank:
         stop_archiving(bank)  # Archiving the WAL of the seed would only prolong the preparation.
         bank.seed(ACCOUNTS, settle=False)
+        load_at = time.monotonic() + SEED_AGE_S - KEPT_S
         repository = start_archiving(bank, "repository")
         size = back_up(bank)
+        time.sleep(max(load_at - time.monotonic(), 0))
 
         bank.load("transfers", CONNECTIONS, KEPT_S)
         target = datetime.datetime.now(datetime.timezone.utc)

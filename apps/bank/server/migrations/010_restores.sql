@@ -587,6 +587,29 @@ BEGIN
 END
 $$;
 
+-- In another environment: returns the payments that the original sends, and their fees.
+CREATE FUNCTION return_pending_payments(operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    original postings;
+    draft postings;
+BEGIN
+    FOR original IN
+        SELECT postings.* FROM payments_out AS payment
+            JOIN postings ON postings.posting IN (payment.posting, overlay(payment.posting::text PLACING '8' FROM 15)::uuid)
+        WHERE next_attempt IS NOT NULL AND state <> 'reversed' ORDER BY first_entry
+    LOOP
+        draft := jsonb_populate_record(original, jsonb_build_object('posting', gen_random_uuid(), 'reverses', original.posting,
+            'kind', CASE original.kind WHEN 'fee' THEN 'fee' ELSE 'payment_return' END, 'state', 'completed',
+            'to_account', NULL, 'idempotency_key', NULL, 'details', NULL));
+        PERFORM replay_posting(operation, draft, 1, account, gl) FROM entries_between(original.first_entry, original.last_entry)
+        WHERE posting = original.posting AND amount_minor > 0;
+    END LOOP;
+
+    UPDATE postings SET reason = 'withheld' WHERE posting IN (SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL);
+    UPDATE payments_out SET next_attempt = NULL WHERE next_attempt IS NOT NULL;
+END
+$$;
+
 CREATE FUNCTION record_discarded(operation text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM discarded_postings USING postings WHERE postings.posting = discarded_postings.posting;
@@ -687,7 +710,7 @@ BEGIN
         UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
 
         IF request ->> 'purpose' = 'clone' THEN
-            UPDATE payments_out SET next_attempt = NULL WHERE next_attempt IS NOT NULL;
+            PERFORM return_pending_payments(operation);
             DELETE FROM scheduled_files;
         ELSIF request ->> 'purpose' = 'in-place' AND NOT (request ->> 'is_complete')::boolean THEN
             INSERT INTO discrepancies (discrepancy, restore, kind) VALUES (gen_random_uuid(), operation, 'gap');

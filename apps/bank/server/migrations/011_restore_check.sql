@@ -86,11 +86,10 @@ BEGIN
     ) AS unsettled
     WHERE NOT is_subset_sum(total, ARRAY(SELECT jsonb_path_query(pending, '$[*][*]')::bigint));
 
-    -- A copy in another environment sends nothing to other banks.
     RETURN QUERY SELECT id || CASE WHEN queued.id IS NULL THEN ' is in transit, but not queued' ELSE ' is queued, but not in transit' END
     FROM (
         SELECT posting AS id FROM postings
-        WHERE state = 'in_transit' AND account_slot(account) <@ slots AND (kind = 'transfer_out' OR request ->> 'purpose' <> 'clone')
+        WHERE state = 'in_transit' AND account_slot(account) <@ slots
         UNION ALL SELECT recall FROM recalls WHERE state = 'pending'
     ) AS open FULL JOIN (
         SELECT message AS id FROM dujiang_outbox WHERE state = 'pending' AND kind IN ('credit', 'recall')

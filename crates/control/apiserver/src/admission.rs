@@ -425,8 +425,10 @@ impl AdmissionStep for Authorization {
         };
         authz.authorize(app, AuthzResource::of(kind, new)).await?;
 
-        let is_changed =
-            |field: &&&str| new.spec.get(field) != old.as_ref().and_then(|old| old.spec.get(field));
+        let is_changed = |field: &&&str| {
+            let pointer = format!("/{}", field.replace('.', "/"));
+            new.spec.pointer(&pointer) != old.as_ref().and_then(|old| old.spec.pointer(&pointer))
+        };
         let changed = join(
             kind.privileged_fields
                 .iter()

@@ -36,6 +36,7 @@ pub struct HooksSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<ImportAccess>,
     /// The access token that hooks receive.
+    #[serde(skip_serializing_if = "TokenSpec::is_empty")]
     pub token: TokenSpec,
 }
 
@@ -146,6 +147,10 @@ pub struct TokenSpec {
 }
 
 impl TokenSpec {
+    fn is_empty(&self) -> bool {
+        self.scopes.is_empty() && self.claims.is_empty()
+    }
+
     /// A request for this token with the maximum lifetime.
     pub fn request(&self, subject: &str) -> AppTokenRequest {
         let Self { scopes, claims } = self.clone();

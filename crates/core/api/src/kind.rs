@@ -44,7 +44,7 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     const LEVEL: ScopeLevel = ScopeLevel::Platform;
     /// The built-in roles that can read and write it.
     const ACCESS: AccessClass = AccessClass::Restricted;
-    /// Spec fields that only the holder of an operator certificate can change.
+    /// Spec fields, such as `hooks.checker`, that only the holder of an operator certificate can change.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &[];
     /// The changes that need no four-eyes approval. All others need it wherever approval applies.
     const HARMLESS: &'static [Harmless] = &[];

@@ -96,7 +96,7 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
     let Some(expected) = account.map(counterparty::expected_outcome) else {
         return;
     };
-    if out.state == expected.state() || ledger.withheld.contains(&id) {
+    if out.state == expected.state() {
         return;
     }
 

@@ -63,7 +63,6 @@ fn absorb(family: &mut Ledger, part: Ledger) {
     family.recalls.extend(part.recalls);
     family.orphans.extend(part.orphans);
     family.discrepancies.extend(part.discrepancies);
-    family.withheld.extend(part.withheld);
 }
 
 /// A local transfer whose parties were separated is reversed by two postings through the transit account. Joins them into

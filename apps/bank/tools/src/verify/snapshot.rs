@@ -54,8 +54,6 @@ pub(super) struct Ledger {
     pub(super) messages: BTreeMap<Uuid, Message>,
     /// Open and resolved discrepancies of restores.
     pub(super) discrepancies: Vec<Discrepancy>,
-    /// Interbank payments that are not sent, because the bank was restored into another environment.
-    pub(super) withheld: BTreeSet<Uuid>,
 }
 
 /// What a restore could not resolve by itself.
@@ -267,7 +265,6 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         orphans: Vec::new(),
         messages: BTreeMap::new(),
         discrepancies: Vec::new(),
-        withheld: BTreeSet::new(),
     };
 
     if !ledger.initialized {
@@ -283,7 +280,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         .await?;
     read_books(primary, &mut ledger).await?;
     read_payment_states(primary, &mut ledger).await?;
-    read_restores(primary, &mut ledger).await?;
+    read_discrepancies(primary, &mut ledger).await?;
     Ok(ledger)
 }
 
@@ -392,7 +389,7 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
 }
 
 /// Reads what restores have left.
-async fn read_restores(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
+async fn read_discrepancies(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
     let query = "SELECT kind, coalesce(amount_minor, 0), coalesce(currency, ''), resolution IS NULL, correction FROM discrepancies";
     for_each_row(primary, "discrepancies", query, |row| {
         ledger.discrepancies.push(Discrepancy {
@@ -402,14 +399,6 @@ async fn read_restores(primary: &Primary, ledger: &mut Ledger) -> Result<(), Fai
             is_open: row.try_get(3)?,
             correction: row.try_get(4)?,
         });
-        Ok(())
-    })
-    .await?;
-
-    let query = "SELECT posting FROM payments_out JOIN postings USING (posting) \
-                 WHERE state = 'in_transit' AND next_attempt IS NULL AND created_at < (SELECT max(at) FROM restores)";
-    for_each_row(primary, "payments_out", query, |row| {
-        ledger.withheld.insert(row.try_get(0)?);
         Ok(())
     })
     .await

@@ -20,7 +20,6 @@ const TABLES: &str = "
     INSERT INTO dujiang.fence VALUES ('u', 1);
     CREATE TABLE journal_id (id text);
     CREATE TABLE splits ();
-    CREATE TABLE restores (at timestamptz);
     CREATE TABLE discrepancies (kind text, amount_minor bigint, currency text, resolution text, correction uuid);
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,

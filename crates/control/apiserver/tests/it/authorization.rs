@@ -197,6 +197,10 @@ async fn changing_command_requires_certificate() {
             json!({"issuer": "http://127.0.0.1:1", "audience": "shop"}),
         ),
         ("hooks", json!({"checker": ["/bin/sh"]})),
+        ("hooks", json!({"loss_decoder": ["/bin/sh"]})),
+        ("hooks", json!({"smoke_test": ["/bin/sh"]})),
+        ("hooks", json!({"import": {"token_file": "/etc/shadow"}})),
+        ("hooks", json!({"token": {"scopes": ["all"]}})),
         ("reports", json!({"token": {}, "items": []})),
         ("env", json!({"LD_PRELOAD": "/tmp/mine.so"})),
     ] {
@@ -212,6 +216,9 @@ async fn changing_command_requires_certificate() {
         server.put(shop, &changed).await;
         server.put(shop, &application()).await;
     }
+
+    let checked = with("hooks", json!({"restore_check": "SELECT 1 WHERE false"}));
+    assert_eq!(status_of(&team, Method::PUT, shop, &checked).await, 202);
 
     let new = with("instances", json!(1));
     assert_eq!(

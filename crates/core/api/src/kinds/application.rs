@@ -58,7 +58,20 @@ impl Kind for ApplicationSpec {
     const HOLDS_DATA: bool = true;
     const CASCADES: bool = true;
     // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
-    const PRIVILEGED_FIELDS: &'static [&'static str] = &["sdk", "auth", "hooks", "reports", "dns"];
+    // The hooks of a restore are SQL that runs with the application's own privileges, so its team may declare them.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &[
+        "sdk",
+        "auth",
+        "hooks.workload",
+        "hooks.checker",
+        "hooks.loss_decoder",
+        "hooks.smoke_test",
+        "hooks.split",
+        "hooks.import",
+        "hooks.token",
+        "reports",
+        "dns",
+    ];
     const DELETABLE_IF_CORRUPT: bool = true;
 
     fn initial_status(&self, _now: Timestamp) -> ApplicationStatus {

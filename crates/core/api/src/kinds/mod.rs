@@ -254,6 +254,7 @@ mod tests {
             assert!(
                 kind.privileged_fields
                     .iter()
+                    .filter_map(|path| path.split('.').next())
                     .all(|field| spec["properties"].get(field).is_some()),
                 "{name}"
             );
