@@ -5,6 +5,7 @@ use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::Assignment;
 use dujiang_database::command::{Command, CopyEndpoint, CopyProgress, TransferCommand};
 use dujiang_database::discard::Activity;
+use dujiang_database::import::ImportCommand;
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{
@@ -119,7 +120,8 @@ impl Replica<'_> {
             Command::Backup { .. } => return Ok(json!(self.back_up()?)),
             Command::ReadSeries { .. } => return Ok(json!(self.series())),
             Command::DeleteSeries { .. } => return Ok(json!(true)),
-            Command::CheckReplicable => return Ok(json!([])),
+            Command::CheckReplicable | Command::CheckImport { .. } => return Ok(json!([])),
+            Command::Import { step, .. } => return Ok(import_result(*step)),
             Command::ListSeries => return Ok(json!([self.series()])),
             Command::Verify { .. } => {
                 return Ok(json!(self.recover(
@@ -332,5 +334,14 @@ impl Replica<'_> {
         }
 
         Ok(Value::Null)
+    }
+}
+
+/// The source of an import is an empty database.
+fn import_result(step: ImportCommand) -> Value {
+    match step {
+        ImportCommand::Copy { .. } => json!([]),
+        ImportCommand::Compare | ImportCommand::HandBack => json!(0),
+        _ => Value::Null,
     }
 }

@@ -18,6 +18,7 @@ use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
 };
 use dujiang_client::{Client, Error, Event, Method};
+use dujiang_database::import::DumpReport;
 use dujiang_database::report::DatabaseReport;
 use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
 use dujiang_service::lock;
@@ -369,6 +370,7 @@ impl HostState {
                 let replica = self.replica(unit, &assignment, &mut world);
                 replica.ok_or("the replica is not open")?.execute(command)
             }
+            Work::Dump(_) => Ok(json!(DumpReport::default())),
             Work::Preflight(_) => Ok(json!(Findings {
                 certificates: Vec::new(),
                 test_promotion: None

@@ -21,12 +21,13 @@
   const text = $derived(t().maintenance);
   const name = $derived(idOf(unit.metadata));
   const link = $derived(unit.status.ownership?.link);
+  const imported = $derived(unit.status.ownership?.import);
 
   const upgrade = async () => navigate(pathTo('operations', (await starter.start('upgrade-database', { database: name, version })).metadata.name));
 </script>
 
-{#snippet action(type: string)}
-  <WorkflowButton {type} params={{ database: name }} subject={name} permission="databases.maintain" />
+{#snippet action(type: string, permission = 'databases.maintain')}
+  <WorkflowButton {type} params={{ database: name }} subject={name} {permission} />
 {/snippet}
 
 <Section title={text.title}>
@@ -40,6 +41,8 @@
         {/snippet}
       </ActionButton>
       {#if link?.is_upgrade}{@render action('roll-back-upgrade')}{@render action('finalize-upgrade')}{:else}{@render action('split-unit')}{/if}
+      {#if imported?.stage === 'switched'}{@render action('roll-back-import', 'databases.transfer')}{/if}
+      {#if imported && imported.stage !== 'copying'}{@render action('finalize-import', 'databases.transfer')}{/if}
       {@render action('rotate-credentials')}
     </div>
   {/snippet}
@@ -47,5 +50,11 @@
   {#if link}
     <p><StatusLabel tone="warning">{link.is_upgrade ? text.awaitsFinalization : text.copying}</StatusLabel> <a href={pathTo('units', link.peer)}>{link.peer}</a></p>
     <ReplicationStatus unit={name} />
+  {:else if imported}
+    {@const source = imported.source.database}
+    <p><StatusLabel tone="warning">{text.importStages[imported.stage]}</StatusLabel> <code>{source.address}/{source.name}</code></p>
+    <ReplicationStatus unit={name} />
+  {:else}
+    <p>{text.transferHint} <code>dujiang db import</code>, <code>dujiang db export</code></p>
   {/if}
 </Section>

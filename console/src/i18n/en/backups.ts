@@ -5,6 +5,8 @@ export const messages = {
     version: 'PostgreSQL release',
     slots: 'Slots',
     noSlots: 'None',
+    importStages: { copying: 'Importing from', switched: 'Awaits finalization; imported from', 'rolled-back': 'Rolled back to', abandoned: 'Awaits cleanup of' },
+    transferHint: 'Start an import or an export with the CLI:',
     awaitsFinalization: 'Awaits finalization; replicates with',
     copying: 'Replicates with',
     replication: 'Logical replication',

@@ -238,6 +238,7 @@ export const messages = {
     image: 'Image',
     images: 'Images',
     imported_image: 'Imported image',
+    import_sources: 'Import sources',
     instances: 'Instances',
     invoice: 'Invoice',
     issuer: 'Token issuer',

@@ -66,6 +66,11 @@ export const messages = {
     'upgrade-database': 'Major upgrade',
     'roll-back-upgrade': 'Roll back upgrade',
     'finalize-upgrade': 'Finalize upgrade',
+    'import-database': 'Import database',
+    'roll-back-import': 'Roll back import',
+    'finalize-import': 'Finalize import',
+    'import-dump': 'Import dump',
+    'export-database': 'Export database',
     'split-unit': 'Split unit',
     migrate: 'Migrate schema',
     'rotate-credentials': 'Rotate passwords',
@@ -99,6 +104,11 @@ export const messages = {
     'finalize-upgrade': [
       'The shadow unit is deleted. Its files and backups are kept, but the unit can neither switch back to them nor restore them.',
     ],
+    'import-database': ['The unit is closed while the source is copied and compared. The source is then sealed, and follows the unit until the import is finalized.'],
+    'roll-back-import': ['The unit is closed and compared with its source, which then accepts writes again. No commit is lost.'],
+    'finalize-import': ['Replication with the source ends. After a rollback, the unit is emptied and reopened.'],
+    'import-dump': ['The requester’s dujiang db import uploads the dump, which is loaded in one transaction.'],
+    'export-database': ['The requester’s dujiang db export downloads all data of the unit.'],
     'split-unit': [
       'The data is copied into a new unit, which takes over the upper half of the slots.',
       'Gateways hold requests briefly. The application then deletes the rows that each unit no longer owns.',

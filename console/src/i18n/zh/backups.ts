@@ -5,6 +5,8 @@ export const messages = {
     version: 'PostgreSQL 版本',
     slots: '槽位',
     noSlots: '无',
+    importStages: { copying: '正在导入，源库为', switched: '等待确认，源库为', 'rolled-back': '已回退至', abandoned: '等待清理源库' },
+    transferHint: '请使用命令行发起导入或导出：',
     awaitsFinalization: '等待确认升级；同步对端：',
     copying: '同步对端：',
     replication: '逻辑复制',

@@ -238,6 +238,7 @@ export const messages = {
     image: '镜像',
     images: '镜像',
     imported_image: '导入的镜像',
+    import_sources: '允许导入的源地址',
     instances: '实例',
     invoice: '账单',
     issuer: '令牌签发方',

@@ -66,6 +66,11 @@ export const messages = {
     'upgrade-database': '大版本升级',
     'roll-back-upgrade': '回退升级',
     'finalize-upgrade': '确认升级',
+    'import-database': '导入数据库',
+    'roll-back-import': '回退导入',
+    'finalize-import': '确认导入',
+    'import-dump': '导入转储',
+    'export-database': '导出数据库',
     'split-unit': '拆分单元',
     migrate: '迁移表结构',
     'rotate-credentials': '轮换密码',
@@ -99,6 +104,11 @@ export const messages = {
     'finalize-upgrade': [
       '删除影子单元。其文件和备份将保留，但本单元不能再切换回去，也不能恢复这些备份。',
     ],
+    'import-database': ['复制并比对源库期间，单元停止服务。随后源库停止写入，并跟随本单元，直至确认导入。'],
+    'roll-back-import': ['单元停止服务并与源库比对，随后源库恢复写入，不丢失任何已提交事务。'],
+    'finalize-import': ['结束与源库的复制。如已回退，则清空单元并恢复服务。'],
+    'import-dump': ['由申请人的 dujiang db import 上传转储，并在一个事务中载入。'],
+    'export-database': ['由申请人的 dujiang db export 下载本单元的全部数据。'],
     'split-unit': [
       '数据将复制到新单元，由其接管后一半槽位。',
       '网关短暂挂起请求，随后应用删除各单元不再拥有的数据。',

@@ -20,7 +20,7 @@ use crate::spiffe::Role;
 
 /// Establishes TLS on outgoing connections.
 #[derive(Clone)]
-pub struct Connector(TlsConnector);
+pub struct Connector(pub(crate) TlsConnector);
 
 impl std::fmt::Debug for Connector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -23,6 +23,7 @@ use crate::spiffe::{
 
 /// Messages need a separate key: otherwise the signature of the body `UNIT/ROLE` would be a database password.
 const MESSAGE_KEY_LABEL: &[u8] = b"dujiang messages between units";
+const IMPORT_KEY_LABEL: &[u8] = b"dujiang import source";
 
 /// The passphrase of a unit's backups is derived like the password of this role, which does not exist.
 const BACKUP_ROLE: &str = "dujiang_backup";
@@ -193,6 +194,12 @@ impl Keyring {
     /// The passphrases that encrypt a unit's backups.
     pub fn backup_passphrases(&self, unit: &UnitId) -> VersionedSecret {
         self.passwords(unit, BACKUP_ROLE)
+    }
+
+    /// The keys for the password of an import's source. Only the hosts with a replica of the unit can derive them.
+    pub fn import_keys(&self, unit: &UnitId) -> ApplicationKeys {
+        let passwords = self.passwords(unit, AGENT_DATABASE_ROLE);
+        ApplicationKeys(passwords.derive(&|password| hmac_hex(password, IMPORT_KEY_LABEL)))
     }
 
     /// The keys of the application with this UID, if a host's keyring lists them.

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use dujiang_api::DcId;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
@@ -34,9 +35,14 @@ impl Tls {
     pub fn new(identity: &Identity, dc: &DcId) -> Result<Self, Error> {
         Ok(Self(Connector::to_database(identity, dc)?))
     }
+
+    /// Presents no certificate, and accepts a server outside the platform that one of these CAs (PEM) has certified.
+    pub fn external(ca_certificates: &str) -> Result<Self, Error> {
+        Connector::anonymous(ca_certificates).map(Self)
+    }
 }
 
-/// Connects with TLS regardless of the configured `sslmode`. The host must be an IP address.
+/// Connects with TLS regardless of the configured `sslmode`. The server's certificate must name the host.
 pub async fn connect(
     config: &Config,
     tls: &Tls,
@@ -58,7 +64,7 @@ pub async fn connect_over(
 
     let handshake = Handshake {
         connector: tls.0.clone(),
-        address,
+        server: ServerName::IpAddress(address.into()),
     };
     config.connect_raw(stream, handshake).await
 }
@@ -67,7 +73,7 @@ pub async fn connect_over(
 #[derive(Debug)]
 pub struct Handshake {
     connector: Connector,
-    address: IpAddr,
+    server: ServerName<'static>,
 }
 
 /// An established TLS stream.
@@ -80,15 +86,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for T
     type Error = io::Error;
 
     fn make_tls_connect(&mut self, host: &str) -> io::Result<Handshake> {
-        let not_an_address = |_| {
+        let invalid = |_| {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{host} is not an IP address"),
+                format!("{host} is neither an IP address nor a DNS name"),
             )
         };
         Ok(Handshake {
             connector: self.0.clone(),
-            address: host.parse().map_err(not_an_address)?,
+            server: ServerName::try_from(host.to_owned()).map_err(invalid)?,
         })
     }
 }
@@ -101,7 +107,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Hands
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
             self.connector
-                .connect(self.address, stream)
+                .0
+                .connect(self.server, stream)
                 .await
                 .map(Stream)
         })

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Code, DcId, HostId, UnitId};
@@ -12,7 +13,7 @@ use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cluster::Cluster;
 use dujiang_database::command::Command;
-use dujiang_database::replication::{LinkStatus, ReplicationReport};
+use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
@@ -136,8 +137,28 @@ fn replication_report(cluster: &Cluster, unit: &Unit) -> Option<ReplicationRepor
     report.databases.get(&id)?.replication
 }
 
+/// The replication with the source of an import. The unit's primary observes both of its ends.
+fn import_status(cluster: &Cluster, unit: &Unit, import: &DatabaseImport) -> Option<LinkStatus> {
+    if import.stage == DatabaseImportStage::RolledBack {
+        return None;
+    }
+    if import.stage == DatabaseImportStage::Abandoned || import.epoch != unit.status.epoch {
+        return Some(LinkStatus::FAILED);
+    }
+
+    let reported = replication_report(cluster, unit).and_then(|report| report.slot);
+    Some(reported.unwrap_or(LinkStatus {
+        state: ReplicationState::Unknown,
+        lag_bytes: None,
+    }))
+}
+
 /// The logical replication between a unit and its peer, if it has one. The one with slots publishes.
 pub(crate) fn link_status(cluster: &Cluster, unit: &Unit) -> Option<LinkStatus> {
+    if let Some(import) = unit.status.import() {
+        return import_status(cluster, unit, import);
+    }
+
     let link = unit.status.link()?;
     let cache = cluster.cache();
     let peer = cache.get::<UnitSpec>(link.peer.as_str());

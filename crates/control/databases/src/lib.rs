@@ -9,9 +9,11 @@ mod applied;
 mod catalog;
 mod conditions;
 mod discard;
+mod dump_relay;
 mod expiry;
 mod final_backup;
 mod handlers;
+mod import_source;
 mod lineage;
 mod lineage_objects;
 mod rebuild;
@@ -42,6 +44,9 @@ pub fn register(extensions: &mut Extensions) {
         .key_consumers
         .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
+    import_source::routes(&mut extensions.routes);
+    dump_relay::routes(&mut extensions.routes);
+    extensions.state(dump_relay::DumpRelays::default());
     workflows::register(&mut extensions.workflows);
     extensions.controller(Settings::new(catalog::NAME), |_| catalog::Catalog);
     extensions.controller(Settings::new(recorder::NAME), |app| {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::unit::{LOGICAL_REPLICATION, UnitSpec};
+use dujiang_api::database_import::DatabaseImportStage;
+use dujiang_api::unit::{LOGICAL_REPLICATION, Unit, UnitSpec};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
@@ -66,7 +67,7 @@ impl Controller for ReplicationMonitor {
                 cluster,
                 unit,
                 LOGICAL_REPLICATION,
-                fault.map(describe_fault),
+                fault.map(|state| describe_fault(unit, state)),
             )
             .await?;
         }
@@ -96,7 +97,15 @@ fn sample(bytes: u64) -> f64 {
     bytes as f64
 }
 
-fn describe_fault(state: ReplicationState) -> &'static str {
+fn describe_fault(unit: &Unit, state: ReplicationState) -> &'static str {
+    if unit
+        .status
+        .import()
+        .is_some_and(|import| import.stage == DatabaseImportStage::Abandoned)
+    {
+        return "a failed import may have left its source sealed or with a replication slot; run `dujiang db import finalize`";
+    }
+
     match state {
         ReplicationState::Failed => {
             "logical replication has failed, so the data must be copied again before a cutover"

@@ -79,6 +79,8 @@ actions! {
     DatabasesRead = "databases.read", Start;
     /// Back up, restore, configure or upgrade a database, migrate data into it, or cancel a session.
     DatabasesMaintain = "databases.maintain", Change;
+    /// Import, export or restore the data of an application.
+    DatabasesTransfer = "databases.transfer", Change;
     /// Obtain the credentials of an application in dev/test, to run it locally.
     ApplicationsRun = "applications.run", Start;
     /// Run a command with an application's bindings, and read its output.

@@ -123,6 +123,15 @@ permit (
 )
 when { principal in [Role::"operator", Role::"auditor"] };
 
+// A tenant's data is its own to import, export and restore. In a protected zone, each of these needs approval.
+@id("transfer-databases")
+permit (
+    principal,
+    action == Action::"databases.transfer",
+    resource
+)
+when { principal in [Role::"operator", Role::"member", Role::"tenant-admin"] };
+
 // Users and tokens.
 @id("read-access-control")
 permit (

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::host::HostSpec;
+use crate::network::AddressRange;
 use crate::platform::TimingProfile;
 pub use crate::signature_algorithm::SignatureAlgorithm;
 use crate::unit::{FailoverPolicy, UnitSpec};
@@ -32,6 +33,9 @@ pub struct SettingsSpec {
     /// Cedar policies in addition to the built-in ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policies: Option<String>,
+    /// By tenant, the addresses of the PostgreSQL servers from which it may import online.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub import_sources: BTreeMap<String, Vec<AddressRange>>,
     /// Single sign-on for the console.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<OidcConfig>,

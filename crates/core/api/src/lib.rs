@@ -17,6 +17,7 @@ pub mod config;
 pub mod controller;
 pub mod cutover;
 pub mod database_access;
+pub mod database_import;
 pub mod database_options;
 pub mod deletion;
 pub mod diagnosis;

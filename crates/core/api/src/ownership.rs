@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::database_import::DatabaseImport;
 use crate::scope::{name_of, sibling_id};
 use crate::{Epoch, Slot, SlotRange, UnitId};
 
@@ -28,6 +29,9 @@ pub struct Ownership {
     /// The last exchange of databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exchange: Option<Exchange>,
+    /// The online import that is not finalized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<Box<DatabaseImport>>,
 }
 
 /// The cutover of a major upgrade or its rollback, in which a unit and its shadow have exchanged their databases (ADR 0080).

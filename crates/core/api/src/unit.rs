@@ -10,6 +10,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::database_import::DatabaseImport;
+use crate::error::{Code, Problem};
 use crate::health::RebuildRequest;
 use crate::ownership::{Exchange, Handover, Ownership, ReplicationLink};
 use crate::platform::TimingProfile;
@@ -149,6 +151,20 @@ impl Unit {
                 &self.spec.slots
             },
         ))
+    }
+
+    /// Fails with 409 until an online import is finalized, because its source depends on the unit.
+    pub fn check_no_import(&self) -> Result<(), Problem> {
+        let Some(import) = self.status.import() else {
+            return Ok(());
+        };
+
+        let name = self.name();
+        let detail = format!(
+            "{name} has an import from {}; run `dujiang db import finalize {name}` first",
+            import.source.database
+        );
+        Err(Problem::new(Code::Rejected, detail))
     }
 }
 
@@ -393,6 +409,11 @@ impl UnitStatus {
     /// Whether gateways must hold the unit's requests.
     pub fn holds(&self) -> bool {
         self.phase.holds() || self.handover().is_some() || self.closed.is_some()
+    }
+
+    /// The online import that is not finalized, if any.
+    pub fn import(&self) -> Option<&DatabaseImport> {
+        self.ownership.as_ref()?.import.as_deref()
     }
 
     /// The last exchange of databases with another unit, if any.

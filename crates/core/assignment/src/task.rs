@@ -11,6 +11,7 @@ use dujiang_api::drill::HostFault;
 use dujiang_api::readiness::PreflightCheck;
 use dujiang_api::{AppId, HostId, OperationId, UnitId};
 use dujiang_database::command::Command;
+use dujiang_database::import::DumpTask;
 use dujiang_database::report::DatabaseReport;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub enum Work {
         /// The command.
         command: Command,
     },
+    /// Imports or exports a dump on a unit's primary. Its result is a `DumpReport`.
+    Dump(DumpTask),
     /// Runs a command with an application's bindings. Both its progress and its result are a `CommandOutput`.
     Command(Box<CommandRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
@@ -89,6 +92,7 @@ impl Work {
             // The runner recognizes a run that it has started before.
             Self::ResolveBranch { .. }
             | Self::Build { .. }
+            | Self::Dump(_)
             | Self::ListBuilds
             | Self::SwitchVersion { .. } => true,
         }

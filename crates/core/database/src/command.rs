@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 
+use dujiang_api::database_import::DatabaseImportSource;
 use dujiang_api::migration::Migration;
 use dujiang_api::{DcId, Epoch, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::import::ImportCommand;
 use crate::lineage::BackupSource;
 pub use crate::publisher::Publisher;
 use crate::reconciliation::Reconciliation;
@@ -117,6 +119,23 @@ pub enum Command {
         epoch: Epoch,
         /// The step.
         step: TransferCommand,
+    },
+    /// Checks that the primary can import an external database, and changes nothing. Returns warnings.
+    CheckImport {
+        /// The database.
+        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+        source: Box<DatabaseImportSource>,
+        /// Whether the unit's database may have content.
+        replace: bool,
+    },
+    /// Runs a step of an online import, under the same conditions as `Transfer`.
+    Import {
+        /// The record's lowest acceptable revision.
+        revision: Revision,
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The step.
+        step: ImportCommand,
     },
 }
 

@@ -6,6 +6,7 @@
 pub mod command;
 pub mod discard;
 pub mod fence;
+pub mod import;
 pub mod kinds;
 pub mod lineage;
 pub mod operation;

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use crate::series::RecoveryTarget;
 
-fn target(unit: &UnitId) -> Target {
+pub(crate) fn target(unit: &UnitId) -> Target {
     Target::new(UnitSpec::PLURAL, unit.as_str())
 }
 

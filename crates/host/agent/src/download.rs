@@ -37,7 +37,7 @@ pub(crate) async fn download(
     // Only one server has an uploaded source, and one that was down may still lack a release.
     let mut result = Err(io::ErrorKind::NotFound.into());
     for server in control.per_endpoint() {
-        result = transfer(&server, path, target).await;
+        result = transfer(&server, path, target, TIMEOUT).await;
         if result.is_ok() {
             break;
         }
@@ -51,8 +51,14 @@ pub(crate) async fn download(
     Ok(())
 }
 
-async fn transfer(server: &Client, path: &str, target: &Path) -> io::Result<()> {
-    let request = server.request(Method::GET, path).timeout(TIMEOUT);
+/// Writes the response of one server into the file `target`, without verifying it.
+pub(crate) async fn transfer(
+    server: &Client,
+    path: &str,
+    target: &Path,
+    limit: Duration,
+) -> io::Result<()> {
+    let request = server.request(Method::GET, path).timeout(limit);
     let mut response = request.send().await.map_err(io::Error::other)?;
 
     tokio::fs::create_dir_all(files::parent(target)).await?;

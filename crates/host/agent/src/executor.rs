@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::cache::ResourceCache;
 use crate::runtime::sandboxed;
 use crate::shared::Shared;
-use crate::{builds, commands, faults, preflight, upgrade};
+use crate::{builds, commands, dumps, faults, preflight, upgrade};
 
 /// How often a command looks for its replica while that is not open.
 const REPLICA_POLL: Duration = Duration::from_millis(100);
@@ -76,6 +76,7 @@ impl Executor for HostExecutor {
 
         match work {
             Work::Database { unit, command } => Box::pin(self.run_command(unit, command, task)),
+            Work::Dump(dump) => Box::pin(dumps::run(&self.shared, dump, task)),
             Work::ResolveBranch { pipeline } => {
                 Box::pin(builds::resolve(&self.shared, pipeline, task))
             }

@@ -12,6 +12,7 @@ mod commands;
 pub mod diagnosis;
 mod discovery;
 mod download;
+mod dumps;
 mod endpoint;
 mod error;
 mod etcd_admin;

@@ -528,7 +528,7 @@ fn hba_text(settings: &Settings, state: &State) -> String {
     text
 }
 
-fn quote_conninfo(value: &str) -> String {
+pub(crate) fn quote_conninfo(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 

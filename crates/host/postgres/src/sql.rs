@@ -74,6 +74,14 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// Wraps a client whose connection is being driven.
+    pub(crate) fn new(client: Client) -> Self {
+        Self {
+            client,
+            prepared: Mutex::default(),
+        }
+    }
+
     /// Connects over TLS. Commits wait only for the local disk, so that an absent standby cannot block the
     /// agent.
     pub(crate) async fn connect(
@@ -105,10 +113,7 @@ impl Session {
             let _ = connection.await;
         });
 
-        Ok(Self {
-            client,
-            prepared: Mutex::default(),
-        })
+        Ok(Self::new(client))
     }
 
     /// Connects through the Unix domain socket in the private data directory, with password authentication.
@@ -143,10 +148,7 @@ impl Session {
             let _ = connection.await;
         });
 
-        Ok(Self {
-            client,
-            prepared: Mutex::default(),
-        })
+        Ok(Self::new(client))
     }
 
     /// The connection, for statements that the caller bounds with its own timeout.

@@ -9,8 +9,9 @@ mod tombstones;
 pub(crate) use collector::GarbageCollector;
 pub use collector::PURGE_FINALIZER;
 pub use graph::{DependencyGraph, Impact};
+pub use rules::require_live;
 pub(crate) use rules::{
-    admit_deletion, admit_write, is_complete, require_live, require_no_parts, store_or_remove,
+    admit_deletion, admit_write, is_complete, require_no_parts, store_or_remove,
 };
 pub use rules::{check_restorable, restore};
 pub use tombstones::{is_reserved, reserve_name};

@@ -29,7 +29,7 @@ fn deleted(name: &str) -> ApiError {
 }
 
 /// Fails with 409 if the resource is deleted.
-pub(crate) fn require_live(metadata: &ObjectMeta) -> ApiResult<()> {
+pub fn require_live(metadata: &ObjectMeta) -> ApiResult<()> {
     metadata
         .deleted_at
         .map_or(Ok(()), |_| Err(deleted(&metadata.name)))
@@ -57,6 +57,14 @@ pub(crate) fn admit_deletion(
             document.name(),
             join(blockers.iter().take(LISTED_MAX))
         )));
+    }
+
+    let units = impact
+        .parts
+        .iter()
+        .filter(|part| part.kind == UnitSpec::KIND);
+    for unit in units.filter_map(|part| part.typed::<UnitSpec>().ok()) {
+        unit.check_no_import().map_err(ApiError)?;
     }
 
     metadata.deleted_at.get_or_insert(app.now());

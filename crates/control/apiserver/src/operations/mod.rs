@@ -17,5 +17,5 @@ pub(crate) use handlers::routes;
 pub(crate) use retention::COLLECTION;
 pub use runner::{ServerDriver, StepError};
 pub use submission::{Submitted, child_operation, controller_operation, require_person, submit};
-pub(crate) use workflow::action_for;
 pub use workflow::{Admission, Context, Execution, Workflow, Workflows};
+pub(crate) use workflow::{action_for, is_own_transfer};

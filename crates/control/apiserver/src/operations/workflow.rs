@@ -374,3 +374,18 @@ pub(crate) fn action_for(app: &App, scope: &RequestScope, body: &[u8]) -> Option
         decode_request(app, scope, &request).ok()?.target,
     ))
 }
+
+/// Whether a request cancels, pauses or resumes the caller's own import, export or restore. A tenant's users start those
+/// without the permission for operations in general.
+pub(crate) fn is_own_transfer(app: &App, caller: &Caller, route: &str, name: &str) -> bool {
+    let verb = route.strip_prefix("/v1/operations/{name}/");
+    let cache = app.cache();
+    let Some(operation) = cache.get::<OperationSpec>(name) else {
+        return false;
+    };
+
+    matches!(verb, Some("cancel" | "pause" | "resume"))
+        && operation.spec.requested_by == caller.name
+        && lookup(app, &operation.spec.kind)
+            .is_ok_and(|entry| entry.action == Some(Action::DatabasesTransfer))
+}

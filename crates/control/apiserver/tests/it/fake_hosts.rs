@@ -38,7 +38,7 @@ pub(crate) fn client(server: &TestServer, identity: &str) -> Client {
     Client::with_http(&[server.url("")], client_as(&server.ca, identity))
 }
 
-fn identity(host: &Host, role: &str) -> String {
+pub(crate) fn identity(host: &Host, role: &str) -> String {
     let dc = &host.spec.dc;
     match host.id() {
         name if name == dc.as_str() => format!("dc/{dc}/{role}"),

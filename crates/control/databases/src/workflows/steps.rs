@@ -6,10 +6,11 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{Operation, OperationState, Params as _};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::import::{FinalizeImport, ImportDatabase, ImportDump, RollBackImport};
 use dujiang_database::operation::{
     ActivateCopy, FinalizeUpgrade, MigrateDatabase, RollBackUpgrade, SplitUnit, UpdateDatabase,
     UpgradeDatabase,
@@ -34,8 +35,12 @@ const WAITING_EVENTS_MAX: usize = 200;
 /// The operations of which only one may change a unit's database at a time.
 pub(super) const EXCLUSIVE: &[&str] = &[
     ActivateCopy::TYPE,
+    FinalizeImport::TYPE,
     FinalizeUpgrade::TYPE,
+    ImportDatabase::TYPE,
+    ImportDump::TYPE,
     MigrateDatabase::TYPE,
+    RollBackImport::TYPE,
     RollBackUpgrade::TYPE,
     SplitUnit::TYPE,
     UpdateDatabase::TYPE,
@@ -47,8 +52,10 @@ pub(super) fn change_approval(app: &App) -> Option<Duration> {
     app.cache().settings().approve_moves.then_some(APPROVAL_TTL)
 }
 
-/// Fails if the unit replicates with another.
+/// Fails if the unit replicates with another, or with the source of an import.
 pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {
+    unit.check_no_import().map_err(ApiError)?;
+
     let name = unit.id();
     let Some(link) = unit.status.link() else {
         return Ok(());

@@ -95,6 +95,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::UnitsAllowFailover
         | Action::UnitsRebuild
         | Action::DatabasesMaintain
+        | Action::DatabasesTransfer
         | Action::DataCentersDrain
         | Action::HostsDrain
         | Action::PlatformUpgrade

@@ -33,6 +33,7 @@ impl Kind for SettingsSpec {
         "production",
         "approve_moves",
         "policies",
+        "import_sources",
         "oidc",
         "console",
         "certificates",

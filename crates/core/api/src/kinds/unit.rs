@@ -167,6 +167,7 @@ impl Kind for UnitSpec {
     }
 
     fn check_deletion(unit: &Unit) -> Result<(), Problem> {
+        unit.check_no_import()?;
         if let Some(link) = unit.status.link() {
             let name = unit.name();
             let peer = &link.peer;

@@ -135,6 +135,14 @@ impl Maintenance {
                 json!(self.replica.checkpoint().await?)
             }
             Command::CheckReplicable => json!(self.replica.check_replicable().await?),
+            Command::CheckImport { source, replace } => {
+                json!(Box::pin(self.replica.check_import(&source, replace)).await?)
+            }
+            Command::Import {
+                revision,
+                epoch,
+                step,
+            } => Box::pin(self.import(revision, epoch, step)).await?,
             Command::Transfer {
                 revision,
                 epoch,

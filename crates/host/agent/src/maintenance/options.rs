@@ -19,7 +19,9 @@ impl Maintenance {
         let options = &application.spec.database_options;
 
         // The schema must not change during logical replication.
-        let may_change = unit.status.link().is_none() && !unit.spec.slots.is_empty();
+        let may_change = unit.status.link().is_none()
+            && unit.status.closed.is_none()
+            && !unit.spec.slots.is_empty();
         (may_change && !options.is_empty()).then(|| (unit.status.epoch, options.clone()))
     }
 

@@ -8,7 +8,7 @@ use dujiang_api::unit::Unit;
 use dujiang_api::{HostId, UnitId};
 use dujiang_database::command::Command;
 use dujiang_database::fence::FenceState;
-use dujiang_database::replication::ReplicationReport;
+use dujiang_database::replication::{LinkStatus, ReplicationReport};
 use dujiang_database::report::{DatabaseCopy, DatabaseReport};
 use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer};
@@ -35,6 +35,12 @@ pub(crate) struct Maintenance {
     pub(super) servers: Mutex<BTreeMap<String, (Arc<CopyServer>, Instant)>>,
     /// Serializes starting and deleting copies.
     pub(super) copy_lock: tokio::sync::Mutex<()>,
+    /// Held by whatever changes the source of an import.
+    pub(super) import_lock: tokio::sync::Mutex<()>,
+    /// Makes the background work on an import give up that lock.
+    pub(super) import_step_waits: tokio::sync::Notify,
+    /// What that work has last observed.
+    pub(super) import_status: Mutex<Option<LinkStatus>>,
     pub(super) jobs: Mutex<Vec<Job>>,
     /// The primary's fence, as of the last record that was applied.
     pub(super) fence: Mutex<Option<FenceState>>,
@@ -65,6 +71,9 @@ impl Maintenance {
             copies: Mutex::default(),
             servers: Mutex::default(),
             copy_lock: tokio::sync::Mutex::default(),
+            import_lock: tokio::sync::Mutex::default(),
+            import_step_waits: tokio::sync::Notify::new(),
+            import_status: Mutex::default(),
             jobs: Mutex::default(),
             fence: Mutex::default(),
             cleanup_lock: tokio::sync::Mutex::default(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dujiang_api::Epoch;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Phase;
+use dujiang_database::replication::ReplicationReport;
 use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
 use dujiang_service::lock;
 use futures_util::future::join_all;
@@ -48,6 +49,7 @@ impl Maintenance {
             self.renew_copies(),
             self.resume_cleanups(),
             self.observe_replication(),
+            self.maintain_imports(),
             self.apply_options_while_primary(),
             self.enforce_while_primary()
         );
@@ -128,7 +130,15 @@ impl Maintenance {
     async fn observe_replication(&self) {
         loop {
             let unit = self.serving_unit(&self.resources.borrow());
-            let report = if unit.is_some_and(|unit| unit.status.link().is_some()) {
+            let stage = unit
+                .as_ref()
+                .and_then(|unit| Some(unit.status.import()?.stage));
+            let report = if let Some(stage) = stage {
+                Some(ReplicationReport {
+                    subscription: None,
+                    slot: self.observe_import(stage).await,
+                })
+            } else if unit.is_some_and(|unit| unit.status.link().is_some()) {
                 self.replica.replication_report().await.ok()
             } else {
                 None

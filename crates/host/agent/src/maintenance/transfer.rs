@@ -161,7 +161,8 @@ impl Maintenance {
 
         if status.ownership.is_some()
             && status.link().is_none()
-            && before.is_none_or(|before| before.link().is_some())
+            && status.import().is_none()
+            && before.is_none_or(|before| before.link().is_some() || before.import().is_some())
         {
             self.replica.end_replication().await?;
         }

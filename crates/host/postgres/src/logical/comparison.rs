@@ -167,7 +167,7 @@ impl Replica {
         }
 
         Err(PostgresError::State(format!(
-            "the rows of {} differ between the units",
+            "the rows of {} differ between the databases",
             join(unproven.keys().map(|table| &table.name))
         )))
     }

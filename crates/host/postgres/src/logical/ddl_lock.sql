@@ -13,7 +13,7 @@ BEGIN
     END IF;
     IF is_permanent THEN
         RAISE EXCEPTION '% is rejected while the unit replicates with another', TG_TAG
-            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Wait for the split, or finalize the upgrade.';
+            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Wait for the split, or finalize the upgrade or the import.';
     END IF;
 END
 $$;

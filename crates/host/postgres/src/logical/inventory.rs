@@ -105,10 +105,13 @@ fn differences(expected: &Inventory, actual: &Inventory) -> Vec<String> {
     found
 }
 
-async fn catalog_version(session: &Session) -> Result<i128, PostgresError> {
-    let query: Vec<String> = session
-        .column("list the system catalogs", CATALOG_VERSION)
-        .await?;
+async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i128, PostgresError> {
+    // The shared catalogs describe only roles, and sealing the source of an import changes them.
+    let list = match privileges {
+        Privileges::Compared => CATALOG_VERSION.to_owned(),
+        Privileges::Ignored => format!("{CATALOG_VERSION} AND NOT relisshared"),
+    };
+    let query: Vec<String> = session.column("list the system catalogs", &list).await?;
     let row = session
         .row("look for schema changes", &query.concat())
         .await?;
@@ -125,7 +128,10 @@ pub(crate) async fn compare_schemas(
     subscriber: &Session,
     privileges: Privileges,
 ) -> Result<(), PostgresError> {
-    let versions = tokio::try_join!(catalog_version(publisher), catalog_version(subscriber))?;
+    let versions = tokio::try_join!(
+        catalog_version(publisher, privileges),
+        catalog_version(subscriber, privileges)
+    )?;
     let token = format!("schemas {versions:?} {privileges:?}");
     if subscriber
         .exists("find the last comparison", &marker_sql(&token))

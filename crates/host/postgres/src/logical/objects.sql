@@ -6,6 +6,7 @@ others (class, oid) AS (
     SELECT tableoid, oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|pg_toast|information_schema$|dujiang$|dujiang_altered_)'
     UNION ALL SELECT tableoid, oid FROM pg_event_trigger WHERE evtfoid::regproc::text ~ '^dujiang[._]'
     UNION ALL SELECT tableoid, oid FROM pg_publication WHERE pubname = '_transfer'
+    UNION ALL SELECT tableoid, oid FROM pg_extension WHERE extname = 'pg_stat_statements'
     -- An extension's members depend on its version. PostgreSQL derives array types, row types and range constructors.
     UNION ALL SELECT classid, objid FROM pg_depend WHERE objid >= 16384
         AND (deptype = 'e' OR deptype = 'i' AND classid IN ('pg_type'::regclass, 'pg_proc'::regclass, 'pg_cast'::regclass))

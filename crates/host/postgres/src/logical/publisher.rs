@@ -17,7 +17,7 @@ const DROP_PUBLICATION: &str =
 const LOGICAL_SLOTS: &str = "FROM pg_replication_slots WHERE slot_type = 'logical'";
 
 /// Disconnects the subscriber, and releases the WAL that is retained for it.
-pub(super) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
+pub(crate) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
     let deadline = Instant::now() + STATEMENT_TIMEOUT;
     let drop = format!(
         "SELECT pg_terminate_backend(active_pid) {LOGICAL_SLOTS} AND active;

@@ -30,13 +30,13 @@ use crate::state::Upstream;
 
 /// Not a valid host name, so the subscriber never counts for the publisher's sync set.
 const APPLICATION_NAME: &str = "-transfer-";
-const PASSWORD_FILE: &str = "publisher.pgpass";
+pub(crate) const PASSWORD_FILE: &str = "publisher.pgpass";
 /// The control plane repeats a task ever more rarely, and would otherwise notice the end of a copy late.
 const PROGRESS_WAIT: Duration = Duration::from_secs(15);
 const PROGRESS_POLL: Duration = Duration::from_millis(100);
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(1800);
 
-async fn major_version(session: &Session) -> Result<u32, PostgresError> {
+pub(crate) async fn major_version(session: &Session) -> Result<u32, PostgresError> {
     let row = session
         .row(
             "read the version",
@@ -313,22 +313,30 @@ impl Replica {
         token: &str,
         split: Option<(&[Vec<SlotRange>; 2], Option<&SplitHooks>)>,
     ) -> Result<(), PostgresError> {
-        let (admin, local, remote) = tokio::try_join!(
-            self.new_session(),
-            self.maintenance_session(),
-            self.connect_publisher(publisher)
-        )?;
+        let remote = self.connect_publisher(publisher).await?;
+        Box::pin(self.take_over_from(&remote, Privileges::Compared, token, split)).await
+    }
+
+    /// [`Self::take_over`] through a session on any publisher.
+    pub(crate) async fn take_over_from(
+        &self,
+        remote: &Session,
+        privileges: Privileges,
+        token: &str,
+        split: Option<(&[Vec<SlotRange>; 2], Option<&SplitHooks>)>,
+    ) -> Result<(), PostgresError> {
+        let (admin, local) = tokio::try_join!(self.new_session(), self.maintenance_session())?;
         if !admin
             .exists("find the cutover's marker", &marker_sql(token))
             .await?
         {
-            self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?))
+            self.wait_for_apply(&admin, &marker_sql(&write_marker(remote).await?))
                 .await?;
-            refresh_and_compare(&remote, &local, Privileges::Compared).await?;
+            refresh_and_compare(remote, &local, privileges).await?;
             self.unsubscribe(&admin).await?;
 
             local.rows("begin the cutover", "BEGIN").await?;
-            copy_sequences(&remote, &local).await?;
+            copy_sequences(remote, &local).await?;
             if let Some((slots, hooks)) = split {
                 self.prepare_new_unit(&local, hooks, slots).await?;
             }

@@ -12,6 +12,7 @@ mod fake_agent;
 mod fixtures;
 mod guard;
 mod host_faults;
+mod import;
 mod lineage;
 mod logical;
 mod metrics;

@@ -5,6 +5,7 @@ mod cloud;
 mod databases;
 mod delivery;
 pub(crate) mod harness;
+mod imports;
 mod keys;
 mod lifecycle;
 mod platform;
@@ -23,6 +24,7 @@ const COVERED: &[&[&str]] = &[
     cloud::KINDS,
     databases::KINDS,
     delivery::KINDS,
+    imports::KINDS,
     keys::KINDS,
     platform::KINDS,
     recovery::KINDS,

@@ -1,5 +1,7 @@
 //! `dujiang db`: maintenance of the units' databases.
 
+mod dump;
+mod import;
 mod list;
 mod migrate;
 mod psql;
@@ -22,7 +24,7 @@ use crate::format::parse_pair;
 use crate::operations::{self, StartOptions};
 use crate::output::Format;
 
-/// Back up, restore, query, configure, migrate or upgrade databases
+/// Back up, restore, import, export, query, configure, migrate or upgrade databases
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang db list
@@ -109,6 +111,8 @@ enum Command {
     /// Restart the replicas that have pending settings or an updated package, standbys first
     #[command(after_help = "Example:\n  dujiang db restart --all")]
     Restart(Selection),
+    Import(import::Args),
+    Export(dump::ExportArgs),
     Upgrade(upgrade::Args),
     Migrate(migrate::MigrateArgs),
     Drift(migrate::DriftArgs),
@@ -186,6 +190,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             },
         ),
         Command::Restart(selection) => update(selection, DatabaseChange::default()),
+        Command::Import(args) => import::run(args, context),
+        Command::Export(args) => dump::export(args, context),
         Command::Upgrade(args) => upgrade::run(args, context),
         Command::Migrate(args) => migrate::migrate(args, context),
         Command::Drift(args) => migrate::drift(args, context),

@@ -1,0 +1,198 @@
+//! Relays a dump between the requester of an operation and the host that runs its task, without storing it.
+//!
+//! The requester connects to any control server, and the host tries each until it finds that one. A relay that breaks merely
+//! ends early, so both recipients verify the dump's digest.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use dujiang_access::Action;
+use dujiang_api::operation::{OperationSpec, OperationState, Params as _};
+use dujiang_api::{Code, HostId};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::state::App;
+use dujiang_assignment::Work;
+use dujiang_database::import::{ExportDatabase, ImportDump};
+use dujiang_hosts::assigned_work;
+use dujiang_service::lock;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::time::timeout;
+use utoipa_axum::routes;
+
+use crate::agents::rejected;
+
+/// The frames of one dump that a server holds in memory.
+const FRAMES_MAX: usize = 8;
+/// How long either side may stall once the dump is being sent.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The host's end of a relay.
+enum HostEnd {
+    Import(Receiver<Bytes>),
+    Export(Sender<Bytes>),
+}
+
+/// The relays that wait for their host, by unit, each with its operation.
+#[derive(Clone, Default)]
+pub(crate) struct DumpRelays(Arc<Mutex<BTreeMap<String, (String, HostEnd)>>>);
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(
+        Action::DatabasesTransfer,
+        routes!(upload_dump, download_dump),
+    );
+    routes.add(
+        Action::AgentsReport,
+        routes!(download_task_dump, upload_task_dump),
+    );
+}
+
+/// Opens a relay if the caller has requested the operation `id`, and that is running on the unit.
+async fn open(app: &App, caller: &Caller, unit: String, id: String, end: HostEnd) -> ApiResult<()> {
+    let kind = match end {
+        HostEnd::Import(_) => ImportDump::TYPE,
+        HostEnd::Export(_) => ExportDatabase::TYPE,
+    };
+    let cache = app.cache.linearizable().await?;
+    let operation = cache
+        .get::<OperationSpec>(&id)
+        .filter(|operation| operation.spec.kind == kind && operation.spec.target.name == unit)
+        .ok_or_else(|| ApiError::not_found("Operation", &id))?;
+
+    if operation.spec.requested_by != caller.name {
+        let detail = format!("only the requester of {id} can transfer its dump");
+        return Err(ApiError::new(Code::Forbidden, detail));
+    }
+    if operation.status.state != OperationState::Running {
+        return Err(rejected(format!("{id} is not running")));
+    }
+
+    let mut relays = lock(&app.extension::<DumpRelays>().0);
+    relays.retain(|_, (other, _)| {
+        let current = app.cache();
+        current
+            .get::<OperationSpec>(other)
+            .is_some_and(|other| !other.status.state.is_finished())
+    });
+    relays.insert(unit, (id, end));
+    Ok(())
+}
+
+/// Takes the relay of one of the host's tasks, if its requester has connected to this server.
+async fn take(app: &App, host: &HostId, id: &str) -> ApiResult<Option<HostEnd>> {
+    let cache = app.cache.linearizable().await?;
+    let Some(Work::Dump(task)) = assigned_work(&cache, host, id) else {
+        let detail = format!("{id} is not in the assignment of {host}");
+        return Err(ApiError::new(Code::Forbidden, detail));
+    };
+
+    let relay = lock(&app.extension::<DumpRelays>().0).remove(task.unit.as_str());
+    Ok(relay
+        .filter(|(operation, _)| operation == task.operation.as_str())
+        .map(|(_, end)| end))
+}
+
+fn not_connected() -> ApiError {
+    rejected("the requester is not connected; run the command again, and keep it running")
+}
+
+async fn forward(body: Body, frames: Sender<Bytes>) -> ApiResult<StatusCode> {
+    let interrupted = || {
+        ApiError::new(
+            Code::RequestIncomplete,
+            "the transfer of the dump was interrupted",
+        )
+    };
+
+    let mut body = body.into_data_stream();
+    while let Some(frame) = timeout(STALL_TIMEOUT, body.next())
+        .await
+        .map_err(|_| interrupted())?
+    {
+        let frame = frame.map_err(|_| interrupted())?;
+        frames
+            .send_timeout(frame, STALL_TIMEOUT)
+            .await
+            .map_err(|_| interrupted())?;
+    }
+
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn respond(mut frames: Receiver<Bytes>) -> Response {
+    let body = stream::poll_fn(move |context| frames.poll_recv(context)).map(Ok::<_, Infallible>);
+    (
+        [(header::CONTENT_TYPE, "application/octet-stream")],
+        Body::from_stream(body),
+    )
+        .into_response()
+}
+
+/// Uploads the plain dump of the caller's running `import-dump` operation.
+#[utoipa::path(put, path = "/v1/units/{name}/dumps/{id}/content", tag = "databases",
+    params(("name" = String, Path,), ("id" = String, Path,)),
+    request_body(content = String, content_type = "application/octet-stream"), responses((status = 204)))]
+async fn upload_dump(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((name, id)): Path<(String, String)>,
+    body: Body,
+) -> ApiResult<StatusCode> {
+    let (sender, receiver) = channel(FRAMES_MAX);
+    open(&app, &caller, name, id, HostEnd::Import(receiver)).await?;
+    forward(body, sender).await
+}
+
+/// Downloads the dump of the caller's running `export-database` operation. It is complete if it has the SHA-256 in that
+/// operation's result.
+#[utoipa::path(get, path = "/v1/units/{name}/dumps/{id}/content", tag = "databases",
+    params(("name" = String, Path,), ("id" = String, Path,)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_dump(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((name, id)): Path<(String, String)>,
+) -> ApiResult<Response> {
+    let (sender, receiver) = channel(FRAMES_MAX);
+    open(&app, &caller, name, id, HostEnd::Export(sender)).await?;
+    Ok(respond(receiver))
+}
+
+/// Downloads the dump that one of the host's tasks imports.
+#[utoipa::path(get, path = "/v1/agents/{host}/dumps/{id}/content", tag = "agents",
+    params(("host" = String, Path,), ("id" = String, Path,)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_task_dump(
+    State(app): State<App>,
+    Path((host, id)): Path<(HostId, String)>,
+) -> ApiResult<Response> {
+    match take(&app, &host, &id).await? {
+        Some(HostEnd::Import(frames)) => Ok(respond(frames)),
+        _ => Err(not_connected()),
+    }
+}
+
+/// Uploads the dump that one of the host's tasks has exported.
+#[utoipa::path(put, path = "/v1/agents/{host}/dumps/{id}/content", tag = "agents",
+    params(("host" = String, Path,), ("id" = String, Path,)),
+    request_body(content = String, content_type = "application/octet-stream"), responses((status = 204)))]
+async fn upload_task_dump(
+    State(app): State<App>,
+    Path((host, id)): Path<(HostId, String)>,
+    body: Body,
+) -> ApiResult<StatusCode> {
+    match take(&app, &host, &id).await? {
+        Some(HostEnd::Export(frames)) => forward(body, frames).await,
+        _ => Err(not_connected()),
+    }
+}

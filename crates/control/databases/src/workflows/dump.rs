@@ -1,0 +1,169 @@
+//! The workflows `import-dump` and `export-database`. The dump itself passes through [`crate::dump_relay`].
+
+use dujiang_access::Action;
+use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::unit::{Phase, UnitSpec};
+use dujiang_api::{OperationId, UnitId};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::deletion::require_live;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_assignment::{TaskState, Work};
+use dujiang_database::import::{DumpReport, DumpTask, ExportDatabase, ImportDump};
+use dujiang_hosts::tasks;
+use dujiang_workflow::{Progress, Step};
+
+use super::import_steps::{admit_import, check_open, import_target, log_warnings};
+use super::steps::{COPY_TIMEOUT_S, EXCLUSIVE, check_exclusive, wait};
+
+const SHA256_DIGITS: usize = 64;
+/// A unit has one relay, and one directory for a dump.
+const DUMPS: &[&str] = &[ImportDump::TYPE, ExportDatabase::TYPE];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LoadStep {
+    Preflight,
+    Load,
+}
+
+pub(super) struct ImportDumpWorkflow;
+
+impl Workflow for ImportDumpWorkflow {
+    type Params = ImportDump;
+    type Step = LoadStep;
+
+    // A cancellation could not tell whether the load has committed.
+    const STEPS: &'static [Step<LoadStep>] = &[
+        Step::new(LoadStep::Preflight, "preflight").timeout_s(60),
+        Step::new(LoadStep::Load, "load")
+            .timeout_s(COPY_TIMEOUT_S)
+            .point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &ImportDump) -> ApiResult<Admission> {
+        let sha256 = &params.sha256;
+        if sha256.len() != SHA256_DIGITS
+            || !sha256
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        {
+            return Err(ApiError::invalid(format!(
+                "params.sha256: must be {SHA256_DIGITS} lowercase hexadecimal digits"
+            )));
+        }
+
+        check_exclusive(&ctx.app, &params.database, DUMPS, None)?;
+        let subject = format!("the dump with the SHA-256 {sha256}");
+        admit_import(&ctx.app, &params.database, &subject, params.replace).await
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &ImportDump,
+        step: LoadStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        if step == LoadStep::Preflight {
+            import_target(&ctx.app, &params.database, Some(operation)).await?;
+            return Ok(Progress::Done);
+        }
+
+        transfer(&ctx.app, operation, &params.database, Some(params)).await
+    }
+}
+
+pub(super) struct ExportWorkflow;
+
+impl Workflow for ExportWorkflow {
+    type Params = ExportDatabase;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "dump").timeout_s(COPY_TIMEOUT_S)];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &ExportDatabase) -> ApiResult<Admission> {
+        let unit = ctx
+            .app
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        require_live(&unit.metadata)?;
+        check_exclusive(
+            &ctx.app,
+            &params.database,
+            &[EXCLUSIVE, DUMPS].concat(),
+            None,
+        )?;
+        check_open(&unit)?;
+
+        Ok(Admission::new(format!(
+            "download all data of {}",
+            unit.name()
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &ExportDatabase,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        transfer(&ctx.app, operation, &params.database, None).await
+    }
+}
+
+/// Starts or polls the task on the primary. A new primary runs it again, and so finds out whether a load has committed.
+async fn transfer(
+    app: &App,
+    operation: &mut Operation,
+    id: &UnitId,
+    import: Option<&ImportDump>,
+) -> ApiResult<Progress> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let status = &unit.status;
+    let Some(host) = status
+        .host_in(&status.home)
+        .filter(|_| status.phase == Phase::Serving)
+    else {
+        return Ok(wait(
+            operation,
+            format!("{} is {}", unit.name(), status.phase),
+            app.now(),
+        ));
+    };
+
+    let label = format!("epoch {}", status.epoch);
+    let work = Work::Dump(DumpTask {
+        unit: id.clone(),
+        operation: OperationId::new(operation.id()).map_err(ApiError::internal)?,
+        import: import.cloned(),
+    });
+
+    match Box::pin(tasks::poll(app, operation, &label, host, work)).await? {
+        TaskState::Running(_) => Ok(Progress::Waiting),
+        TaskState::Blocked(cause) => Ok(wait(operation, cause, app.now())),
+        TaskState::Failed(cause) => {
+            // There is nothing to undo, and a repetition would lack the dump.
+            operation.status.fail("failed", cause, app.now());
+            Ok(Progress::Done)
+        }
+        TaskState::Succeeded(result) => {
+            let report: DumpReport =
+                serde_json::from_value(result.clone()).map_err(ApiError::internal)?;
+            log_warnings(app, operation, Some(report.warnings));
+
+            let verb = if import.is_some() { "loaded" } else { "sent" };
+            let reason = format!(
+                "{} has {verb} the dump with the SHA-256 {}",
+                unit.name(),
+                report.sha256
+            );
+            operation.status.log("completed", reason, app.now());
+            operation.status.result = Some(result);
+            Ok(Progress::Done)
+        }
+    }
+}

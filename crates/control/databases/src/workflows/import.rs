@@ -1,0 +1,295 @@
+//! The `import-database` workflow: copies an external database into a closed unit by logical replication, compares the two,
+//! seals the source and opens the unit (ADR 0100).
+//!
+//! Until the switch the source holds every commit, so any failure empties the unit and releases the source.
+
+use std::net::IpAddr;
+
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::cutover::RequestHold;
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::import::{ImportCommand, ImportDatabase};
+use dujiang_unit::controller::closure;
+use dujiang_workflow::{Progress, Step};
+use serde::{Deserialize, Serialize};
+
+use super::import_steps::{
+    admit_import, close, import_command, import_job, import_step, import_target, log_warnings,
+    require_import, set_import, set_stage,
+};
+use super::steps::{COPY_TIMEOUT_S, retry_on_primary, run_job, stored};
+use crate::agents::{self, rejected};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ImportStep {
+    Preflight,
+    Close,
+    Copy,
+    Compare,
+    PrepareReverse,
+    TakeOver,
+    Switch,
+    Open,
+}
+
+/// The operation's result.
+#[derive(Default, Serialize, Deserialize)]
+struct ImportResult {
+    rows_compared: u64,
+    /// The time in which neither side accepted writes.
+    #[serde(flatten)]
+    hold: RequestHold,
+}
+
+pub(super) struct ImportWorkflow;
+
+impl Workflow for ImportWorkflow {
+    type Params = ImportDatabase;
+    type Step = ImportStep;
+
+    const STEPS: &'static [Step<ImportStep>] = &[
+        Step::new(ImportStep::Preflight, "preflight").timeout_s(120),
+        Step::new(ImportStep::Close, "close").timeout_s(60),
+        Step::new(ImportStep::Copy, "copy").timeout_s(COPY_TIMEOUT_S),
+        Step::new(ImportStep::Compare, "compare").timeout_s(COPY_TIMEOUT_S),
+        Step::new(ImportStep::PrepareReverse, "prepare-reverse").timeout_s(3600),
+        Step::new(ImportStep::TakeOver, "take-over")
+            .timeout_s(30)
+            .while_paused(),
+        Step::new(ImportStep::Switch, "switch")
+            .timeout_s(30)
+            .while_paused(),
+        Step::new(ImportStep::Open, "open").point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &ImportDatabase,
+    ) -> ApiResult<Admission> {
+        let app = &ctx.app;
+        let database = &params.server.database;
+        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+
+        // An approved request passed this check when it was made.
+        if !ctx.is_approval && !caller.has_certificate() {
+            check_address(app, &unit, database.address.ip())?;
+        }
+
+        crate::import_source::check(app, &params.database, &params.server)?;
+        admit_import(app, &params.database, &database.to_string(), params.replace).await
+    }
+
+    async fn dry_run(app: &App, params: &ImportDatabase) -> ApiResult<Vec<String>> {
+        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+        agents::call(app, &unit, &unit.status.home, preflight_command(params)).await
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &ImportDatabase,
+        step: ImportStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut result = stored::<Option<ImportResult>>(operation)?.unwrap_or_default();
+        let app = &ctx.app;
+        let id = &params.database;
+
+        let progress = match step {
+            ImportStep::Preflight => {
+                let unit = import_target(app, id, Some(operation)).await?;
+                let warnings = run_job(
+                    app,
+                    operation,
+                    (&unit, &unit.status.home),
+                    preflight_command(params),
+                )
+                .await?;
+                log_warnings(app, operation, warnings)
+            }
+            ImportStep::Close => {
+                let mut unit = import_target(app, id, Some(operation)).await?;
+                let import = DatabaseImport {
+                    id: import_id(&operation.metadata.uid),
+                    source: params.server.clone(),
+                    epoch: unit.status.epoch,
+                    stage: DatabaseImportStage::Copying,
+                };
+
+                let reason = format!(
+                    "{} is closed, and copies {} through the replication slot {}",
+                    unit.name(),
+                    import.source.database,
+                    import.id
+                );
+                operation.status.log("copying", reason, app.now());
+                set_import(&mut unit, Some(import));
+                close(app, &mut unit, operation);
+                ctx.txn.save(&unit)?;
+                Progress::Done
+            }
+            ImportStep::Open => {
+                let progress =
+                    retry_on_primary(app, operation, id, TransferCommand::Confirm).await?;
+                if progress == Progress::Done {
+                    let reason = format!(
+                        "writes paused for {} ms; the source follows until `dujiang db import finalize`",
+                        result.hold.release(app.now())
+                    );
+                    operation.status.log("completed", reason, app.now());
+                }
+                progress
+            }
+            _ => Box::pin(replicate(ctx, params, step, operation, &mut result)).await?,
+        };
+
+        operation.status.result = Some(serde_json::to_value(result).map_err(ApiError::internal)?);
+        Ok(progress)
+    }
+
+    async fn undo(ctx: &mut Context, params: &ImportDatabase, step: ImportStep) -> ApiResult<()> {
+        let app = &ctx.app;
+        let id = import_id(&ctx.operation_uid);
+        let unit = app
+            .resources
+            .get::<UnitSpec>(params.database.as_str())
+            .await?;
+        let Some(mut unit) =
+            unit.filter(|unit| unit.status.import().is_some_and(|import| import.id == id))
+        else {
+            return Ok(());
+        };
+
+        match step {
+            ImportStep::Preflight => return Ok(()),
+            ImportStep::Close => {
+                let run = |step| {
+                    agents::call::<()>(app, &unit, &unit.status.home, import_command(&unit, step))
+                };
+                run(ImportCommand::Discard).await?;
+
+                // Otherwise the record stays. Status shows it, and the primary keeps trying.
+                let is_released = run(ImportCommand::Release).await.is_ok();
+                if is_released {
+                    set_import(&mut unit, None);
+                }
+                closure::reopen(&mut unit.status);
+            }
+            // This ends the running step, and makes the primary unseal the source at once.
+            _ => set_stage(&mut unit, DatabaseImportStage::Abandoned),
+        }
+
+        Ok(ctx.txn.save(&unit)?)
+    }
+}
+
+/// A valid name for a replication slot.
+fn import_id(operation_uid: &str) -> String {
+    format!("dujiang_{}", operation_uid.replace('-', ""))
+}
+
+fn preflight_command(params: &ImportDatabase) -> Command {
+    Command::CheckImport {
+        source: Box::new(params.server.clone()),
+        replace: params.replace,
+    }
+}
+
+/// An import makes a database host connect to an address, outside the flow rules. So the platform's settings must list it.
+fn check_address(app: &App, unit: &Unit, address: IpAddr) -> ApiResult<()> {
+    let cache = app.cache();
+    let address = address.to_canonical();
+    let tenant = unit.scope().tenant().unwrap_or_default();
+
+    let is_listed = cache
+        .settings()
+        .import_sources
+        .get(tenant)
+        .is_some_and(|ranges| ranges.iter().any(|range| range.contains(address)));
+    let is_host = address.is_unspecified()
+        || cache
+            .hosts
+            .values()
+            .any(|host| host.spec.address == address);
+    if is_listed && !is_host {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "{tenant} may not import from {address}; ask an operator to list the server in `import_sources` of the platform's settings, or import a dump"
+    );
+    Err(ApiError::new(Code::Forbidden, detail))
+}
+
+/// The steps that depend on the replication from the source.
+async fn replicate(
+    ctx: &mut Context,
+    params: &ImportDatabase,
+    step: ImportStep,
+    operation: &mut Operation,
+    result: &mut ImportResult,
+) -> ApiResult<Progress> {
+    // Only the steps during which the source is sealed run during a pause.
+    RequestHold::check(&operation.status).map_err(ApiError)?;
+
+    let app = &ctx.app;
+    let mut unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+    if require_import(&unit)?.epoch != unit.status.epoch || unit.status.phase != Phase::Serving {
+        return Err(rejected(format!(
+            "the primary of {} has changed, which ends logical replication; run the import again",
+            unit.name()
+        )));
+    }
+
+    match step {
+        ImportStep::Copy => {
+            let command = ImportCommand::Copy {
+                replace: params.replace,
+            };
+            let warnings = import_job(app, operation, &unit, command).await?;
+            Ok(log_warnings(app, operation, warnings))
+        }
+        ImportStep::Compare => {
+            let Some(rows) =
+                import_job::<u64>(app, operation, &unit, ImportCommand::Compare).await?
+            else {
+                return Ok(Progress::Waiting);
+            };
+
+            result.rows_compared = rows;
+            let reason = format!("the schemas and {rows} rows are equal; statistics are gathered");
+            operation.status.log("compared", reason, app.now());
+            Ok(Progress::Done)
+        }
+        ImportStep::PrepareReverse => {
+            import_step(app, operation, &unit, ImportCommand::PrepareReverse).await
+        }
+        ImportStep::TakeOver => {
+            result.hold = RequestHold::begin(&operation.status);
+            import_step(app, operation, &unit, ImportCommand::TakeOver).await
+        }
+        _ => {
+            let reason = format!(
+                "{} has the last commit of {}, which is sealed",
+                unit.name(),
+                params.server.database
+            );
+            operation.status.log("switched", reason, app.now());
+
+            set_stage(&mut unit, DatabaseImportStage::Switched);
+            closure::reopen(&mut unit.status);
+            ctx.txn.save(&unit)?;
+            Ok(Progress::Done)
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The `finalize-import` workflow: ends the replication with an import's source, and forgets that source.
+
+use dujiang_access::Action;
+use dujiang_api::database_import::DatabaseImportStage;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::command::TransferCommand;
+use dujiang_database::import::{FinalizeImport, ImportCommand};
+use dujiang_unit::controller::closure;
+use dujiang_workflow::{Progress, Step};
+
+use super::import_steps::{import_step, require_import, set_import};
+use super::steps::{EXCLUSIVE, check_exclusive, retry_on_primary};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FinalizeImportStep {
+    Release,
+    Discard,
+    Forget,
+    Unpublish,
+}
+
+pub(super) struct FinalizeImportWorkflow;
+
+impl Workflow for FinalizeImportWorkflow {
+    type Params = FinalizeImport;
+    type Step = FinalizeImportStep;
+
+    const STEPS: &'static [Step<FinalizeImportStep>] = &[
+        Step::new(FinalizeImportStep::Release, "release").timeout_s(300),
+        Step::new(FinalizeImportStep::Discard, "discard").timeout_s(300),
+        Step::new(FinalizeImportStep::Forget, "forget").timeout_s(60),
+        Step::new(FinalizeImportStep::Unpublish, "unpublish").point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &FinalizeImport) -> ApiResult<Admission> {
+        check_exclusive(&ctx.app, &params.database, EXCLUSIVE, None)?;
+        let unit = ctx
+            .app
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        let import = require_import(&unit)?;
+
+        let name = unit.name();
+        let source = &import.source.database;
+        Ok(Admission::new(match import.stage {
+            DatabaseImportStage::Switched => {
+                format!("keep {name}, and end the possibility to return to {source}")
+            }
+            _ => format!("keep {source}, and drop its copy in {name}"),
+        }))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &FinalizeImport,
+        step: FinalizeImportStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let app = &ctx.app;
+        let id = &params.database;
+        if step == FinalizeImportStep::Unpublish {
+            return retry_on_primary(app, operation, id, TransferCommand::Confirm).await;
+        }
+
+        check_exclusive(app, id, EXCLUSIVE, Some(operation))?;
+        let mut unit = app.require::<UnitSpec>(id.as_str()).await?;
+        let import = require_import(&unit)?;
+        let is_switched = import.stage == DatabaseImportStage::Switched;
+
+        match step {
+            FinalizeImportStep::Release if !params.without_source => {
+                import_step(app, operation, &unit, ImportCommand::Release).await
+            }
+            FinalizeImportStep::Discard if !is_switched => {
+                import_step(app, operation, &unit, ImportCommand::Discard).await
+            }
+            FinalizeImportStep::Forget => {
+                let source = &import.source.database;
+                let reason = if params.without_source {
+                    format!(
+                        "{source} was not cleaned up, and may have the replication slot {}",
+                        import.id
+                    )
+                } else if is_switched {
+                    format!(
+                        "{source} no longer follows {}, and stays sealed",
+                        unit.name()
+                    )
+                } else {
+                    format!("{source} serves, and {} has none of its data", unit.name())
+                };
+                operation.status.log("finalized", reason, app.now());
+
+                set_import(&mut unit, None);
+                if !is_switched {
+                    closure::reopen(&mut unit.status);
+                }
+                ctx.txn.save(&unit)?;
+                Ok(Progress::Done)
+            }
+            _ => Ok(Progress::Done),
+        }
+    }
+}

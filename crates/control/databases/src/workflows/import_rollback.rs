@@ -1,0 +1,153 @@
+//! The `roll-back-import` workflow: closes an imported unit, proves that its source has every row, and unseals the source.
+
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::database_import::DatabaseImportStage;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_database::import::{ImportCommand, RollBackImport};
+use dujiang_hosts::tasks;
+use dujiang_unit::controller::closure;
+use dujiang_workflow::{Progress, Step};
+
+use super::import_steps::{check_open, close, import_job, import_step, require_import, set_stage};
+use super::steps::{COPY_TIMEOUT_S, EXCLUSIVE, check_exclusive, wait};
+use crate::agents::rejected;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RollbackStep {
+    Preflight,
+    Close,
+    HandBack,
+    Switch,
+    Release,
+}
+
+pub(super) struct RollBackImportWorkflow;
+
+impl Workflow for RollBackImportWorkflow {
+    type Params = RollBackImport;
+    type Step = RollbackStep;
+
+    const STEPS: &'static [Step<RollbackStep>] = &[
+        Step::new(RollbackStep::Preflight, "preflight").timeout_s(3600),
+        Step::new(RollbackStep::Close, "close").timeout_s(60),
+        Step::new(RollbackStep::HandBack, "hand-back").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RollbackStep::Switch, "switch").timeout_s(60),
+        // After the timeout, the primary keeps trying by itself.
+        Step::new(RollbackStep::Release, "release")
+            .timeout_s(600)
+            .point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &RollBackImport) -> ApiResult<Admission> {
+        let unit = switched_unit(&ctx.app, &params.database, None).await?;
+        let source = &require_import(&unit)?.source.database;
+        Ok(Admission::new(format!(
+            "close {}, and return its data to {source}",
+            unit.name()
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RollBackImport,
+        step: RollbackStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let app = &ctx.app;
+        let mut unit = match step {
+            RollbackStep::Preflight | RollbackStep::Close => {
+                switched_unit(app, &params.database, Some(operation)).await?
+            }
+            _ => app.require::<UnitSpec>(params.database.as_str()).await?,
+        };
+        let source = require_import(&unit)?.source.database.to_string();
+
+        match step {
+            RollbackStep::Preflight => {
+                return import_step(app, operation, &unit, ImportCommand::PrepareRollback).await;
+            }
+            RollbackStep::Close => {
+                close(app, &mut unit, operation);
+                ctx.txn.save(&unit)?;
+            }
+            RollbackStep::HandBack => {
+                let Some(rows) =
+                    import_job::<u64>(app, operation, &unit, ImportCommand::HandBack).await?
+                else {
+                    return Ok(Progress::Waiting);
+                };
+                operation
+                    .status
+                    .log("compared", format!("{rows} rows are equal"), app.now());
+            }
+            RollbackStep::Switch => {
+                let reason = format!(
+                    "its import was rolled back; `dujiang db import finalize {}` empties and reopens it",
+                    unit.name()
+                );
+                if let Some(closed) = &mut unit.status.closed {
+                    closed.reason = reason;
+                    closed.operation = None;
+                }
+                set_stage(&mut unit, DatabaseImportStage::RolledBack);
+                ctx.txn.save(&unit)?;
+            }
+            RollbackStep::Release => {
+                match import_step(app, operation, &unit, ImportCommand::Release).await {
+                    Ok(Progress::Done) => {
+                        let reason = format!(
+                            "{source} accepts writes again, and {} stays closed",
+                            unit.name()
+                        );
+                        operation.status.log("completed", reason, app.now());
+                    }
+                    Err(error) if error.0.status < 500 => {
+                        tasks::repeat(app, operation).await?;
+                        return Ok(wait(operation, error.0.detail, app.now()));
+                    }
+                    other => return other,
+                }
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    async fn undo(ctx: &mut Context, params: &RollBackImport, step: RollbackStep) -> ApiResult<()> {
+        // Only an operation that has reached this step has closed the unit.
+        if step == RollbackStep::HandBack {
+            let mut unit = ctx
+                .app
+                .require::<UnitSpec>(params.database.as_str())
+                .await?;
+            closure::reopen(&mut unit.status);
+            ctx.txn.save(&unit)?;
+        }
+        Ok(())
+    }
+}
+
+/// The unit, if it serves the data of an import that is not finalized.
+async fn switched_unit(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<Unit> {
+    check_exclusive(app, id, EXCLUSIVE, own)?;
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+
+    let stage = require_import(&unit)?.stage;
+    if stage != DatabaseImportStage::Switched {
+        let name = unit.name();
+        return Err(rejected(format!(
+            "the import of {name} is {stage}; end it with `dujiang db import finalize {name}`"
+        )));
+    }
+
+    check_open(&unit)?;
+    Ok(unit)
+}

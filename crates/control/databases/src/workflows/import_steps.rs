@@ -1,0 +1,157 @@
+//! Checks and steps that the import workflows share.
+
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::{Closure, Unit, UnitSpec};
+use dujiang_api::{Kind as _, OperationId, UnitId};
+use dujiang_apiserver::deletion::require_live;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Admission;
+use dujiang_apiserver::state::App;
+use dujiang_database::command::Command;
+use dujiang_database::import::ImportCommand;
+use dujiang_unit::controller::closure;
+use dujiang_workflow::Progress;
+use serde::de::DeserializeOwned;
+
+use super::steps::{APPROVAL_TTL, EXCLUSIVE, check_exclusive, check_unlinked, run_job};
+use crate::agents::rejected;
+
+/// The unit, if an import can fill it now.
+pub(super) async fn import_target(
+    app: &App,
+    id: &UnitId,
+    own: Option<&Operation>,
+) -> ApiResult<Unit> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    require_live(&unit.metadata)?;
+    check_exclusive(app, id, EXCLUSIVE, own)?;
+    check_unlinked(&unit)?;
+    check_open(&unit)?;
+
+    let reader = app.cache.reader();
+    let application = ApplicationSpec::key(unit.spec.application.as_str());
+    for other in reader.referring::<UnitSpec>(&application) {
+        if other.spec.slots.is_empty() == (other.id() == unit.id()) {
+            return Err(rejected(format!(
+                "{} is not its application's only unit with slots; import into an application with one unit, and then split it",
+                unit.name()
+            )));
+        }
+    }
+
+    Ok(unit)
+}
+
+/// Fails if the unit is closed to its application.
+pub(super) fn check_open(unit: &Unit) -> ApiResult<()> {
+    match &unit.status.closed {
+        Some(closed) => Err(rejected(format!(
+            "{} is closed: {}",
+            unit.name(),
+            closed.reason
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Accepts an import of `subject`. No hook reconciles or checks imported data, so replacing the data of an application that
+/// has hooks always needs approval.
+pub(super) async fn admit_import(
+    app: &App,
+    id: &UnitId,
+    subject: &str,
+    replace: bool,
+) -> ApiResult<Admission> {
+    let unit = import_target(app, id, None).await?;
+    if !replace {
+        return Ok(Admission::new(format!(
+            "import {subject} into {}",
+            unit.name()
+        )));
+    }
+
+    let application = app
+        .require::<ApplicationSpec>(unit.spec.application.as_str())
+        .await?;
+    let summary = format!("drop all data of {}, and import {subject}", unit.name());
+    Ok(Admission::new(summary).approval(application.spec.hooks.is_some().then_some(APPROVAL_TTL)))
+}
+
+/// The unit's import, or an error that says that it has none.
+pub(super) fn require_import(unit: &Unit) -> ApiResult<&DatabaseImport> {
+    unit.status.import().ok_or_else(|| {
+        rejected(format!(
+            "{} has no online import that awaits its finalization",
+            unit.name()
+        ))
+    })
+}
+
+pub(super) fn set_import(unit: &mut Unit, import: Option<DatabaseImport>) {
+    unit.status.ownership.get_or_insert_default().import = import.map(Box::new);
+}
+
+pub(super) fn set_stage(unit: &mut Unit, stage: DatabaseImportStage) {
+    if let Some(import) = &mut unit.status.ownership.get_or_insert_default().import {
+        import.stage = stage;
+    }
+}
+
+/// Closes the unit until the operation reopens it.
+pub(super) fn close(app: &App, unit: &mut Unit, operation: &Operation) {
+    let closed = Closure {
+        reason: format!("{} is in progress", operation.name()),
+        operation: OperationId::new(operation.id()).ok(),
+        since: app.now(),
+    };
+    closure::close(&mut unit.status, closed);
+}
+
+/// The command that runs a step on the unit's current primary, under its current record.
+pub(super) fn import_command(unit: &Unit, step: ImportCommand) -> Command {
+    Command::Import {
+        revision: unit.metadata.revision,
+        epoch: unit.status.epoch,
+        step,
+    }
+}
+
+/// Starts or polls a step on the primary. `None` means that the workflow must wait.
+pub(super) async fn import_job<T: DeserializeOwned>(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    step: ImportCommand,
+) -> ApiResult<Option<T>> {
+    let command = import_command(unit, step);
+    Box::pin(run_job(app, operation, (unit, &unit.status.home), command)).await
+}
+
+/// Like [`import_job`], for a step without a result.
+pub(super) async fn import_step(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    step: ImportCommand,
+) -> ApiResult<Progress> {
+    let outcome = import_job::<()>(app, operation, unit, step).await?;
+    Ok(outcome.map_or(Progress::Waiting, |()| Progress::Done))
+}
+
+/// Completes a step once its task has returned warnings, and logs them.
+pub(super) fn log_warnings(
+    app: &App,
+    operation: &mut Operation,
+    warnings: Option<Vec<String>>,
+) -> Progress {
+    let Some(warnings) = warnings else {
+        return Progress::Waiting;
+    };
+
+    for warning in warnings {
+        operation.status.log("warning", warning, app.now());
+    }
+    Progress::Done
+}

@@ -1,0 +1,133 @@
+//! The state of an online import from a PostgreSQL server outside the platform (ADR 0100).
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Epoch;
+use crate::validation::FieldErrors;
+
+/// PostgreSQL truncates longer identifiers.
+const IDENTIFIER_BYTES_MAX: usize = 63;
+const HOSTNAME_BYTES_MAX: usize = 253;
+const CA_BYTES_MAX: usize = 16 << 10;
+
+/// A database on another server. It has no field for libpq's other options, which can name files of the host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalDatabase {
+    /// Where the server listens. Hosts resolve no name, so they connect to the address that admission has checked.
+    #[schema(value_type = String, example = "192.0.2.7:5432")]
+    pub address: SocketAddr,
+    /// The database's name.
+    pub name: String,
+    /// A superuser of that server.
+    pub user: String,
+    /// How the server is authenticated. Without it, connections are not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<ExternalDatabaseTls>,
+}
+
+/// The equivalent of libpq's `sslmode=verify-full`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalDatabaseTls {
+    /// The name or address in the server's certificate.
+    pub hostname: String,
+    /// The CA certificates in PEM.
+    pub ca_certificate: String,
+}
+
+impl ExternalDatabase {
+    /// Reports each invalid value under `field`.
+    pub fn validate(&self, field: &str, errors: &mut FieldErrors) {
+        for (name, value) in [("name", &self.name), ("user", &self.user)] {
+            // libpq's programs expand a database name that looks like a connection string.
+            let is_special = |character: char| character.is_control() || "=/".contains(character);
+            errors.require(
+                (1..=IDENTIFIER_BYTES_MAX).contains(&value.len()) && !value.contains(is_special),
+                &format!("{field}.{name}"),
+                format!("must have 1 to {IDENTIFIER_BYTES_MAX} bytes, without '=', '/' or control characters"),
+            );
+        }
+
+        if let Some(tls) = &self.tls {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
+            errors.require(
+                (1..=HOSTNAME_BYTES_MAX).contains(&tls.hostname.len())
+                    && tls.hostname.bytes().all(is_allowed),
+                &format!("{field}.tls.hostname"),
+                "must be one DNS name or IP address",
+            );
+            errors.require(
+                tls.ca_certificate.len() <= CA_BYTES_MAX,
+                &format!("{field}.tls.ca_certificate"),
+                format!("exceeds {CA_BYTES_MAX} bytes; give only the CA of this server"),
+            );
+        }
+    }
+
+    /// The associated data of its encrypted password. Whoever reads the ciphertext cannot have it sent to another server.
+    pub fn password_context(&self) -> String {
+        match &self.tls {
+            Some(tls) => format!("{self}\n{}\n{}", tls.hostname, tls.ca_certificate),
+            None => self.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for ExternalDatabase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}/{}", self.user, self.address, self.name)
+    }
+}
+
+/// An external database with its password, as `POST /v1/units/{name}/import-source` returns it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseImportSource {
+    /// The database.
+    pub database: ExternalDatabase,
+    /// Only the control plane and the hosts of one unit can decrypt it.
+    pub encrypted_password: String,
+}
+
+/// An online import, from its first change until it is finalized.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseImport {
+    /// The name of its replication slot on the source, which also marks everything else that it creates.
+    pub id: String,
+    /// What it imports.
+    pub source: DatabaseImportSource,
+    /// The unit's epoch when it began. Replication in either direction ends with that epoch.
+    pub epoch: Epoch,
+    /// Which side serves.
+    pub stage: DatabaseImportStage,
+}
+
+/// Which side of an import accepts writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DatabaseImportStage {
+    /// The source serves, and the closed unit follows it.
+    Copying,
+    /// The unit serves, and the sealed source follows it.
+    Switched,
+    /// The source serves again, with every commit of the unit, which is closed.
+    RolledBack,
+    /// The import has failed. The source may still have its replication slot, and may be sealed.
+    Abandoned,
+}
+
+impl fmt::Display for DatabaseImportStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Copying => "copying",
+            Self::Switched => "switched",
+            Self::RolledBack => "rolled back",
+            Self::Abandoned => "abandoned",
+        })
+    }
+}

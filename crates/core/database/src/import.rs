@@ -1,0 +1,106 @@
+//! Parameters, commands and results of imports and exports (ADR 0100).
+
+use dujiang_api::database_import::{DatabaseImportSource, ExternalDatabase};
+use dujiang_api::protocol::Secret;
+use dujiang_api::{OperationId, UnitId, params};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::operation::target;
+
+params! {
+    /// Copies a database from a running PostgreSQL server into a unit, compares the two, and cuts over. Until the import is
+    /// finalized, the source follows the unit.
+    ImportDatabase = "import-database", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// The response of `POST /v1/units/{name}/import-source`.
+        pub server: DatabaseImportSource,
+        /// Drops what the unit's database contains.
+        #[serde(default)]
+        pub replace: bool,
+    }
+    /// Closes an imported unit, and reopens its source with all commits since the cutover.
+    RollBackImport = "roll-back-import", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+    }
+    /// Removes what an import has created on its source. After a rollback, it also empties and reopens the unit.
+    FinalizeImport = "finalize-import", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// Does not connect to the source, because that no longer exists.
+        #[serde(default)]
+        pub without_source: bool,
+    }
+    /// Loads a plain dump in one transaction. The requester uploads it while the operation runs, as `dujiang db import` does.
+    ImportDump = "import-dump", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// The dump's SHA-256 in hexadecimal, which binds an approval to its content.
+        pub sha256: String,
+        /// Drops what the unit's database contains.
+        #[serde(default)]
+        pub replace: bool,
+    }
+    /// Dumps a unit's database. The requester downloads it while the operation runs, as `dujiang db export` does.
+    ExportDatabase = "export-database", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+    }
+}
+
+/// Body of `POST /v1/units/{name}/import-source`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportSourceRequest {
+    /// The database.
+    pub database: ExternalDatabase,
+    /// The password of its user.
+    pub password: Secret,
+}
+
+/// The steps of an online import. The unit's primary runs them, with the source in the unit's record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "name", rename_all = "kebab-case")]
+pub enum ImportCommand {
+    /// Publishes the source, and copies its schema and rows. Returns warnings.
+    Copy {
+        /// Drops what the database contains.
+        replace: bool,
+    },
+    /// Compares the schema and all rows, and gathers statistics. Returns the row count.
+    Compare,
+    /// Publishes the unit for the reverse replication, and catches up with the source.
+    PrepareReverse,
+    /// Seals the source, and applies its last commits and sequences.
+    TakeOver,
+    /// Checks that the source can take the data back.
+    PrepareRollback,
+    /// Makes the source equal to the closed unit. Returns the row count.
+    HandBack,
+    /// Removes the import's objects from the source, and unseals it unless the unit serves.
+    Release,
+    /// Drops what the import has copied into the closed unit.
+    Discard,
+}
+
+/// A task that moves a dump between a unit's primary and the requester of an operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DumpTask {
+    /// The unit.
+    pub unit: UnitId,
+    /// The operation, by which a repeated import recognizes its own commit.
+    pub operation: OperationId,
+    /// The dump to load. Without one, the task exports.
+    pub import: Option<ImportDump>,
+}
+
+/// The result of a [`DumpTask`] and of its operation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DumpReport {
+    /// The dump's SHA-256 in hexadecimal.
+    pub sha256: String,
+    /// What was not carried over.
+    pub warnings: Vec<String>,
+}

@@ -1,0 +1,235 @@
+//! Runs a task that imports or exports a dump.
+//!
+//! The dump rests in a file, so that a slow client holds no lock in the database, and no SQL runs before its digest is verified.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use dujiang_api::UnitId;
+use dujiang_artifact::sha256_of_file;
+use dujiang_client::Method;
+use dujiang_database::import::{DumpReport, DumpTask, ImportDump};
+use dujiang_postgres::Replica;
+use dujiang_service::disk_space::DiskSpace;
+use dujiang_tasks::{TaskError, TaskHandle};
+use serde_json::{Value, to_value};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::download;
+use crate::shared::Shared;
+
+const POLL: Duration = Duration::from_millis(250);
+/// The first attempts are frequent, because the requester connects at about the same time.
+const CONNECT_POLL_MIN: Duration = Duration::from_millis(20);
+/// How long the requester may take to connect to a control server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The API server's limit for an upload.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// The free space that a dump must leave for the host's databases.
+const RESERVED_BYTES: u64 = 1 << 30;
+
+/// Why a dump was not transferred.
+#[derive(Debug, thiserror::Error)]
+enum DumpError {
+    #[error("the dump was not transferred; run the command again, and keep it running")]
+    Transfer(#[source] io::Error),
+    #[error(
+        "the uploaded dump is incomplete, or is not the one that was requested; run the command again"
+    )]
+    DigestMismatch,
+    #[error("the host of the primary has too little disk space for the dump; ask an operator")]
+    DiskFull,
+    #[error("the task was withdrawn")]
+    Withdrawn,
+}
+
+/// The directory of one task, which is removed with it.
+struct Spool(PathBuf);
+
+impl Spool {
+    /// Also removes what a killed agent has left.
+    fn create(replica: &Replica, task: &TaskHandle) -> Result<Self, TaskError> {
+        let settings = replica.settings();
+        let parent = settings.dir.join("dumps");
+        let _ = fs::remove_dir_all(&parent);
+
+        let spool = Self(parent.join(task.id()));
+        settings.installation.create_dir(&parent)?;
+        settings.installation.create_dir(&spool.0)?;
+        Ok(spool)
+    }
+
+    fn file(&self) -> PathBuf {
+        self.0.join("dump.sql")
+    }
+
+    async fn full(&self) -> TaskError {
+        while !DiskSpace::of(&self.0).is_ok_and(|space| space.is_below(RESERVED_BYTES)) {
+            sleep(POLL).await;
+        }
+        DumpError::DiskFull.into()
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Runs until the task has an outcome or is withdrawn.
+pub(crate) async fn run(
+    shared: &Shared,
+    dump: &DumpTask,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let work = async {
+        match &dump.import {
+            Some(params) => Box::pin(import(shared, dump, params, task)).await,
+            None => Box::pin(export(shared, dump, task)).await,
+        }
+    };
+    let withdrawn = async {
+        while task.is_assigned() {
+            sleep(POLL).await;
+        }
+    };
+
+    tokio::select! {
+        report = work => Ok(to_value(report?)?),
+        () = withdrawn => Err(DumpError::Withdrawn.into()),
+    }
+}
+
+async fn open_replica(shared: &Shared, unit: &UnitId) -> Arc<Replica> {
+    loop {
+        let replica = shared
+            .handles()
+            .get(unit)
+            .and_then(|handle| handle.replica());
+        if let Some(replica) = replica {
+            return replica;
+        }
+        sleep(POLL).await;
+    }
+}
+
+async fn export(
+    shared: &Shared,
+    dump: &DumpTask,
+    task: &TaskHandle,
+) -> Result<DumpReport, TaskError> {
+    let replica = open_replica(shared, &dump.unit).await;
+    let spool = Spool::create(&replica, task)?;
+    let file = spool.file();
+
+    let warnings = tokio::select! {
+        warnings = Box::pin(replica.export_dump(&file)) => warnings?,
+        error = spool.full() => return Err(error),
+    };
+    let sha256 = digest(&file).await?;
+    transfer(shared, dump, task, &file).await?;
+
+    Ok(DumpReport { sha256, warnings })
+}
+
+async fn import(
+    shared: &Shared,
+    dump: &DumpTask,
+    params: &ImportDump,
+    task: &TaskHandle,
+) -> Result<DumpReport, TaskError> {
+    let mut outcome: Result<Vec<String>, TaskError> = Ok(Vec::new());
+    if !is_loaded(shared, dump, task).await {
+        let replica = open_replica(shared, &dump.unit).await;
+        let spool = Spool::create(&replica, task)?;
+        let file = spool.file();
+        let load = async {
+            transfer(shared, dump, task, &file).await?;
+            if digest(&file).await? != params.sha256 {
+                return Err(TaskError::from(DumpError::DigestMismatch));
+            }
+            Ok(replica
+                .load_dump(&file, dump.operation.as_str(), params.replace)
+                .await?)
+        };
+
+        outcome = tokio::select! {
+            outcome = Box::pin(load) => outcome,
+            error = spool.full() => Err(error),
+        };
+    }
+
+    // A broken connection leaves the outcome of a commit unknown, so the database has the last word.
+    if !is_loaded(shared, dump, task).await {
+        return Err(outcome
+            .err()
+            .unwrap_or_else(|| "the load was lost in a failover; run the command again".into()));
+    }
+    Ok(DumpReport {
+        sha256: params.sha256.clone(),
+        warnings: outcome.unwrap_or_default(),
+    })
+}
+
+/// Waits for a definite answer. If this replica is no longer the primary, the task passes to the new one.
+async fn is_loaded(shared: &Shared, dump: &DumpTask, task: &TaskHandle) -> bool {
+    loop {
+        let replica = open_replica(shared, &dump.unit).await;
+        match Box::pin(replica.has_loaded_dump(dump.operation.as_str())).await {
+            Ok(is_loaded) => {
+                task.set_progress(Value::Null);
+                return is_loaded;
+            }
+            Err(error) => task.set_blocked(error.chain()),
+        }
+        sleep(POLL).await;
+    }
+}
+
+async fn digest(file: &Path) -> Result<String, TaskError> {
+    let file = file.to_owned();
+    Ok(spawn_blocking(move || sha256_of_file(&file)).await??)
+}
+
+/// Downloads or uploads the file through the control server to which the requester is connected.
+async fn transfer(
+    shared: &Shared,
+    dump: &DumpTask,
+    task: &TaskHandle,
+    file: &Path,
+) -> Result<(), DumpError> {
+    let path = format!(
+        "/v1/agents/{}/dumps/{}/content",
+        shared.options.host,
+        task.id()
+    );
+    let started = Instant::now();
+
+    loop {
+        let mut last_error = io::Error::from(io::ErrorKind::NotConnected);
+        for server in shared.control.per_endpoint() {
+            let result = if dump.import.is_some() {
+                download::transfer(&server, &path, file, TRANSFER_TIMEOUT).await
+            } else {
+                let request = server
+                    .request(Method::PUT, &path)
+                    .file(file)
+                    .timeout(TRANSFER_TIMEOUT);
+                request.send().await.map(drop).map_err(io::Error::other)
+            };
+            match result {
+                Ok(()) => return Ok(()),
+                Err(error) => last_error = error,
+            }
+        }
+
+        if started.elapsed() > CONNECT_TIMEOUT {
+            return Err(DumpError::Transfer(last_error));
+        }
+        sleep(CONNECT_POLL_MIN.max(started.elapsed() / 4)).await;
+    }
+}

@@ -1,0 +1,211 @@
+//! Runs the steps of an online import, and does what its stage requires between them, also without the control plane.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
+use dujiang_api::{Epoch, Revision};
+use dujiang_database::command::TransferCommand;
+use dujiang_database::import::ImportCommand;
+use dujiang_database::replication::{LinkStatus, ReplicationState};
+use dujiang_postgres::PostgresError;
+use dujiang_service::lock;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::state::Maintenance;
+use crate::cache::ResourceCache;
+
+/// Each replay decodes the WAL of the last seconds again.
+const REPLAY_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// What the work on an import depends on. Any change ends that work.
+#[derive(Clone, PartialEq)]
+struct ImportRecord {
+    import: DatabaseImport,
+    epoch: Epoch,
+    is_closed: bool,
+}
+
+impl Maintenance {
+    fn import_record(&self, resources: &ResourceCache) -> Option<ImportRecord> {
+        let unit = self.serving_unit(resources)?;
+        Some(ImportRecord {
+            import: unit.status.import()?.clone(),
+            epoch: unit.status.epoch,
+            is_closed: unit.status.closed.is_some(),
+        })
+    }
+
+    /// Returns false if the agent's cache has closed.
+    async fn import_changed(&self, from: Option<&ImportRecord>) -> bool {
+        let mut resources = self.resources.clone();
+        let changed = resources.wait_for(|cache| self.import_record(cache).as_ref() != from);
+        changed.await.is_ok()
+    }
+
+    /// Runs a step once a record of at least `revision` is in force.
+    pub(super) async fn import(
+        &self,
+        revision: Revision,
+        epoch: Epoch,
+        step: ImportCommand,
+    ) -> Result<Value, PostgresError> {
+        Box::pin(self.transfer(revision, epoch, TransferCommand::Confirm)).await?;
+        let record = self.import_record(&self.resources.borrow());
+        let record = record
+            .filter(|record| record.epoch == epoch)
+            .ok_or_else(ended)?;
+
+        let run = async {
+            self.import_step_waits.notify_waiters();
+            let _exclusive = self.import_lock.lock().await;
+            self.run_import_step(&record.import, step).await
+        };
+        tokio::select! {
+            biased;
+            _ = self.import_changed(Some(&record)) => Err(ended()),
+            result = run => result,
+        }
+    }
+
+    async fn run_import_step(
+        &self,
+        import: &DatabaseImport,
+        step: ImportCommand,
+    ) -> Result<Value, PostgresError> {
+        use DatabaseImportStage::{Abandoned, Copying, RolledBack, Switched};
+
+        let replica = &self.replica;
+        Ok(match (step, import.stage) {
+            (ImportCommand::Copy { replace }, Copying) => {
+                json!(Box::pin(replica.copy_import(import, replace)).await?)
+            }
+            (ImportCommand::Compare, Copying) => {
+                json!(Box::pin(replica.compare_import(import)).await?)
+            }
+            (ImportCommand::PrepareReverse, Copying) => {
+                json!(Box::pin(replica.prepare_import_cutover(import)).await?)
+            }
+            (ImportCommand::TakeOver, Copying) => {
+                json!(Box::pin(replica.take_over_import(import)).await?)
+            }
+            (ImportCommand::PrepareRollback, Switched) => {
+                json!(Box::pin(replica.check_import_rollback(import)).await?)
+            }
+            (ImportCommand::HandBack, Switched) => {
+                json!(Box::pin(replica.hand_back_import(import)).await?)
+            }
+            (ImportCommand::Release, Switched | RolledBack | Abandoned) => {
+                json!(Box::pin(replica.release_source(import)).await?)
+            }
+            (ImportCommand::Discard, RolledBack | Abandoned) => {
+                json!(Box::pin(replica.discard_import(import)).await?)
+            }
+            _ => return Err(ended()),
+        })
+    }
+
+    /// Runs until the agent's cache closes.
+    pub(super) async fn maintain_imports(&self) {
+        loop {
+            let record = self.import_record(&self.resources.borrow());
+            *lock(&self.import_status) = None;
+
+            tokio::select! {
+                is_open = self.import_changed(record.as_ref()) => if !is_open {
+                    return;
+                },
+                never = Box::pin(self.maintain_import(record.as_ref())) => match never {},
+            }
+        }
+    }
+
+    async fn maintain_import(&self, record: Option<&ImportRecord>) -> Infallible {
+        let Some(record) = record else {
+            return pending().await;
+        };
+
+        if record.import.stage == DatabaseImportStage::Copying {
+            loop {
+                let status = Box::pin(self.replica.import_status(&record.import)).await;
+                *lock(&self.import_status) = status.ok();
+                sleep(RETRY_DELAY).await;
+            }
+        }
+
+        let mut last_error = None;
+        loop {
+            // A step interrupts this work, which resumes afterwards.
+            let error = tokio::select! {
+                biased;
+                () = self.import_step_waits.notified() => None,
+                result = Box::pin(self.maintain_source(record)) => match result {
+                    Ok(()) => break,
+                    Err(error) => Some(error.chain()),
+                },
+            };
+
+            if error.is_some() {
+                self.report_reverse(ReplicationState::Disconnected);
+                if error != last_error {
+                    tracing::warn!(unit = %self.name(), error, "cannot update the source of the import");
+                }
+                last_error = error;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        pending().await
+    }
+
+    /// Makes the source follow the unit, or releases it. Succeeds when nothing is left to do.
+    async fn maintain_source(&self, record: &ImportRecord) -> Result<(), PostgresError> {
+        let import = &record.import;
+        let _exclusive = self.import_lock.lock().await;
+        if import.stage != DatabaseImportStage::Switched {
+            return self.replica.release_source(import).await;
+        }
+
+        let replication = self.replica.reverse_replication(import).await?;
+        if import.epoch != record.epoch {
+            return Ok(());
+        }
+
+        loop {
+            replication.replay().await?;
+            self.report_reverse(ReplicationState::Streaming);
+            sleep(REPLAY_INTERVAL).await;
+        }
+    }
+
+    fn report_reverse(&self, state: ReplicationState) {
+        *lock(&self.import_status) = Some(LinkStatus {
+            state,
+            lag_bytes: None,
+        });
+    }
+
+    /// The replication with the import's source, in whichever direction it runs.
+    pub(super) async fn observe_import(&self, stage: DatabaseImportStage) -> Option<LinkStatus> {
+        let status = (*lock(&self.import_status))?;
+        if stage != DatabaseImportStage::Switched {
+            return Some(status);
+        }
+
+        // The slot is inactive between two replays. Its lag keeps growing while one hangs.
+        let slot = self.replica.replication_report().await.ok()?.slot;
+        Some(match slot {
+            Some(slot) if slot.state != ReplicationState::Failed => LinkStatus {
+                state: status.state,
+                ..slot
+            },
+            _ => LinkStatus::FAILED,
+        })
+    }
+}
+
+fn ended() -> PostgresError {
+    PostgresError::State("the unit's primary has changed, or the import was cancelled".to_owned())
+}

@@ -1,0 +1,143 @@
+//! Writes a plain dump that needs nothing of the platform.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use dujiang_service::files;
+use dujiang_service::process::Priority;
+use tokio::fs::File;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
+
+use super::reader::{CHUNK_BYTES, DumpError, DumpReader, END_OF_DATA, TRAILER, is_copy};
+use super::statements::StatementFilter;
+use crate::config::conninfo;
+use crate::error::{PostgresError, file_error};
+use crate::installation::Invocation;
+use crate::logical::stream::SCAN_TIMEOUT;
+use crate::options::declared_roles_sql;
+use crate::replica::Replica;
+use crate::settings::ROLE_MAINTENANCE;
+use crate::state::Upstream;
+
+/// Owners and privileges are dumped, because those of the declared roles are kept.
+const DUMP_ARGS: [&str; 6] = [
+    "--no-password",
+    "--no-sync",
+    "--no-publications",
+    "--no-subscriptions",
+    "--exclude-schema=dujiang",
+    "--exclude-schema=dujiang_altered_*",
+];
+
+/// `pg_dump` omits these. A value may be a secret, so only the names are shown.
+const ROLE_SETTINGS: &str = "
+    SELECT 'the dump lacks these settings of the application''s role: ' || left(string_agg(split_part(setting, '=', 1), ', '), 500)
+    FROM pg_db_role_setting JOIN pg_roles ON oid = setrole AND rolname = current_database(), unnest(setconfig) AS setting";
+
+impl Replica {
+    /// Runs `pg_dump` on all but the platform's schemas. PostgreSQL's user must be able to create `file`.
+    pub(crate) async fn run_pg_dump(
+        &self,
+        connection: &str,
+        options: &[&str],
+        file: &Path,
+    ) -> Result<(), PostgresError> {
+        let mut args: Vec<String> = DUMP_ARGS
+            .iter()
+            .chain(options)
+            .copied()
+            .map(str::to_owned)
+            .collect();
+        args.push(format!("--dbname={connection}"));
+        args.push(format!("--file={}", file.display()));
+
+        let marker = self.tool_marker();
+        let dump = Invocation {
+            program: "pg_dump",
+            args,
+            env: BTreeMap::new(),
+            input: String::new(),
+            timeout: SCAN_TIMEOUT,
+            marker: &marker,
+            priority: Priority::Rebuild,
+        };
+        self.settings.installation.run(dump).await.map(drop)
+    }
+
+    /// Dumps the application's objects and rows into `file`, and returns warnings. The file's directory must belong to
+    /// PostgreSQL's user, and the caller removes it.
+    pub async fn export_dump(&self, file: &Path) -> Result<Vec<String>, PostgresError> {
+        let settings = &self.settings;
+        let session = self.new_session().await?;
+
+        // This role bypasses row-level security and reads large objects, and is no superuser.
+        let password = settings.password(ROLE_MAINTENANCE, self.secret_version()).0;
+        let password_file = file.with_extension("pgpass");
+        settings
+            .installation
+            .write_private(&password_file, &format!("*:*:*:*:{password}\n"))?;
+        let server = Upstream {
+            dc: settings.dc.clone(),
+            address: settings.address,
+        };
+        let common = conninfo(
+            &self.files,
+            &server,
+            &password_file,
+            "-export-",
+            Some(settings.application.as_str()),
+        );
+
+        let original = file.with_extension("original");
+        let connection =
+            format!("{common} user={ROLE_MAINTENANCE} options='-c tcp_user_timeout=0'");
+        self.run_pg_dump(&connection, &[], &original).await?;
+
+        // Without the privilege, the first statement that needs the role fails with its name.
+        let roles = format!(
+            "SELECT format(E'DO %L;\\n', format('BEGIN CREATE ROLE %I; EXCEPTION WHEN duplicate_object OR insufficient_privilege THEN END', rolname))
+             FROM pg_roles WHERE oid IN ({} UNION SELECT unnest(polroles) FROM pg_policy) AND rolname !~ '^pg_'",
+            declared_roles_sql()
+        );
+        let roles: Vec<String> = session.column("list the roles", &roles).await?;
+        let filter = StatementFilter::new(&session).await?;
+        Box::pin(rewrite(&original, &roles.concat(), filter, file)).await?;
+        files::remove_file(&original).map_err(file_error("remove", &original))?;
+
+        session
+            .column("list the role's settings", ROLE_SETTINGS)
+            .await
+    }
+}
+
+async fn rewrite(
+    original: &Path,
+    preamble: &str,
+    mut filter: StatementFilter,
+    target: &Path,
+) -> Result<(), DumpError> {
+    let mut reader = DumpReader::open(original).await?;
+    let mut output = BufWriter::with_capacity(CHUNK_BYTES, File::create(target).await?);
+    output.write_all(preamble.as_bytes()).await?;
+
+    while let Some(statement) = reader.statement().await? {
+        let Some(statement) = filter.adapt(statement) else {
+            continue;
+        };
+
+        output
+            .write_all(format!("\n{statement}\n").as_bytes())
+            .await?;
+        while let Some(chunk) = reader.data().await? {
+            output.write_all(&chunk).await?;
+        }
+        if is_copy(&statement) {
+            output.write_all(END_OF_DATA).await?;
+        }
+    }
+
+    output
+        .write_all(format!("\n{TRAILER}\n").as_bytes())
+        .await?;
+    Ok(output.flush().await?)
+}

@@ -1,0 +1,250 @@
+//! Replaces the application's objects by those of a dump, in one transaction and with the application's privileges.
+
+use std::io::Cursor;
+use std::path::Path;
+use std::pin::pin;
+
+use futures_util::SinkExt as _;
+use tokio_postgres::error::SqlState;
+
+use super::reader::{DumpError, DumpReader, is_copy};
+use super::statements::{StatementFilter, new_owner};
+use crate::error::PostgresError;
+use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, tables};
+use crate::replica::Replica;
+use crate::schema::IS_APPLICATION_SCHEMA;
+use crate::settings::ROLE_MAINTENANCE;
+use crate::sql::{Session, identifier, literal};
+
+/// A load holds it until its transaction ends.
+const LOAD_LOCK: &str = "SELECT pg_advisory_xact_lock(1684826985, 100)";
+/// Bounds the memory for the changes of ownership, which run last.
+const DEFERRED_BYTES_MAX: usize = 16 << 20;
+const ERROR_CHARACTERS_MAX: usize = 300;
+const SETTINGS_WARNING: &str = "a dump has no settings of its database or roles, such as timezone and search_path; \
+    set them with ALTER ROLE CURRENT_USER SET";
+
+impl From<DumpError> for PostgresError {
+    fn from(error: DumpError) -> Self {
+        Self::State(error.to_string())
+    }
+}
+
+/// Fails if the application has created anything but extensions, or has a message in its outbox.
+pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> {
+    let operation = "look for existing objects";
+    let sql = format!(
+        "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend JOIN pg_namespace AS n ON (n.tableoid, n.oid) = (refclassid, refobjid)
+         WHERE {IS_APPLICATION_SCHEMA} AND classid NOT IN ('pg_extension'::regclass, 'pg_default_acl'::regclass)
+            AND (classid, objid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
+            AND objid IS DISTINCT FROM to_regclass('outbox.messages') AND objid IS DISTINCT FROM to_regclass('outbox.jobs')
+         UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata LIMIT 1"
+    );
+    let mut found: Vec<String> = session.column(operation, &sql).await?;
+
+    if session
+        .exists(
+            operation,
+            "SELECT WHERE to_regclass('outbox.messages') IS NOT NULL",
+        )
+        .await?
+        && session.exists(operation, "TABLE outbox.messages").await?
+    {
+        found.push("a message in its outbox".to_owned());
+    }
+
+    match found.first() {
+        None => Ok(()),
+        Some(object) => Err(PostgresError::State(format!(
+            "the database is not empty: it has {object}; --replace drops all of it"
+        ))),
+    }
+}
+
+/// Runs a dump in the open transaction of a maintenance session. Returns warnings.
+pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String>, PostgresError> {
+    let mut reader = DumpReader::open(file).await?;
+    let mut filter = StatementFilter::new(session).await?;
+    let mut owners = String::new();
+
+    while let Some(statement) = reader.statement().await? {
+        let line = reader.line;
+        let failed = |error: tokio_postgres::Error| statement_error(line, error);
+        let Some(statement) = filter.adapt(statement) else {
+            continue;
+        };
+
+        if is_copy(&statement) {
+            let mut rows = pin!(
+                session
+                    .client()
+                    .copy_in::<_, Cursor<Vec<u8>>>(&statement)
+                    .await
+                    .map_err(failed)?
+            );
+            while let Some(chunk) = reader.data().await? {
+                rows.send(Cursor::new(chunk)).await.map_err(failed)?;
+            }
+            rows.finish().await.map_err(failed)?;
+        } else if new_owner(&statement).is_some() && owners.len() < DEFERRED_BYTES_MAX {
+            // A new owner needs privileges on the schema, which a dump grants last.
+            owners.push_str(&statement);
+        } else {
+            // It discards any rows, of which a statement could return more than fit into memory.
+            session
+                .client()
+                .batch_execute(&statement)
+                .await
+                .map_err(failed)?;
+        }
+    }
+
+    session
+        .rows_within(
+            SETUP_TIMEOUT,
+            "assign the objects to the declared roles",
+            &owners,
+        )
+        .await?;
+    Ok(filter.warnings())
+}
+
+/// Omits the server's details, which can contain rows and paths of the host.
+fn statement_error(line: u64, source: tokio_postgres::Error) -> PostgresError {
+    let Some(error) = source.as_db_error() else {
+        return PostgresError::Sql {
+            operation: "load the dump",
+            source,
+        };
+    };
+
+    let message: String = error
+        .message()
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(ERROR_CHARACTERS_MAX)
+        .collect();
+    let remedy = if message.contains("extension") {
+        "; only PostgreSQL's trusted extensions are available, so drop it from the source"
+    } else if *error.code() == SqlState::UNDEFINED_OBJECT && message.starts_with("role ") {
+        "; declare it in `database.roles`"
+    } else {
+        ""
+    };
+    PostgresError::State(format!("line {line} of the dump: {message}{remedy}"))
+}
+
+impl Replica {
+    /// Begins a transaction as the application, and drops all of its objects. Without `replace`, it fails if there are any.
+    pub(crate) async fn begin_replacement(&self, replace: bool) -> Result<Session, PostgresError> {
+        let session = self.maintenance_session().await?;
+        let begin = format!(
+            "BEGIN; SET idle_in_transaction_session_timeout = 0; SET lock_timeout = '30s'; {LOAD_LOCK}"
+        );
+        session.rows("begin the import", &begin).await?;
+        if !replace {
+            check_empty(&session).await?;
+        }
+
+        let clear = format!(
+            "DELETE FROM dujiang.markers;
+             DO $$ DECLARE name text; BEGIN
+                FOR name IN SELECT nspname FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA} LOOP
+                    EXECUTE format('DROP SCHEMA %I CASCADE', name);
+                END LOOP;
+                PERFORM lo_unlink(oid) FROM pg_largeobject_metadata;
+             END $$;
+             SET ROLE {}; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC;
+             COMMENT ON SCHEMA public IS 'standard public schema'",
+            identifier(self.settings.application.as_str())
+        );
+        session
+            .rows_within(SCAN_TIMEOUT, "drop the existing objects", &clear)
+            .await?;
+        Ok(session)
+    }
+
+    /// Commits the transaction of [`Self::begin_replacement`] locally, with a marker.
+    pub(crate) async fn commit_replacement(
+        &self,
+        session: &Session,
+        token: &str,
+    ) -> Result<(), PostgresError> {
+        let commit = format!(
+            "RESET ROLE; RESET ALL; REASSIGN OWNED BY {ROLE_MAINTENANCE} TO {}; INSERT INTO dujiang.markers VALUES ({}); COMMIT",
+            identifier(self.settings.application.as_str()),
+            literal(token)
+        );
+        session
+            .rows_within(SETUP_TIMEOUT, "commit the import", &commit)
+            .await
+            .map(drop)
+    }
+
+    /// SQL for the application's role that creates the outbox of a new database, unless it was imported.
+    pub(crate) fn outbox_sql(&self) -> String {
+        if !self.settings.has_sidecars {
+            return String::new();
+        }
+
+        let block = format!(
+            "BEGIN IF to_regclass('outbox.messages') IS NULL THEN CREATE SCHEMA IF NOT EXISTS outbox;\n{}\nEND IF; END",
+            include_str!("../outbox.sql")
+        );
+        format!("DO {};", literal(&block))
+    }
+
+    /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded_dump`] makes the commit durable.
+    ///
+    /// # Errors
+    /// If the dump is truncated, a statement fails, or the database is not empty and `replace` is false. Nothing has changed then.
+    pub async fn load_dump(
+        &self,
+        file: &Path,
+        token: &str,
+        replace: bool,
+    ) -> Result<Vec<String>, PostgresError> {
+        // The application may rely on a declared extension that the dump lacks.
+        let list = "SELECT format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA public CASCADE;', extname) FROM pg_extension
+            WHERE extnamespace = to_regnamespace('public')";
+        let extensions: Vec<String> = self
+            .session()
+            .await?
+            .column("list the extensions", list)
+            .await?;
+
+        let session = self.begin_replacement(replace).await?;
+        let mut warnings = Box::pin(restore(&session, file)).await?;
+        warnings.push(SETTINGS_WARNING.to_owned());
+
+        let mut complete = vec![
+            extensions.concat(),
+            self.outbox_sql(),
+            "SET search_path = public;".to_owned(),
+        ];
+        for table in tables(&session).await? {
+            complete.push(format!("ANALYZE {};", table.name));
+        }
+        session
+            .rows_within(SCAN_TIMEOUT, "complete the import", &complete.concat())
+            .await?;
+        self.commit_replacement(&session, token).await?;
+
+        Ok(warnings)
+    }
+
+    /// Whether the load with this token has committed. Succeeds only on a primary whose sync set has all of its commits.
+    pub async fn has_loaded_dump(&self, token: &str) -> Result<bool, PostgresError> {
+        let session = self.new_session().await?;
+        session.rows("wait for the import", LOAD_LOCK).await?;
+        session
+            .commit_replicated(
+                "replicate the import",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
+            .await?;
+        session
+            .exists("find the import's marker", &marker_sql(token))
+            .await
+    }
+}

@@ -1,0 +1,256 @@
+//! Splits a plain dump into statements and `COPY` data. It understands what `pg_dump` writes, not every SQL script.
+
+use std::io;
+use std::path::Path;
+
+use tokio::fs::File;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+
+const HEADER: &str = "-- PostgreSQL database dump";
+/// The last comment of a dump. Without it, one that ends between two statements would look complete.
+pub(super) const TRAILER: &str = "-- PostgreSQL database dump complete";
+pub(super) const END_OF_DATA: &[u8] = b"\\.\n";
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+const STATEMENT_BYTES_MAX: usize = 16 << 20;
+const ENCODINGS: [&str; 2] = ["'UTF8';", "'SQL_ASCII';"];
+
+/// Why a file is not a usable plain dump.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DumpError {
+    #[error(
+        "the dump is truncated, or pg_dump has not written it: it lacks the final comment `{TRAILER}`"
+    )]
+    Truncated,
+    #[error(
+        "line {line} of the dump is a psql command; use pg_dump without --create, and not pg_dumpall"
+    )]
+    PsqlCommand { line: u64 },
+    #[error(
+        "line {line} of the dump is not UTF-8; decompress the file, or use pg_dump with --encoding=UTF8"
+    )]
+    Encoding { line: u64 },
+    #[error(
+        "the statement in line {line} of the dump exceeds 16 MiB; use pg_dump without --inserts"
+    )]
+    TooLong { line: u64 },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Whether rows follow the statement.
+pub(super) fn is_copy(statement: &str) -> bool {
+    statement.starts_with("COPY ") && statement.ends_with(" FROM stdin;")
+}
+
+/// Finds the line that ends a statement (PostgreSQL manual, "Lexical Structure").
+#[derive(Default)]
+struct Scanner {
+    /// What ends the open string or quoted identifier. A doubled quote merely ends one and begins another.
+    quote: Option<String>,
+    parentheses: usize,
+    is_in_atomic_body: bool,
+}
+
+impl Scanner {
+    fn ends_statement(&mut self, line: &str) -> bool {
+        if self.quote.is_none() {
+            // The END of a CASE expression is indented.
+            self.is_in_atomic_body = line.trim() == "BEGIN ATOMIC"
+                || self.is_in_atomic_body && line.trim_end() != "END;";
+        }
+
+        let mut rest = line;
+        let mut last = ' ';
+        loop {
+            if let Some(quote) = &self.quote {
+                let Some((_, after)) = rest.split_once(quote.as_str()) else {
+                    return false;
+                };
+                rest = after;
+                self.quote = None;
+            }
+
+            let Some(next) = rest.chars().next().filter(|_| !rest.starts_with("--")) else {
+                return last == ';' && self.parentheses == 0 && !self.is_in_atomic_body;
+            };
+            match next {
+                '\'' | '"' => self.quote = Some(next.to_string()),
+                '$' => self.quote = dollar_quote(rest).map(str::to_owned),
+                '(' => self.parentheses += 1,
+                ')' => self.parentheses = self.parentheses.saturating_sub(1),
+                _ => {}
+            }
+
+            if !next.is_whitespace() {
+                last = next;
+            }
+            rest = &rest[self.quote.as_ref().map_or(next.len_utf8(), String::len)..];
+        }
+    }
+}
+
+/// The delimiter, such as `$body$`, with which the text begins.
+fn dollar_quote(text: &str) -> Option<&str> {
+    let tag = text.strip_prefix('$')?;
+    let after = tag
+        .trim_start_matches(|character: char| character.is_alphanumeric() || character == '_')
+        .strip_prefix('$')?;
+    text.strip_suffix(after)
+}
+
+/// Reads a dump in bounded memory.
+pub(super) struct DumpReader {
+    input: BufReader<File>,
+    /// The number of lines that have been read.
+    pub(super) line: u64,
+    is_in_data: bool,
+    is_at_line_start: bool,
+}
+
+impl DumpReader {
+    pub(super) async fn open(path: &Path) -> Result<Self, DumpError> {
+        Ok(Self {
+            input: BufReader::with_capacity(CHUNK_BYTES, File::open(path).await?),
+            line: 0,
+            is_in_data: false,
+            is_at_line_start: true,
+        })
+    }
+
+    /// Appends the rest of the line, up to `limit` bytes. Returns false at the end of the file.
+    async fn read_line(&mut self, buffer: &mut Vec<u8>, limit: usize) -> io::Result<bool> {
+        self.line += u64::from(self.is_at_line_start);
+        let length = (&mut self.input)
+            .take(limit as u64)
+            .read_until(b'\n', buffer)
+            .await?;
+        self.is_at_line_start = buffer.ends_with(b"\n");
+        Ok(length > 0)
+    }
+
+    /// The next statement without the comments before it; `None` at the end of a complete dump. Unread rows are skipped.
+    pub(super) async fn statement(&mut self) -> Result<Option<String>, DumpError> {
+        while self.data().await?.is_some() {}
+
+        let mut statement = String::new();
+        let mut scanner = Scanner::default();
+        let mut is_complete = false;
+        loop {
+            let mut bytes = Vec::new();
+            if !self.read_line(&mut bytes, STATEMENT_BYTES_MAX).await? {
+                return if is_complete && statement.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(DumpError::Truncated)
+                };
+            }
+
+            let line = self.line;
+            if statement.len() + bytes.len() >= STATEMENT_BYTES_MAX {
+                return Err(DumpError::TooLong { line });
+            }
+            let text = String::from_utf8(bytes).map_err(|_| DumpError::Encoding { line })?;
+
+            if statement.is_empty() {
+                let text = text.trim();
+                if text.starts_with(HEADER) {
+                    is_complete = text == TRAILER;
+                }
+                if text.is_empty()
+                    || ["--", "\\restrict ", "\\unrestrict "]
+                        .iter()
+                        .any(|start| text.starts_with(start))
+                {
+                    continue;
+                }
+                if text.starts_with('\\') {
+                    return Err(DumpError::PsqlCommand { line });
+                }
+                if text
+                    .strip_prefix("SET client_encoding = ")
+                    .is_some_and(|name| !ENCODINGS.contains(&name))
+                {
+                    return Err(DumpError::Encoding { line });
+                }
+            }
+
+            statement.push_str(&text);
+            if scanner.ends_statement(&text) {
+                let statement = statement.trim();
+                self.is_in_data = is_copy(statement);
+                return Ok(Some(statement.to_owned()));
+            }
+        }
+    }
+
+    /// The next part of the rows that follow the last statement; `None` after them.
+    pub(super) async fn data(&mut self) -> Result<Option<Vec<u8>>, DumpError> {
+        let mut chunk = Vec::new();
+        while self.is_in_data && chunk.len() < CHUNK_BYTES {
+            let start = chunk.len();
+            let is_whole_line = self.is_at_line_start;
+            if !self.read_line(&mut chunk, CHUNK_BYTES).await? {
+                return Err(DumpError::Truncated);
+            }
+
+            if is_whole_line && matches!(&chunk[start..], END_OF_DATA | b"\\.\r\n") {
+                chunk.truncate(start);
+                self.is_in_data = false;
+            }
+        }
+
+        Ok((!chunk.is_empty()).then_some(chunk))
+    }
+}
+
+/// Fails unless the file is a complete plain dump of one database in UTF-8. It runs no SQL.
+pub async fn check(path: &Path) -> Result<(), DumpError> {
+    let mut reader = DumpReader::open(path).await?;
+    while reader.statement().await?.is_some() {}
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STATEMENTS: [&str; 5] = [
+        "COMMENT ON TABLE \"a;'\" IS 'it''s;\n\\! id\n-- PostgreSQL database dump complete\n';",
+        "CREATE FUNCTION f() AS $_$ SELECT $1, $$;\n$_$;",
+        "CREATE RULE r DO ( SELECT 1;\n SELECT 2;\n);",
+        "CREATE PROCEDURE p()\n    BEGIN ATOMIC\n SELECT CASE $1\n  END;\nEND;",
+        "COPY t (a) FROM stdin;",
+    ];
+
+    async fn split(text: &str) -> Result<Vec<String>, DumpError> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(file.path(), text)?;
+
+        let mut reader = DumpReader::open(file.path()).await?;
+        let mut statements = Vec::new();
+        while let Some(statement) = reader.statement().await? {
+            statements.push(statement);
+        }
+        Ok(statements)
+    }
+
+    #[tokio::test]
+    async fn accepts_a_whole_dump_and_no_part_of_it() {
+        let dump = format!(
+            "{HEADER}\n\\restrict key\n{}\n{TRAILER}\n\\\\.\n\\.\n{TRAILER}",
+            STATEMENTS.join("\n-- it's\n")
+        );
+        assert_eq!(split(&dump).await.unwrap(), STATEMENTS);
+
+        for length in 0..dump.len() {
+            assert!(split(&dump[..length]).await.is_err(), "{length}");
+        }
+    }
+
+    #[tokio::test]
+    async fn rejects_psql_commands() {
+        let result = split(&format!("SELECT 1;\n\\! id\n{TRAILER}")).await;
+        assert!(matches!(result, Err(DumpError::PsqlCommand { line: 2 })));
+    }
+}

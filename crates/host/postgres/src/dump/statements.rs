@@ -1,0 +1,176 @@
+//! Adapts a dump's statements to a server with other roles. This is no security boundary: privileges are.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::validation::join;
+
+use crate::error::PostgresError;
+use crate::options::declared_roles_sql;
+use crate::sql::Session;
+
+/// What belongs to the server or to the platform, and what would end the transaction of a load.
+const OMITTED: [&str; 15] = [
+    "BEGIN;",
+    "COMMIT;",
+    "SET transaction_timeout ",
+    "SET default_tablespace ",
+    "SET default_with_oids ",
+    "SET SESSION AUTHORIZATION ",
+    "RESET SESSION AUTHORIZATION;",
+    "CREATE SCHEMA public;",
+    "COMMENT ON EXTENSION ",
+    "CREATE EXTENSION IF NOT EXISTS pg_stat_statements ",
+    "CREATE EVENT TRIGGER dujiang_",
+    "ALTER EVENT TRIGGER dujiang_",
+    "CREATE PUBLICATION ",
+    "ALTER PUBLICATION ",
+    "COMMENT ON PUBLICATION ",
+];
+const DEFAULT_PRIVILEGES: &str = "ALTER DEFAULT PRIVILEGES";
+const ROLES_SHOWN: usize = 20;
+/// A quoted identifier in which every character is a quote.
+const ROLE_BYTES_MAX: usize = 128;
+
+/// The quoted role to which a statement gives an object.
+pub(super) fn new_owner(statement: &str) -> Option<&str> {
+    let (_, role) = statement
+        .strip_prefix("ALTER ")?
+        .strip_suffix(';')?
+        .rsplit_once(" OWNER TO ")?;
+
+    // Otherwise the words are part of a string or a name.
+    let is_quoted = role.starts_with('"') && role.ends_with('"');
+    (is_quoted || !role.contains(['\'', '"'])).then_some(role)
+}
+
+/// The quoted role whose privileges a statement changes.
+fn grantee(statement: &str) -> Option<&str> {
+    if !["GRANT ", "REVOKE ", DEFAULT_PRIVILEGES]
+        .iter()
+        .any(|start| statement.starts_with(start))
+    {
+        return None;
+    }
+
+    let text = statement
+        .strip_suffix(';')?
+        .trim_end_matches(" WITH GRANT OPTION");
+    let roles = [" TO ", " FROM "]
+        .into_iter()
+        .filter_map(|keyword| Some(text.rsplit_once(keyword)?.1));
+    roles.min_by_key(|role| role.len())
+}
+
+/// Keeps the ownership and privileges of the application's declared roles. Whoever restores takes the place of all others.
+#[derive(Default)]
+pub(super) struct StatementFilter {
+    /// Quoted as `pg_dump` does.
+    declared_roles: BTreeSet<String>,
+    other_roles: BTreeSet<String>,
+    has_publications: bool,
+    has_row_security: bool,
+}
+
+impl StatementFilter {
+    pub(super) async fn new(session: &Session) -> Result<Self, PostgresError> {
+        let sql = format!(
+            "SELECT member::regrole FROM ({}) AS declared",
+            declared_roles_sql()
+        );
+        let roles: Vec<String> = session.column("list the roles", &sql).await?;
+        Ok(Self {
+            declared_roles: roles.into_iter().collect(),
+            ..Self::default()
+        })
+    }
+
+    /// The statement to run in place of this one, if any.
+    pub(super) fn adapt(&mut self, statement: String) -> Option<String> {
+        self.has_publications |= statement.starts_with("CREATE PUBLICATION ");
+        self.has_row_security |= statement.ends_with(" ENABLE ROW LEVEL SECURITY;");
+        if OMITTED.iter().any(|start| statement.starts_with(start)) {
+            return None;
+        }
+
+        let Some(role) = new_owner(&statement).or_else(|| grantee(&statement)) else {
+            return Some(statement);
+        };
+        if role != "PUBLIC" && !self.declared_roles.contains(role) {
+            if self.other_roles.len() < ROLES_SHOWN && role.len() <= ROLE_BYTES_MAX {
+                self.other_roles.insert(role.replace(char::is_control, " "));
+            }
+            return None;
+        }
+        if [" ON FUNCTION pg_catalog.", " ON TABLE pg_catalog."]
+            .iter()
+            .any(|object| statement.contains(object))
+        {
+            return None;
+        }
+
+        let defaults = statement
+            .strip_prefix(DEFAULT_PRIVILEGES)
+            .and_then(|rest| rest.strip_prefix(" FOR ROLE ")?.split_once(' '));
+        if let Some((owner, rest)) = defaults
+            && !self.declared_roles.contains(owner)
+        {
+            return Some(format!("{DEFAULT_PRIVILEGES} {rest}"));
+        }
+        Some(statement)
+    }
+
+    /// How the imported database differs from the original.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.other_roles.is_empty() {
+            warnings.push(format!(
+                "the application's role replaces {}; only the roles in `database.roles` keep their objects and privileges",
+                join(&self.other_roles)
+            ));
+        }
+        if self.has_row_security {
+            warnings.push("the application's role owns the tables, so policies restrict it only with FORCE ROW LEVEL SECURITY".to_owned());
+        }
+        if self.has_publications {
+            warnings.push("publications are omitted".to_owned());
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_only_the_privileges_of_declared_roles() {
+        let mut filter = StatementFilter {
+            declared_roles: ["clerk".to_owned()].into(),
+            ..StatementFilter::default()
+        };
+        for (statement, is_kept) in [
+            ("ALTER TABLE t OWNER TO clerk;", true),
+            ("ALTER TABLE t OWNER TO \"old owner\";", false),
+            (
+                "ALTER TABLE t ALTER c SET DEFAULT ' OWNER TO x'::text;",
+                true,
+            ),
+            ("GRANT ALL ON TABLE t TO clerk WITH GRANT OPTION;", true),
+            ("GRANT ALL ON TABLE t TO dujiang_readonly;", false),
+            ("REVOKE ALL ON TABLE \"A TO B\" FROM PUBLIC;", true),
+            ("REVOKE ALL ON FUNCTION pg_catalog.f() FROM PUBLIC;", false),
+            ("COMMIT;", false),
+        ] {
+            assert_eq!(
+                filter.adapt(statement.to_owned()).as_deref(),
+                is_kept.then_some(statement)
+            );
+        }
+
+        let defaults = "ALTER DEFAULT PRIVILEGES FOR ROLE old GRANT ALL ON TABLES TO clerk;";
+        assert_eq!(
+            filter.adapt(defaults.to_owned()),
+            Some(defaults.replace("FOR ROLE old ", ""))
+        );
+    }
+}

@@ -1,0 +1,297 @@
+//! The steps of an import up to its cutover. They are those of an upgrade, without the comparison of privileges.
+
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource};
+use dujiang_api::validation::join;
+use dujiang_database::replication::{LinkStatus, ReplicationState};
+use dujiang_service::files;
+
+use super::source::{WRITER_SETTINGS, is_claimed, seal};
+use crate::dump::{check_empty, restore};
+use crate::error::{PostgresError, file_error};
+use crate::logical::comparison::refresh_and_compare;
+use crate::logical::inventory::Privileges;
+use crate::logical::preflight::check_replicable;
+use crate::logical::publisher::publish;
+use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write_marker};
+use crate::logical::subscriber::{major_version, subscribe};
+use crate::options::compare_locales;
+use crate::replica::Replica;
+use crate::sql::{Session, field, literal};
+
+/// The settings that change what statements mean. They become defaults of the application's role.
+const COPIED_SETTINGS: [&str; 7] = [
+    "bytea_output",
+    "DateStyle",
+    "default_text_search_config",
+    "default_transaction_isolation",
+    "IntervalStyle",
+    "search_path",
+    "TimeZone",
+];
+const SETTINGS_SHOWN: usize = 20;
+const SCHEMA_FILE: &str = "import-schema.sql";
+const COPY_IS_COMPLETE: &str =
+    "SELECT WHERE NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')";
+
+/// Statements that give the current role the source's defaults, and a warning about the settings that they omit.
+async fn source_settings(remote: &Session) -> Result<(String, Option<String>), PostgresError> {
+    let sql = format!(
+        "WITH copied (name) AS (SELECT unnest(ARRAY[{}])),\n{}",
+        join(COPIED_SETTINGS.map(literal)),
+        include_str!("settings.sql")
+    );
+
+    let mut statements = Vec::new();
+    let mut omitted = Vec::new();
+    for row in remote.rows("read the source's settings", &sql).await? {
+        let name: String = field(&row, 0).unwrap_or_default();
+        match field::<String>(&row, 1) {
+            Some(value) if COPIED_SETTINGS.contains(&name.as_str()) => statements.push(format!(
+                "SELECT pg_catalog.set_config('{name}', {}, true); ALTER ROLE CURRENT_USER SET {name} FROM CURRENT;",
+                literal(&value)
+            )),
+            _ => omitted.push(name),
+        }
+    }
+
+    omitted.truncate(SETTINGS_SHOWN);
+    let warning =
+        (!omitted.is_empty()).then(|| format!("these settings are not copied: {}", join(omitted)));
+    Ok((statements.concat(), warning))
+}
+
+/// What the source needs and the unit lacks.
+async fn missing_features(remote: &Session, local: &Session) -> Result<Vec<String>, PostgresError> {
+    let mut missing = Vec::new();
+    let version = major_version(remote).await?;
+    if version > major_version(local).await? {
+        missing.push(format!(
+            "the unit must first be upgraded to PostgreSQL {version}"
+        ));
+    }
+
+    for (needed, available, kind, problem) in [
+        (
+            "SELECT extname FROM pg_extension WHERE extname <> 'pg_stat_statements'",
+            "SELECT name FROM pg_available_extension_versions WHERE trusted OR NOT superuser",
+            "extension",
+            "is not available to applications (drop it)",
+        ),
+        (
+            "SELECT rolname FROM pg_roles WHERE oid IN (SELECT unnest(polroles) FROM pg_policy)",
+            "SELECT rolname FROM pg_roles",
+            "role",
+            "has a policy (declare it in `database.roles`)",
+        ),
+    ] {
+        let needed: Vec<String> = remote.column("examine the source", needed).await?;
+        let available: Vec<String> = local.column("examine the unit", available).await?;
+        let lacking = needed.iter().filter(|name| !available.contains(name));
+        missing.extend(lacking.map(|name| format!("the {kind} {name} {problem}")));
+    }
+
+    Ok(missing)
+}
+
+impl Replica {
+    /// Checks that an external database can be imported, and returns warnings. Changes nothing on either side.
+    pub async fn check_import(
+        &self,
+        source: &DatabaseImportSource,
+        replace: bool,
+    ) -> Result<Vec<String>, PostgresError> {
+        let local = self.maintenance_session().await?;
+        let remote = self.connect_source(source, "dujiang_preflight").await?;
+
+        let checks = concat!(
+            "SET search_path = pg_catalog, pg_temp;\n",
+            include_str!("preflight.sql")
+        );
+        let mut obstacles: Vec<String> = remote.column("examine the source", checks).await?;
+        obstacles.extend(missing_features(&remote, &local).await?);
+        if !obstacles.is_empty() {
+            return Err(PostgresError::State(format!(
+                "the source cannot be imported online: {}",
+                obstacles.join("; ")
+            )));
+        }
+        if !replace {
+            check_empty(&local).await?;
+        }
+
+        remote
+            .rows("configure the session", WRITER_SETTINGS)
+            .await?;
+        let mut warnings = Box::pin(check_replicable(&remote)).await?;
+        warnings.extend(source_settings(&remote).await?.1);
+        if compare_locales(&remote, &local).await.is_err() {
+            warnings.push("the source has another locale than `database.locale`, so text may sort differently".to_owned());
+        }
+        Ok(warnings)
+    }
+
+    /// Publishes the source, replaces the application's objects by its schema, and copies its rows. Returns warnings.
+    ///
+    /// # Errors
+    /// If the fence is open. The database is unchanged unless the whole schema could be created.
+    pub async fn copy_import(
+        &self,
+        import: &DatabaseImport,
+        replace: bool,
+    ) -> Result<Vec<String>, PostgresError> {
+        let id = &import.id;
+        let admin = self.new_session().await?;
+        self.close_to_application().await?;
+
+        // An agent that restarts repeats the step.
+        let is_repeated = admin
+            .exists("find the import's marker", &marker_sql(id))
+            .await?;
+        let remote = self.source_session(import).await?;
+        self.stop_subscription().await?;
+        self.drop_source_slots(&remote, id).await?;
+
+        if !is_claimed(&remote, id).await? {
+            let claim = format!(
+                "{} INSERT INTO dujiang.import (id) VALUES ({})",
+                include_str!("source.sql"),
+                literal(id)
+            );
+            remote.rows("prepare the source", &claim).await?;
+        }
+        Box::pin(publish(&remote)).await?;
+
+        let connection = self.source_conninfo(import)?;
+        let schema = self.files.dir().join(SCHEMA_FILE);
+        self.run_pg_dump(&connection, &["--schema-only"], &schema)
+            .await?;
+        let (settings, _) = source_settings(&remote).await?;
+
+        let local = self.begin_replacement(replace || is_repeated).await?;
+        let restored = Box::pin(restore(&local, &schema)).await;
+        files::remove_file(&schema).map_err(file_error("remove", &schema))?;
+        let warnings = restored?;
+        if !remote
+            .exists(
+                "find schema public",
+                "SELECT FROM pg_namespace WHERE nspname = 'public'",
+            )
+            .await?
+        {
+            local
+                .rows("drop schema public", "DROP SCHEMA public")
+                .await?;
+        }
+        local.rows("copy the settings", &settings).await?;
+        self.commit_replacement(&local, id).await?;
+
+        subscribe(&admin, &connection, id, true).await?;
+        admin
+            .rows(
+                "start the subscription",
+                &format!("ALTER SUBSCRIPTION {NAME} ENABLE"),
+            )
+            .await?;
+        self.wait_for_apply(&admin, COPY_IS_COMPLETE).await?;
+        Ok(warnings)
+    }
+
+    /// The state of the replication from the source. It counts as copying while the subscription is being set up or removed.
+    pub async fn import_status(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<LinkStatus, PostgresError> {
+        let remote = self
+            .connect_source(&import.source, "dujiang_monitor")
+            .await?;
+        remote
+            .rows("configure the session", WRITER_SETTINGS)
+            .await?;
+        let slot = slot_status(&remote, &import.id).await?;
+        let subscription = self.replication_report().await?.subscription;
+
+        Ok(LinkStatus {
+            state: subscription.unwrap_or(ReplicationState::Copying),
+            lag_bytes: slot.and_then(|slot| slot.lag_bytes),
+        })
+    }
+
+    /// Compares every row and the schema with the source's, and gathers statistics. Returns the number of rows.
+    pub async fn compare_import(&self, import: &DatabaseImport) -> Result<u64, PostgresError> {
+        let remote = self.source_session(import).await?;
+        let marking = self.source_session(import).await?;
+        let rows = Box::pin(self.compare_rows(&remote, &marking)).await?;
+
+        // Publishing changes the catalogs, so doing it later would make the cutover compare them again.
+        self.publish().await?;
+        self.catch_up_with_source(&marking).await?;
+        Ok(rows)
+    }
+
+    async fn catch_up_with_source(&self, remote: &Session) -> Result<(), PostgresError> {
+        let local = self.maintenance_session().await?;
+        refresh_and_compare(remote, &local, Privileges::Ignored).await?;
+
+        let admin = self.new_session().await?;
+        self.wait_for_apply(&admin, &marker_sql(&write_marker(remote).await?))
+            .await
+    }
+
+    /// Creates the slot of the reverse replication, and catches up so that little is left for the cutover.
+    pub async fn prepare_import_cutover(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<(), PostgresError> {
+        let create = format!(
+            "SELECT pg_create_logical_replication_slot('{NAME}', 'pgoutput')
+             WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{NAME}')"
+        );
+        let admin = self.new_session().await?;
+        admin
+            .rows_within(SETUP_TIMEOUT, "create the replication slot", &create)
+            .await?;
+
+        // The standbys may still be receiving the copy.
+        admin
+            .commit_replicated(
+                "replicate the copy",
+                "UPDATE dujiang.probe SET written_at = now()",
+            )
+            .await?;
+        self.catch_up_with_source(&self.source_session(import).await?)
+            .await
+    }
+
+    /// Seals the source, and applies its last commits and sequences. On success the sync set has all of them.
+    pub async fn take_over_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+        let (remote, local) =
+            tokio::try_join!(self.source_session(import), self.maintenance_session())?;
+        seal(&remote, &import.id).await?;
+
+        let token = format!("cutover {}", import.id);
+        Box::pin(self.take_over_from(&remote, Privileges::Ignored, &token, None)).await?;
+
+        // The source may have no outbox, so this follows the last comparison.
+        let outbox = format!("{}; {}", self.as_application_sql(), self.outbox_sql());
+        local.commit_replicated("create the outbox", &outbox).await
+    }
+
+    /// Ends replication, and leaves an empty database if this import has filled it.
+    pub async fn discard_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+        self.stop_subscription().await?;
+        if !self.has_loaded_dump(&import.id).await? {
+            return Ok(());
+        }
+
+        let reset = COPIED_SETTINGS
+            .map(|name| format!("ALTER ROLE CURRENT_USER RESET {name};"))
+            .concat();
+        let session = self.begin_replacement(true).await?;
+        session
+            .commit_replicated(
+                "empty the database",
+                &format!("{reset} {}", self.outbox_sql()),
+            )
+            .await
+    }
+}

@@ -1,0 +1,16 @@
+-- Why a server cannot be the source of an online import. Any user can run it, on any version that is still in use.
+SELECT obstacle FROM (VALUES
+    (current_setting('is_superuser') <> 'on', 'the user is not a superuser'),
+    (current_setting('server_version_num')::int < 140000, 'it is older than PostgreSQL 14'),
+    (pg_is_in_recovery(), 'it is a standby'),
+    (current_setting('wal_level') <> 'logical', 'wal_level is not logical'),
+    (current_setting('server_encoding') <> 'UTF8', 'its encoding is not UTF8'),
+    -- One for the changes, and one for each of the two tables that are copied at a time.
+    (current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) < 3,
+        'max_replication_slots leaves fewer than 3 free'),
+    (current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) < 3,
+        'max_wal_senders leaves fewer than 3 free'),
+    (EXISTS (SELECT FROM pg_subscription JOIN pg_database AS d ON d.oid = subdbid WHERE datname = current_database()),
+        'it has a subscription, which would keep writing after the cutover'),
+    (EXISTS (SELECT FROM pg_namespace WHERE nspname = 'dujiang'), 'it has a schema dujiang, so another import is not finalized')
+) AS checks (applies, obstacle) WHERE applies

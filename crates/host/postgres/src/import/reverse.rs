@@ -1,0 +1,317 @@
+//! The way back from an import: the agent replays the unit's changes on the sealed source.
+//!
+//! A subscription would need a role with the `REPLICATION` attribute here, with which the source could read all files of the
+//! database and pose as a synchronous standby. A rollback does not trust the replay, but compares all rows.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::pin::pin;
+
+use dujiang_api::database_import::DatabaseImport;
+use dujiang_api::validation::join;
+use futures_util::{SinkExt as _, TryStreamExt as _};
+
+use super::pgoutput::{Decoder, Event, PublishedTable};
+use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS};
+use crate::error::PostgresError;
+use crate::logical::comparison::checksums;
+use crate::logical::publisher::drop_slots;
+use crate::logical::stream::{NAME, SCAN_TIMEOUT, tables};
+use crate::logical::subscriber::copy_sequences;
+use crate::logical::views::refresh_materialized_views;
+use crate::replica::Replica;
+use crate::sql::{Session, field, flag, identifier, literal};
+
+/// The size of the statements that are sent at once.
+const BATCH_BYTES: usize = 256 << 10;
+/// A slow source makes a session of the unit wait.
+const READER_SETTINGS: &str = "SET tcp_user_timeout = 0";
+/// The tables that the cutover creates after the publication.
+const OUTBOX_MESSAGES: &str = "outbox.messages";
+const OUTBOX_JOBS: &str = "outbox.jobs";
+/// Has [`refresh_materialized_views`] refresh all of them.
+const MARK_ALL_VIEWS: &str = "INSERT INTO dujiang.markers SELECT concat_ws(' ', 'refresh', gen_random_uuid(), schemaname, matviewname) FROM pg_matviews";
+
+fn sql_error(operation: &'static str) -> impl Fn(tokio_postgres::Error) -> PostgresError + Copy {
+    move |source| PostgresError::Sql { operation, source }
+}
+
+async fn published_tables(
+    session: &Session,
+) -> Result<BTreeMap<u32, PublishedTable>, PostgresError> {
+    let mut published = BTreeMap::<u32, PublishedTable>::new();
+    for row in session
+        .rows("list the published tables", include_str!("published.sql"))
+        .await?
+    {
+        let table = published
+            .entry(field(&row, 0).unwrap_or_default())
+            .or_default();
+        table.name = field(&row, 1).unwrap_or_default();
+        let only = if flag(&row, 2) { "" } else { "ONLY " };
+        table.own_rows = format!("{only}{}", table.name);
+
+        if let Some(column) = field::<String>(&row, 3) {
+            table
+                .columns
+                .insert(identifier(&column), field(&row, 4).zip(field(&row, 5)));
+        }
+    }
+    Ok(published)
+}
+
+/// The sessions through which a source follows its unit. After an error it must be dropped.
+#[derive(Debug)]
+pub struct ReverseReplication {
+    id: String,
+    /// A superuser's session on the unit. Decoding runs no code of the application.
+    admin: Session,
+    remote: Session,
+    tables: BTreeMap<u32, PublishedTable>,
+}
+
+impl ReverseReplication {
+    /// Begins a transaction on the source, and returns the position of the last commit that was replayed.
+    async fn begin(&self) -> Result<u64, PostgresError> {
+        let sql = format!(
+            "BEGIN; SELECT replayed - '0/0' FROM dujiang.import WHERE id = {}
+                AND (SELECT datconnlimit = 0 FROM pg_database WHERE datname = current_database()) FOR UPDATE",
+            literal(&self.id)
+        );
+        let positions: Vec<u64> = self
+            .remote
+            .column("find the import on the source", &sql)
+            .await?;
+
+        positions.first().copied().ok_or_else(|| {
+            PostgresError::State("the source is no longer sealed, and may have commits of its own; use `dujiang db export`".to_owned())
+        })
+    }
+
+    /// The position commits with the changes, so none is replayed twice.
+    async fn commit(&self, replayed: u64) -> Result<(), PostgresError> {
+        self.write(&format!(
+            "UPDATE dujiang.import SET replayed = '0/0'::pg_lsn + {replayed}; COMMIT"
+        ))
+        .await
+    }
+
+    async fn write(&self, sql: &str) -> Result<(), PostgresError> {
+        self.remote
+            .rows_within(SCAN_TIMEOUT, "write to the source", sql)
+            .await
+            .map(drop)
+    }
+
+    async fn flushed(&self) -> Result<u64, PostgresError> {
+        let row = self
+            .admin
+            .row(
+                "read the WAL position",
+                "SELECT pg_current_wal_flush_lsn() - '0/0'",
+            )
+            .await?;
+        Ok(field(&row, 0).unwrap_or_default())
+    }
+
+    /// Replays what the unit has committed so far, in one transaction.
+    pub async fn replay(&self) -> Result<(), PostgresError> {
+        let failed = sql_error("read the unit's changes");
+        let start = self.begin().await?;
+        let end = format!("'0/0'::pg_lsn + {}", self.flushed().await?);
+        let peek = format!(
+            "SELECT data FROM pg_logical_slot_peek_binary_changes('{NAME}', {end}, NULL, 'proto_version', '1', 'publication_names', '{NAME}')"
+        );
+        let mut messages = pin!(
+            self.admin
+                .client()
+                .query_raw(&peek, iter::empty::<i32>())
+                .await
+                .map_err(failed)?
+        );
+
+        let mut decoder = Decoder::new(&self.tables);
+        let mut position = start;
+        let mut batch = String::new();
+        while let Some(row) = messages.try_next().await.map_err(failed)? {
+            let message: &[u8] = row.try_get(0).map_err(failed)?;
+            match decoder.decode(message) {
+                Some(Event::Begin(commit)) => position = position.max(commit),
+                Some(Event::Change(sql)) if position > start => batch.push_str(&sql),
+                Some(_) => {}
+                None => {
+                    return Err(PostgresError::State(
+                        "cannot decode a change of the unit".to_owned(),
+                    ));
+                }
+            }
+
+            if batch.len() >= BATCH_BYTES {
+                self.write(&batch).await?;
+                batch.clear();
+            }
+        }
+        self.write(&batch).await?;
+        self.commit(position).await?;
+
+        let advance = format!("SELECT pg_replication_slot_advance('{NAME}', {end})");
+        self.admin
+            .rows_within(SCAN_TIMEOUT, "advance the replication slot", &advance)
+            .await
+            .map(drop)
+    }
+
+    /// Replaces the source's rows of a table by those that `local` reads.
+    async fn copy_table(
+        &self,
+        local: &Session,
+        table: &PublishedTable,
+    ) -> Result<(), PostgresError> {
+        let failed = sql_error("copy a table to the source");
+        self.write(&format!("DELETE FROM {}", table.own_rows))
+            .await?;
+
+        let columns = join(table.columns.keys());
+        let list = if columns.is_empty() {
+            String::new()
+        } else {
+            format!("({columns})")
+        };
+        let read = format!("COPY (SELECT {columns} FROM {}) TO STDOUT", table.own_rows);
+        let write = format!("COPY {} {list} FROM STDIN", table.name);
+
+        let mut rows = pin!(local.client().copy_out(&read).await.map_err(failed)?);
+        let mut sink = pin!(self.remote.client().copy_in(&write).await.map_err(failed)?);
+        while let Some(row) = rows.try_next().await.map_err(failed)? {
+            sink.feed(row).await.map_err(failed)?;
+        }
+        sink.finish().await.map(drop).map_err(failed)
+    }
+
+    /// Compares each table with the source's, and copies those that differ. Returns the number of rows.
+    async fn equalize(&self, local: &Session) -> Result<u64, PostgresError> {
+        let mut rows = 0;
+        let mut expectations = Vec::new();
+        let mut has_copied = false;
+        for table in tables(local).await? {
+            let Some(published) = self
+                .tables
+                .values()
+                .find(|published| published.name == table.name)
+            else {
+                let is_dispensable = table.name == OUTBOX_JOBS
+                    || table.name == OUTBOX_MESSAGES
+                        && !local
+                            .exists("read the outbox", "TABLE outbox.messages")
+                            .await?;
+                if is_dispensable {
+                    continue;
+                }
+                return Err(PostgresError::State(format!(
+                    "the source has no table for the rows of {}; use `dujiang db export`",
+                    table.name
+                )));
+            };
+
+            let (expected, actual) =
+                tokio::try_join!(checksums(local, &table), checksums(&self.remote, &table))?;
+            if expected != actual {
+                self.copy_table(local, published).await?;
+                has_copied = true;
+            }
+            rows += expected.values().map(|(count, _)| count).sum::<u64>();
+            expectations.push((table, expected));
+        }
+
+        // A trigger that is enabled with ALWAYS may have changed any table.
+        if has_copied {
+            for (table, expected) in &expectations {
+                if checksums(&self.remote, table).await? != *expected {
+                    return Err(PostgresError::State(format!(
+                        "the rows of {} differ even after a copy; use `dujiang db export`",
+                        table.name
+                    )));
+                }
+            }
+        }
+        Ok(rows)
+    }
+}
+
+impl Replica {
+    /// Connects to the source of an import that has cut over, and drops the slot through which it was copied.
+    pub async fn reverse_replication(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<ReverseReplication, PostgresError> {
+        let admin = self.new_session().await?;
+        if self.state().primary_epoch != Some(import.epoch) {
+            // A slot of an earlier epoch may describe WAL that a failover has discarded.
+            drop_slots(&admin).await?;
+        }
+
+        // PostgreSQL would log each start of decoding.
+        let settings =
+            format!("{OUTPUT_SETTINGS}; {READER_SETTINGS}; SET log_min_messages = fatal");
+        admin.rows("configure the session", &settings).await?;
+        let remote = self.source_session(import).await?;
+        self.drop_source_slots(&remote, &import.id).await?;
+
+        Ok(ReverseReplication {
+            id: import.id.clone(),
+            tables: published_tables(&admin).await?,
+            admin,
+            remote,
+        })
+    }
+
+    /// Fails unless the source is reachable and still sealed.
+    pub async fn check_import_rollback(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<(), PostgresError> {
+        self.reverse_replication(import)
+            .await?
+            .begin()
+            .await
+            .map(drop)
+    }
+
+    /// Ends the application's sessions, and gives the source the rows and sequences of the unit. Returns the number of rows.
+    ///
+    /// # Errors
+    /// If the fence is open, or the source cannot be made equal.
+    pub async fn hand_back_import(&self, import: &DatabaseImport) -> Result<u64, PostgresError> {
+        self.seal().await?;
+
+        let mut replication = self.reverse_replication(import).await?;
+        if Box::pin(replication.replay()).await.is_err() {
+            replication = self.reverse_replication(import).await?;
+            replication.write(MARK_ALL_VIEWS).await?;
+        }
+
+        let local = self.maintenance_session().await?;
+        local
+            .rows(
+                "configure the session",
+                &format!("{OUTPUT_SETTINGS}; {READER_SETTINGS}"),
+            )
+            .await?;
+        replication.begin().await?;
+        let rows = Box::pin(replication.equalize(&local)).await?;
+        copy_sequences(&local, &replication.remote).await?;
+
+        // If the rollback is cancelled, the replay continues with the next commit.
+        replication
+            .commit(replication.flushed().await?.saturating_sub(1))
+            .await?;
+
+        // A view's rows can depend on the source's time zone.
+        let refreshing = self.connect_source(&import.source, &import.id).await?;
+        refreshing
+            .rows("configure the session", WRITER_SETTINGS)
+            .await?;
+        Box::pin(refresh_materialized_views(&local, &refreshing)).await?;
+        Ok(rows)
+    }
+}

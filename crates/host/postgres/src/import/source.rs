@@ -1,0 +1,283 @@
+//! Connects to the source of an import, seals it, and removes what the import has created there.
+
+use std::time::Duration;
+
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
+use dujiang_api::error::chain;
+use dujiang_pki::postgres::Tls;
+use dujiang_service::files;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::{Config, NoTls};
+
+use crate::config::quote_conninfo;
+use crate::error::{PostgresError, file_error};
+use crate::logical::publisher::unpublish;
+use crate::logical::subscriber::PASSWORD_FILE;
+use crate::replica::Replica;
+use crate::sql::{STATEMENT_TIMEOUT, Session, field, literal};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(2);
+const CA_FILE: &str = "import-ca.pem";
+
+/// As a replica, a session fires neither triggers nor the event triggers that forbid schema changes.
+pub(super) const WRITER_SETTINGS: &str = "SET search_path = pg_catalog, pg_temp; SET session_replication_role = replica;
+    SET default_transaction_read_only = off; SET default_transaction_isolation = 'read committed'; SET synchronous_commit = on;
+    SET standard_conforming_strings = on; SET jit = off; SET tcp_keepalives_idle = 10;
+    SELECT set_config(name, '0', false) FROM pg_settings WHERE name ~ '^(statement|lock|transaction|idle.*session)_timeout$'";
+/// Makes both servers print equal values alike.
+pub(super) const OUTPUT_SETTINGS: &str =
+    "SET DateStyle = ISO; SET TimeZone = UTC; SET IntervalStyle = postgres;
+    SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C'";
+
+/// A session that is starting holds a lock on its database before `pg_stat_activity` shows it.
+const TERMINATE_CLIENTS: &str = "
+    SELECT pid, pg_terminate_backend(pid) FROM pg_locks JOIN pg_database AS d ON (d.tableoid, d.oid) = (classid, objid)
+    WHERE locktype = 'object' AND datname = current_database() AND pid <> pg_backend_pid();
+    SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
+
+/// Whether the source's schema `dujiang` belongs to this import.
+pub(super) async fn is_claimed(remote: &Session, id: &str) -> Result<bool, PostgresError> {
+    let operation = "find the import on the source";
+    let own = format!("SELECT FROM dujiang.import WHERE id = {}", literal(id));
+    Ok(remote
+        .exists(
+            operation,
+            "SELECT WHERE to_regclass('dujiang.import') IS NOT NULL",
+        )
+        .await?
+        && remote.exists(operation, &own).await?)
+}
+
+/// Ends all writes on the source.
+pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError> {
+    remote
+        .rows(
+            "seal the source",
+            &format!("CALL dujiang.seal({})", literal(id)),
+        )
+        .await?;
+
+    // Clients keep reconnecting, so only the sessions that were found are awaited. Later ones cannot write.
+    let operation = "end the source's sessions";
+    let pids: Vec<i32> = remote.column(operation, TERMINATE_CLIENTS).await?;
+    let remaining = format!(
+        "SELECT pid FROM (SELECT pid FROM pg_locks UNION SELECT pid FROM pg_stat_activity) AS sessions WHERE pid = ANY (ARRAY{pids:?}::int[])"
+    );
+    repeat_until_empty(remote, operation, &remaining).await?;
+
+    let prepared = "SELECT FROM pg_prepared_xacts WHERE database = current_database()";
+    if remote
+        .exists("find prepared transactions", prepared)
+        .await?
+    {
+        return Err(PostgresError::State(
+            "the source has a prepared transaction; finish it, and run the import again".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+async fn repeat_until_empty(
+    session: &Session,
+    operation: &'static str,
+    sql: &str,
+) -> Result<(), PostgresError> {
+    let deadline = Instant::now() + STATEMENT_TIMEOUT;
+    loop {
+        match session.rows(operation, sql).await {
+            Ok(rows) if rows.is_empty() => return Ok(()),
+            result if Instant::now() >= deadline => {
+                return result.and(Err(PostgresError::Timeout(operation)));
+            }
+            _ => sleep(POLL).await,
+        }
+    }
+}
+
+impl Replica {
+    fn source_password(&self, source: &DatabaseImportSource) -> Result<String, PostgresError> {
+        let keys = self.settings.keyring().import_keys(&self.settings.unit);
+        keys.decrypt(
+            &source.database.password_context(),
+            &source.encrypted_password,
+        )
+        .ok_or_else(|| {
+            PostgresError::State("the host cannot decrypt the source's password".to_owned())
+        })
+    }
+
+    /// Opens a session with the source's own defaults. `name` is its `application_name`.
+    pub(super) async fn connect_source(
+        &self,
+        source: &DatabaseImportSource,
+        name: &str,
+    ) -> Result<Session, PostgresError> {
+        let database = &source.database;
+        let mut config = Config::new();
+        config
+            .host(hostname(source))
+            .hostaddr(database.address.ip())
+            .port(database.address.port())
+            .dbname(&database.name)
+            .user(&database.user)
+            .password(self.source_password(source)?)
+            .application_name(name)
+            .keepalives_idle(KEEPALIVE)
+            .keepalives_interval(KEEPALIVE);
+        let tls = database
+            .tls
+            .as_ref()
+            .map(|tls| Tls::external(&tls.ca_certificate))
+            .transpose()
+            .map_err(PostgresError::Identity)?;
+
+        // Errors of the connection surface through the client.
+        let connect = async {
+            if let Some(tls) = &tls {
+                let (client, connection) = dujiang_pki::postgres::connect(&config, tls).await?;
+                tokio::spawn(connection);
+                return Ok::<_, tokio_postgres::Error>(client);
+            }
+
+            let (client, connection) = config.connect(NoTls).await?;
+            tokio::spawn(connection);
+            Ok(client)
+        };
+
+        let cause = match timeout(CONNECT_TIMEOUT, Box::pin(connect)).await {
+            Ok(Ok(client)) => return Ok(Session::new(client)),
+            Ok(Err(error)) => chain(&error),
+            Err(_) => "timed out".to_owned(),
+        };
+        Err(PostgresError::State(format!(
+            "cannot connect to the source {database}: {cause}; check the password, and that its firewall and pg_hba.conf admit the unit's hosts"
+        )))
+    }
+
+    /// Opens a session that can write to the source although that is sealed.
+    pub(super) async fn source_session(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<Session, PostgresError> {
+        let session = self.connect_source(&import.source, &import.id).await?;
+        session
+            .rows(
+                "configure the session",
+                &format!("{WRITER_SETTINGS}; {OUTPUT_SETTINGS}"),
+            )
+            .await?;
+        Ok(session)
+    }
+
+    /// Writes the password and the CA into files, and returns the connection string that refers to them. It offers the source
+    /// none of the host's own credentials.
+    pub(super) fn source_conninfo(&self, import: &DatabaseImport) -> Result<String, PostgresError> {
+        let database = &import.source.database;
+        let write = |name: &str, text: &str| {
+            let file = self.files.dir().join(name);
+            self.settings
+                .installation
+                .write_private(&file, text)
+                .map(|()| quote_conninfo(&file.display().to_string()))
+        };
+
+        let password = self
+            .source_password(&import.source)?
+            .replace('\\', "\\\\")
+            .replace(':', "\\:");
+        let password_file = write(PASSWORD_FILE, &format!("*:*:*:*:{password}\n"))?;
+        let tls = match &database.tls {
+            Some(tls) => format!(
+                "verify-full sslrootcert={}",
+                write(CA_FILE, &tls.ca_certificate)?
+            ),
+            None => "disable".to_owned(),
+        };
+
+        Ok(format!(
+            "host={} hostaddr={} port={} dbname={} user={} application_name={} passfile={password_file} sslmode={tls} \
+             sslcert=/nonexistent gssencmode=disable connect_timeout=5 keepalives_idle=10 keepalives_interval=10 \
+             options='-c lc_monetary=C -c statement_timeout=0 -c idle_in_transaction_session_timeout=0'",
+            quote_conninfo(&hostname(&import.source)),
+            database.address.ip(),
+            database.address.port(),
+            quote_conninfo(&database.name),
+            quote_conninfo(&database.user),
+            quote_conninfo(&import.id),
+        ))
+    }
+
+    /// Removes the subscription, and the password that was written for it.
+    pub(super) async fn stop_subscription(&self) -> Result<(), PostgresError> {
+        self.end_replication().await?;
+        let file = self.files.dir().join(PASSWORD_FILE);
+        files::remove_file(&file).map_err(file_error("remove", &file))
+    }
+
+    /// Ends the import's other sessions on the source, and drops its slot and those of an unfinished initial copy.
+    pub(super) async fn drop_source_slots(
+        &self,
+        remote: &Session,
+        id: &str,
+    ) -> Result<(), PostgresError> {
+        let row = self
+            .session()
+            .await?
+            .row(
+                "read the system identifier",
+                "SELECT system_identifier FROM pg_control_system()",
+            )
+            .await?;
+        let subscriber = field::<i64>(&row, 0).unwrap_or_default().cast_unsigned();
+
+        // PostgreSQL manual, "Replication Slot Management", gives the names of table synchronization slots.
+        let id = literal(id);
+        let sql = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = {id} AND pid <> pg_backend_pid();
+             SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+             FROM pg_replication_slots
+             WHERE database = current_database() AND (slot_name = {id} OR slot_name ~ '^pg_[0-9]+_sync_[0-9]+_{subscriber}$')"
+        );
+        repeat_until_empty(remote, "drop the source's replication slots", &sql).await
+    }
+
+    /// Removes the import's slots, publication and schema from its source, and unseals that unless the unit serves.
+    pub async fn release_source(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+        let remote = self.source_session(import).await?;
+        let keeps_seal = import.stage == DatabaseImportStage::Switched;
+        let unseal = if keeps_seal {
+            ""
+        } else {
+            "CALL dujiang.unseal();"
+        };
+
+        // Clients may be waiting, so this comes first. It is repeated once no cancelled step can seal the source anymore.
+        if is_claimed(&remote, &import.id).await? {
+            remote.rows("unseal the source", unseal).await?;
+        }
+
+        self.stop_subscription().await?;
+        self.drop_source_slots(&remote, &import.id).await?;
+        if is_claimed(&remote, &import.id).await? {
+            unpublish(&remote).await?;
+            remote
+                .rows(
+                    "clean up the source",
+                    &format!("{unseal} DROP SCHEMA dujiang CASCADE"),
+                )
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn hostname(source: &DatabaseImportSource) -> String {
+    let database = &source.database;
+    database.tls.as_ref().map_or_else(
+        || database.address.ip().to_string(),
+        |tls| tls.hostname.clone(),
+    )
+}

@@ -1,0 +1,338 @@
+//! Imports from, and exports to, a server that knows nothing of the platform. Its own `pg_dump` and psql are the oracles.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use dujiang_api::Epoch;
+use dujiang_api::database_import::{
+    DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
+};
+use dujiang_postgres::{Installation, PostgresError, Replica};
+use dujiang_service::ports::free_address;
+use nix::sys::signal::Signal;
+use tokio_postgres::{Client, Config, NoTls};
+
+use crate::drift::{run, sqlstate, wait_until};
+use crate::fixtures::{TTL_LONG_MS, node_with, promote, send};
+use crate::logical::assert_holds;
+use crate::support::{Node, set, settings, temp_dir, wait_for};
+
+/// With the characters that a password file escapes.
+const PASSWORD: &str = "a:b\\c d";
+const CLOSE_FENCE: &str =
+    "DELETE FROM dujiang.slots; INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')";
+const IS_RELEASED: &str =
+    "NOT EXISTS (TABLE pg_replication_slots) AND NOT EXISTS (TABLE pg_publication)
+    AND NOT EXISTS (TABLE pg_event_trigger) AND to_regnamespace('dujiang') IS NULL";
+
+/// A server whose database `shop` has every kind of object.
+struct PlainServer {
+    installation: Installation,
+    dir: PathBuf,
+    address: SocketAddr,
+    process: Option<Child>,
+}
+
+impl PlainServer {
+    async fn start(parent: &Path) -> Self {
+        let mut server = Self {
+            installation: Installation::find().unwrap(),
+            dir: parent.join("plain"),
+            address: free_address(),
+            process: None,
+        };
+        let password = server.dir.join("password");
+        server.installation.create_dir(&server.dir).unwrap();
+        fs::write(&password, PASSWORD).unwrap();
+        server.installation.chown(&password).unwrap();
+        server.output(
+            "initdb",
+            "--no-sync -U postgres -A scram-sha-256 --pwfile=password -E UTF8 --locale=C data",
+        );
+
+        let options = format!(
+            "-D data -F -h {} --unix-socket-directories= --wal-level=logical --shared-buffers=16MB --log-min-messages=panic",
+            server.address.ip()
+        );
+        server.process = Some(server.command("postgres", &options).spawn().unwrap());
+        wait_for("the plain server", || {
+            server
+                .command("pg_isready", "-q")
+                .status()
+                .unwrap()
+                .success()
+        })
+        .await;
+
+        let owner = format!("CREATE ROLE keeper LOGIN PASSWORD '{PASSWORD}'");
+        let admin = server.connect("postgres", "postgres").await.unwrap();
+        run(
+            &admin,
+            &[
+                &owner,
+                "CREATE DATABASE shop OWNER keeper",
+                "CREATE DATABASE copy OWNER keeper",
+            ],
+        )
+        .await;
+        let keeper = server.connect("keeper", "shop").await.unwrap();
+        run(
+            &keeper,
+            &[
+                include_str!("every_object.sql"),
+                "SELECT public.record_write(1)",
+            ],
+        )
+        .await;
+
+        server
+    }
+
+    fn command(&self, program: &str, args: &str) -> Command {
+        let mut command = Command::new(self.installation.path(program));
+        command
+            .args(args.split(' '))
+            .current_dir(&self.dir)
+            .env("PGHOST", self.address.ip().to_string())
+            .env("PGPORT", self.address.port().to_string())
+            .env("PGUSER", "postgres")
+            .env("PGPASSWORD", PASSWORD);
+        if let Some(user) = self.installation.user() {
+            command.uid(user.uid).gid(user.gid);
+        }
+        command
+    }
+
+    fn output(&self, program: &str, args: &str) -> String {
+        let output = self.command(program, args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    async fn connect(&self, user: &str, database: &str) -> Result<Client, tokio_postgres::Error> {
+        let mut config = Config::new();
+        config
+            .hostaddr(self.address.ip())
+            .port(self.address.port())
+            .user(user)
+            .password(PASSWORD)
+            .dbname(database);
+        let (client, connection) = config.connect(NoTls).await?;
+        tokio::spawn(connection);
+        Ok(client)
+    }
+}
+
+impl Drop for PlainServer {
+    fn drop(&mut self) {
+        if let Some(process) = &mut self.process {
+            send(process.id().cast_signed(), Signal::SIGQUIT);
+            let _ = process.wait();
+        }
+    }
+}
+
+async fn node_with_sidecars(dir: &Path) -> Node {
+    let mut settings = settings(dir, "a");
+    settings.has_sidecars = true;
+    Box::pin(node_with(settings)).await
+}
+
+fn import_from(address: SocketAddr, replica: &Replica) -> DatabaseImport {
+    let database = ExternalDatabase {
+        address,
+        name: "shop".to_owned(),
+        user: "postgres".to_owned(),
+        tls: None,
+    };
+    let settings = replica.settings();
+    let key = settings.keyring().import_keys(&settings.unit).active();
+    let encrypted_password = key.encrypt(&database.password_context(), PASSWORD).unwrap();
+
+    DatabaseImport {
+        id: "dujiang_test".to_owned(),
+        source: DatabaseImportSource {
+            database,
+            encrypted_password,
+        },
+        epoch: Epoch(1),
+        stage: DatabaseImportStage::Copying,
+    }
+}
+
+#[track_caller]
+fn assert_fails(result: Result<Vec<String>, PostgresError>, expected: &str) {
+    let error = result.unwrap_err().chain();
+    assert!(error.contains(expected), "{error}");
+}
+
+async fn assert_writes(client: &Client, count: u32) {
+    assert_holds(client, &format!("count(*) = {count} FROM public.writes")).await;
+    assert_holds(client, "NOT EXISTS (SELECT FROM public.violations())").await;
+}
+
+#[tokio::test]
+async fn online_import_and_its_rollback_keep_every_write() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let node = node_with_sidecars(dir.path()).await;
+    let _lease = Box::pin(promote(&node, 1, &set(0, &[]), TTL_LONG_MS)).await;
+    let replica = &node.replica;
+    replica.open_admission().await.unwrap();
+    let admin = node.connect_as("dujiang").await.unwrap();
+    let mut import = import_from(server.address, replica);
+
+    let unreachable = import_from(free_address(), replica).source;
+    assert_fails(
+        Box::pin(replica.check_import(&unreachable, false)).await,
+        "cannot connect to the source",
+    );
+    let source = server.connect("postgres", "shop").await.unwrap();
+    run(&source, &["CREATE EXTENSION dblink"]).await;
+    assert_fails(
+        Box::pin(replica.check_import(&import.source, false)).await,
+        "extension dblink is not available",
+    );
+    run(&source, &["DROP EXTENSION dblink"]).await;
+    Box::pin(replica.check_import(&import.source, false))
+        .await
+        .unwrap();
+    assert_holds(&source, IS_RELEASED).await;
+
+    // An import that ends during the initial copy also has slots for single tables.
+    run(&admin, &[CLOSE_FENCE]).await;
+    tokio::select! {
+        copied = Box::pin(replica.copy_import(&import, false)) => drop(copied.unwrap()),
+        () = wait_until(&admin, "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'i')") => {}
+    }
+    Box::pin(replica.discard_import(&import)).await.unwrap();
+    Box::pin(replica.release_source(&import)).await.unwrap();
+    assert_holds(&source, IS_RELEASED).await;
+
+    let keeper = server.connect("keeper", "shop").await.unwrap();
+    Box::pin(replica.copy_import(&import, false)).await.unwrap();
+    Box::pin(replica.compare_import(&import)).await.unwrap();
+    Box::pin(replica.prepare_import_cutover(&import))
+        .await
+        .unwrap();
+    run(&keeper, &["SELECT record_write(2)"]).await;
+    Box::pin(replica.take_over_import(&import)).await.unwrap();
+    import.stage = DatabaseImportStage::Switched;
+
+    assert!(keeper.batch_execute("SELECT").await.is_err());
+    assert!(server.connect("keeper", "shop").await.is_err());
+    let source = server.connect("postgres", "shop").await.unwrap();
+    assert_eq!(
+        sqlstate(&source, "SELECT record_write(9)").await,
+        Err("25006".to_owned())
+    );
+
+    let app = node.connect().await.unwrap();
+    assert_holds(
+        &app,
+        "current_setting('TimeZone') = 'Asia/Shanghai' AND NOT EXISTS (TABLE outbox.messages)",
+    )
+    .await;
+    run(&app, &["SELECT record_write(3)"]).await;
+    assert_writes(&app, 3).await;
+
+    // The copy of the slot stands for an agent that is killed before it has advanced the slot.
+    run(
+        &admin,
+        &["SELECT pg_copy_logical_replication_slot('_transfer', 'before')"],
+    )
+    .await;
+    let reverse = Box::pin(replica.reverse_replication(&import))
+        .await
+        .unwrap();
+    Box::pin(reverse.replay()).await.unwrap();
+    let drop_slot = "SELECT pg_drop_replication_slot('_transfer')";
+    run(
+        &admin,
+        &[
+            drop_slot,
+            "SELECT pg_copy_logical_replication_slot('before', '_transfer')",
+        ],
+    )
+    .await;
+    Box::pin(reverse.replay()).await.unwrap();
+    assert_holds(&source, "count(*) = 3 FROM writes").await;
+    assert_holds(
+        &source,
+        "ARRAY(SELECT violations()) = '{identity,countdown}'",
+    )
+    .await;
+
+    // A failover loses the slot.
+    run(&admin, &[drop_slot]).await;
+    run(&app, &["SELECT record_write(4)"]).await;
+    Box::pin(replica.hand_back_import(&import)).await.unwrap();
+    import.stage = DatabaseImportStage::RolledBack;
+    Box::pin(replica.release_source(&import)).await.unwrap();
+
+    let keeper = server.connect("keeper", "shop").await.unwrap();
+    run(&keeper, &["SELECT record_write(5)"]).await;
+    assert_writes(&keeper, 5).await;
+    assert_holds(&keeper, IS_RELEASED).await;
+}
+
+#[tokio::test]
+async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let node = node_with_sidecars(dir.path()).await;
+    let _lease = Box::pin(promote(&node, 1, &set(0, &[]), TTL_LONG_MS)).await;
+    let replica = &node.replica;
+    replica.open_admission().await.unwrap();
+
+    let source = server.connect("keeper", "shop").await.unwrap();
+    run(&source, &["SELECT lo_from_bytea(7, 'weir')"]).await;
+    let dump = server.output("pg_dump", "shop");
+    let file = server.dir.join("dump.sql");
+    fs::write(&file, &dump).unwrap();
+    Box::pin(replica.load_dump(&file, "first", false))
+        .await
+        .unwrap();
+    assert_fails(
+        Box::pin(replica.load_dump(&file, "second", false)).await,
+        "is not empty",
+    );
+
+    // The first is cut after the COMMIT that follows the large objects.
+    for (text, expected) in [
+        (dump.split_once("\nCREATE TRIGGER").unwrap().0, "truncated"),
+        ("\\! id\n", "psql command"),
+        ("CREATE EXTENSION absent;\n", "trusted extensions"),
+        (
+            "RESET ROLE;\nSELECT pg_read_file('PG_VERSION');\n",
+            "permission denied",
+        ),
+        (
+            "RESET ROLE;\nCOPY (SELECT) TO PROGRAM 'id';\n",
+            "external program",
+        ),
+    ] {
+        fs::write(&file, text).unwrap();
+        assert_fails(
+            Box::pin(replica.load_dump(&file, "second", true)).await,
+            expected,
+        );
+    }
+    assert!(replica.has_loaded_dump("first").await.unwrap());
+    assert!(!replica.has_loaded_dump("second").await.unwrap());
+
+    run(&node.connect().await.unwrap(), &["SELECT record_write(2)"]).await;
+    Box::pin(replica.export_dump(&file)).await.unwrap();
+    server.installation.chown(&file).unwrap();
+    server.output("psql", "-X -v ON_ERROR_STOP=1 -U keeper -f dump.sql copy");
+
+    let copy = server.connect("keeper", "copy").await.unwrap();
+    assert_writes(&copy, 2).await;
+    assert_holds(&copy, "lo_get(7) = 'weir'").await;
+    Box::pin(replica.load_dump(&file, "third", true))
+        .await
+        .unwrap();
+}
