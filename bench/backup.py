@@ -35,6 +35,7 @@ def measure(runs):
                     stop_archiving(bank)
             print(f"  archiving, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in rates.items()}, file=sys.stderr)
         repository = start_archiving(bank, "restores")
+        bank.run("db", "backup", "--all")
         backup = json.loads(bank.run("db", "backup", UNIT, "--full", "-o", "json"))["status"]["result"]
         bank.load("transfers", CONNECTIONS, ROUND_S)
         bank.run("db", "verify", UNIT)

@@ -1,9 +1,10 @@
-<!-- Toolbar buttons that restart an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
+<!-- Toolbar buttons that restart or restore an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { OperationStarter } from '../api/resources';
   import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
+  import RestoreApplicationDialog from '../components/databases/RestoreApplicationDialog.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
@@ -35,6 +36,10 @@
     </ActionButton>
   {/if}
 {/if}
+
+<ActionButton label={t().workflows['restore-application']} permission="databases.transfer">
+  {#snippet dialog(onclose)}<RestoreApplicationDialog application={name} {onclose} />{/snippet}
+</ActionButton>
 
 {#if live.applications[name]?.spec.sdk && !live.applications[name].spec.auth}
   <ActionButton label={t().appToken.title} permission="app-tokens.issue">

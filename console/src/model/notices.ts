@@ -27,7 +27,7 @@ export interface Notice {
 /** How long an unverified interval is listed after its end, as in `dujiang status`. */
 const INTERVAL_SHOWN_MS = 24 * 3_600_000;
 /** The conditions that a unit has only while something is wrong with its database. */
-const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Restored'];
+const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored'];
 
 export function collectNotices(status: Status, operations: Operation[]): Notice[] {
   const notices: Notice[] = [];

@@ -5,12 +5,13 @@ import type { ReplicaView, UnitView } from '../api/generated';
 export type Tone = 'ok' | 'warning' | 'critical';
 
 /** The unit's phase, refined by whether its primary is reporting. */
-export type UnitState = { name: 'serving' | 'electing' | 'initializing' | 'unreachable' } | { name: 'moving'; from: string; to: string };
+export type UnitState = { name: 'serving' | 'restoring' | 'electing' | 'initializing' | 'unreachable' } | { name: 'moving'; from: string; to: string };
 
 export function unitState({ unit, replicas }: UnitView): UnitState {
   const { phase, home } = unit.status;
   switch (phase.name) {
     case 'serving':
+      if (unit.status.closed) return { name: 'restoring' };
       return { name: replicas[home]?.reporting ? 'serving' : 'unreachable' };
     case 'holding':
     case 'sealing':

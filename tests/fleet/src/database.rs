@@ -3,14 +3,13 @@
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::Assignment;
-use dujiang_database::command::{Command, CopyEndpoint, CopyProgress, TransferCommand};
-use dujiang_database::discard::Activity;
+use dujiang_database::command::{
+    Command, CopyEndpoint, CopyProgress, TransferCommand, WritableCopy,
+};
 use dujiang_database::import::ImportCommand;
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
-use dujiang_database::report::{
-    BackupStatus, DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX, VERIFICATION_COPY,
-};
+use dujiang_database::report::{BackupStatus, DatabaseCopy, DatabaseReport};
 use dujiang_database::schema::checksum;
 use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
 use dujiang_tasks::TaskError;
@@ -123,12 +122,10 @@ impl Replica<'_> {
             Command::CheckReplicable | Command::CheckImport { .. } => return Ok(json!([])),
             Command::Import { step, .. } => return Ok(import_result(*step)),
             Command::ListSeries => return Ok(json!([self.series()])),
-            Command::Verify { .. } => {
-                return Ok(json!(self.recover(
-                    VERIFICATION_COPY,
-                    &RecoveryTarget::Latest,
-                    ""
-                )?));
+            Command::OpenWritableCopy { copy, .. } => {
+                let address = self.open(copy)?.address;
+                let applied = self.database().schema.applied.clone();
+                return Ok(json!(WritableCopy { address, applied }));
             }
             Command::OpenCopy { copy } => return Ok(json!(self.open(copy)?)),
             Command::ListSessions => {
@@ -156,14 +153,8 @@ impl Replica<'_> {
                 )?;
                 return Ok(json!(kept));
             }
-            Command::ListActivity { copy, .. } => {
-                if let Some(copy) = copy
-                    .as_ref()
-                    .filter(|copy| !copy.starts_with(REPLACED_COPY_PREFIX))
-                {
-                    self.open(copy)?;
-                }
-                return Ok(json!(Activity::default()));
+            Command::PrepareCopy { copy, .. } => {
+                self.open(copy)?;
             }
             Command::Reconcile(reconciliation) => {
                 self.open(&reconciliation.copy)?;
@@ -288,7 +279,10 @@ impl Replica<'_> {
 
     fn transfer(&mut self, mut step: TransferCommand) -> Result<Value, TaskError> {
         let status = &self.unit.status;
-        let needs_link = !matches!(step, TransferCommand::Confirm | TransferCommand::CleanUp);
+        let needs_link = !matches!(
+            step,
+            TransferCommand::Confirm | TransferCommand::Close | TransferCommand::CleanUp
+        );
         let is_linked = status
             .link()
             .is_some_and(|link| link.epoch == Some(status.epoch));
@@ -320,6 +314,7 @@ impl Replica<'_> {
             }
             TransferCommand::Compare(_) => return Ok(json!(0)),
             TransferCommand::Publish => self.database().is_published = true,
+            TransferCommand::Close => require(status.closed.is_some(), "the fence is open")?,
             TransferCommand::Seal => {
                 self.database().sealed = Some(fence(self.unit).ok_or("the fence is open")?);
             }

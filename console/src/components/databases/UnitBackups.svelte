@@ -66,7 +66,7 @@
         <td>{name}</td>
         <td>{dc}</td>
         <td>{recovered_until ? formatTime(recovered_until) : text.unknown}</td>
-        <td>{#if recovered_until}{@render action('activate-copy', { copy: name, dc, as_of: recovered_until })}{/if} {@render action('delete-copy', { copy: name })}</td>
+        <td>{@render action('delete-copy', { copy: name })}</td>
       {/snippet}
     </Table>
   </Section>

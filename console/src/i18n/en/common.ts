@@ -427,6 +427,7 @@ export const messages = {
     true: 'True',
     false: 'False',
     unknown: 'Unknown',
+    restoring: 'Closed for a restore',
     initializing: 'Initializing',
     serving: 'Serving',
     holding: 'Holding requests',

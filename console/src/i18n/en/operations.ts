@@ -59,7 +59,7 @@ export const messages = {
     backup: 'Back up',
     'verify-backup': 'Test restore',
     restore: 'Restore',
-    'activate-copy': 'Activate copy',
+    'restore-application': 'Restore data',
     'delete-copy': 'Delete copy',
     'cancel-session': 'Cancel session',
     'update-database': 'Update database',
@@ -156,10 +156,10 @@ export const messages = {
     backup: ['The primary is backed up while it serves. Backups beyond the retention are then deleted.'],
     'verify-backup': ['The newest backup and all later WAL are restored into a temporary copy, on which the application’s check runs.'],
     restore: ['A new read-only copy is restored beside a standby. The unit is not affected.'],
-    'activate-copy': [
-      'Another user reviews what is discarded and approves.',
-      'The copy replaces the unit’s database. The unit does not serve until a standby has cloned it.',
-      'All commits that the copy lacks are discarded, but their effects on other units remain. The replaced data is kept as a copy.',
+    'restore-application': [
+      'Another user approves. The application serves while its backups are restored.',
+      'It is closed until the restored data is reconciled and has passed its check. A failure up to then changes nothing.',
+      'Later commits are discarded, unless the reconciliation replays them. The replaced databases are kept as copies.',
     ],
     'delete-copy': ['The copy is deleted from every host.'],
     undelete: ['The deletion is cancelled, and the resource keeps its data.'],

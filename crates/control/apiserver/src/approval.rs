@@ -92,6 +92,14 @@ fn zone_of(environment: Option<&Document>) -> String {
     zone.unwrap_or(DEFAULT_ZONE).to_owned()
 }
 
+/// The zone of the stored resource `plural/id`; `None` if it does not exist or is in no environment.
+pub async fn zone_of_resource(app: &App, plural: &str, id: &str) -> ApiResult<Option<String>> {
+    match app.kinds.get(plural).zip(read(app, plural, id).await?) {
+        Some((kind, document)) => placement(app, kind, &document).await,
+        None => Ok(None),
+    }
+}
+
 /// The zone of a resource; `None` if it is in no environment.
 pub(crate) async fn placement(
     app: &App,

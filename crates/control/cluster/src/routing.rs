@@ -80,7 +80,9 @@ fn unit_route(cache: &ResourceCache, name: &UnitId) -> Option<UnitRoute> {
             .host_in(&status.home)
             .cloned()
             .unwrap_or_else(|| HostId::from(&status.home)),
-        mode: if status.holds() {
+        mode: if status.closed.is_some() {
+            Mode::Closed
+        } else if status.holds() {
             Mode::Hold
         } else {
             Mode::Forward

@@ -125,7 +125,8 @@ fn gateways(
     id: &UnitId,
     unit: &Unit,
 ) -> BTreeMap<DcId, Observation<GatewayReport>> {
-    let is_draining = CutoverStage::of(&unit.status) == Some(CutoverStage::Draining);
+    let is_draining = CutoverStage::of(&unit.status) == Some(CutoverStage::Draining)
+        || unit.status.closed.is_some();
     let hosts: Vec<&HostId> = if is_draining {
         observed.gateways.keys().collect()
     } else {

@@ -1,6 +1,6 @@
 //! Records which migrations each unit has applied, so that admission can protect them without asking an agent.
 //!
-//! A record is as old as the unit's last `migrate` operation. That workflow and rollouts also check the database itself.
+//! A record is as old as the unit's last restore or `migrate` operation. That workflow and rollouts also check the database itself.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,12 @@ pub(crate) fn record(app: &App, unit: &Unit, applied: &Checksums) -> ApiResult<T
         .filter(is_orphan)
         .take(PRUNED_MAX)
         .fold(Txn::new(), Txn::delete);
-    Ok(pruning.put(own, codec::encode(applied)?))
+    put(pruning, unit, applied)
+}
+
+/// Adds the record of what a unit has applied to a transaction.
+pub(crate) fn put(txn: Txn, unit: &Unit, applied: &Checksums) -> ApiResult<Txn> {
+    Ok(txn.put(key(unit), codec::encode(applied)?))
 }
 
 /// Fails with 409 if replacing `old` by `new` edits or removes a migration that one of the named units has applied.

@@ -4,6 +4,7 @@ use dujiang_api::unit::Unit;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
+use jiff::Timestamp;
 
 /// The reason of a unit's condition, if it has that.
 pub(crate) fn fault<'a>(unit: &'a Unit, kind: &str) -> Option<&'a str> {
@@ -24,14 +25,25 @@ pub(crate) async fn set_fault(
     }
 
     let mut unit = unit.clone();
+    replace_fault(&mut unit, kind, reason, cluster.now());
+    cluster.save(unit).await.map(drop)
+}
+
+/// Like [`set_fault`], for a record that the caller saves.
+pub(crate) fn replace_fault(unit: &mut Unit, kind: &str, reason: Option<&str>, since: Timestamp) {
     let conditions = &mut unit.status.conditions;
     conditions.retain(|condition| condition.kind != kind);
     conditions.extend(reason.map(|reason| Condition {
         kind: kind.to_owned(),
         status: ConditionStatus::False,
         reason: reason.to_owned(),
-        since: cluster.now(),
+        since,
     }));
+}
 
-    cluster.save(unit).await.map(drop)
+/// The reason of the condition `Reconciled` for a number of open discrepancies.
+pub(crate) fn unresolved_reason(count: u64) -> Option<String> {
+    (count > 0).then(|| {
+        format!("discrepancies from a restore await a correction: {count}; follow the runbook RestoreUnresolved")
+    })
 }

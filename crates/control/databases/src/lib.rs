@@ -8,7 +8,6 @@ mod agents;
 mod applied;
 mod catalog;
 mod conditions;
-mod discard;
 mod dump_relay;
 mod expiry;
 mod final_backup;

@@ -14,6 +14,7 @@ use dujiang_database::kinds::{
     Database, DatabaseOrigin, DatabaseSpec, DatabaseState, derived_name,
 };
 use dujiang_database::lineage::{BackupSource, Lineage, begin_period};
+use dujiang_database::reconciliation::RestoreRecord;
 use dujiang_database::report::{DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX};
 use dujiang_database::series::Series;
 use dujiang_store::Txn;
@@ -249,28 +250,28 @@ pub(crate) fn record_restore(
     // An earlier copy with this name may have been lost with its host.
     record_deleted_copy(ctx, unit, &copy.name)?;
 
-    let mut database = restored(unit, copy, Some(source.database.clone()));
+    let mut database = restored(unit, source, copy.recovered_until);
     database.status.state = DatabaseState::Copy;
     database.status.copy = Some(copy.name.clone());
 
     Ok(ctx.txn.save(&database)?)
 }
 
-fn restored(unit: &Unit, copy: &DatabaseCopy, parent: Option<String>) -> Database {
+fn restored(unit: &Unit, source: &BackupSource, branched_at: Option<Timestamp>) -> Database {
     let seed = uuid::Uuid::new_v4().to_string();
     let mut database = new_database(unit, DatabaseOrigin::Restore, &seed);
-    database.spec.parent = parent;
-    database.spec.branched_at = copy.recovered_until;
+    database.spec.parent = Some(source.database.clone());
+    database.spec.branched_at = branched_at;
     database
 }
 
-/// Records that `copy` replaces the unit's database, which becomes a copy. `unit` has the epoch of the activation.
+/// Records that a restore of `source` replaces the unit's database, which becomes a copy. `unit` has the epoch of the activation.
 pub(crate) fn record_activation(
     ctx: &mut Context,
     unit: &Unit,
-    copy: &DatabaseCopy,
+    source: &BackupSource,
+    record: RestoreRecord,
 ) -> ApiResult<()> {
-    let cache = ctx.app.cache();
     let mut replaced = before_switch(&ctx.app, unit);
 
     // A unit that has awaited the restore had no database.
@@ -280,14 +281,9 @@ pub(crate) fn record_activation(
         ctx.txn.save(&replaced)?;
     }
 
-    let mut activated = match find_copy(&cache, unit, &copy.name) {
-        Some(database) if !copy.name.starts_with(REPLACED_COPY_PREFIX) => database,
-        // Replaced data has had a series of backups, and now starts another history.
-        earlier => restored(unit, copy, earlier.map(|parent| parent.id().to_owned())),
-    };
-    activated.status.state = DatabaseState::Current;
-    activated.status.copy = None;
-    begin_period(&mut activated, unit, next_start(&ctx.app, unit));
+    let mut activated = restored(unit, source, Some(record.time));
+    begin_period(&mut activated, unit, record.switched_at);
+    activated.status.restore = Some(record);
 
     Ok(ctx.txn.save(&activated)?)
 }

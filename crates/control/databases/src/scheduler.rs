@@ -1,4 +1,4 @@
-//! Starts a test restore for each unit whose last one is older than its repository's interval, one unit at a time.
+//! Starts a test restore for each unit whose last one is older than its repository's interval, one at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
+use dujiang_api::validation::join;
 use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
@@ -19,6 +20,7 @@ use dujiang_service::lock;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::agents;
+use crate::workflows::verify::tested_with;
 
 const INTERVAL: Duration = Duration::from_secs(300);
 /// Time before a unit's failed test restore is repeated.
@@ -70,19 +72,30 @@ impl Controller for TestRestores {
             )
         };
 
-        let views = cache
+        let times: BTreeMap<&UnitId, Timestamp> = cache
             .units
             .iter()
-            .map(|(id, unit)| (id.clone(), agents::view(cluster, unit)))
-            .filter(|(id, _)| !lock(&self.attempts).contains_key(id));
-        let earliest = views
-            .filter_map(|(id, view)| Some((due_at(&view)?, id)))
-            .min();
+            .filter(|(id, unit)| {
+                !unit.spec.slots.is_empty() && !lock(&self.attempts).contains_key(*id)
+            })
+            .filter_map(|(id, unit)| Some((id, due_at(&agents::view(cluster, unit))?)))
+            .collect();
 
-        if let Some((_, database)) = earliest.filter(|(at, _)| *at <= cluster.now()) {
+        // A test waits until every unit that it covers has a backup.
+        let mut due: Vec<(Timestamp, &UnitId)> = times.iter().map(|(id, at)| (*at, *id)).collect();
+        due.retain(|(at, _)| *at <= cluster.now());
+        due.sort_unstable();
+        let earliest = due.into_iter().find_map(|(_, id)| {
+            let tested = tested_with(&cache, cache.units.get(id)?);
+            let has_backups = tested.keys().all(|other| times.contains_key(other));
+            has_backups.then(|| (id.clone(), tested))
+        });
+
+        if let Some((database, tested)) = earliest {
             let unit = cluster.require::<UnitSpec>(database.as_str()).await?;
-            let summary = format!("scheduled test restore of {database}");
-            lock(&self.attempts).insert(database.clone(), cluster.clock.instant());
+            let summary = format!("scheduled test restore of {}", join(tested.keys()));
+            let now = cluster.clock.instant();
+            lock(&self.attempts).extend(tested.into_keys().map(|id| (id, now)));
             cluster
                 .save(controller_operation(
                     OperationSpec::new(&VerifyBackup { database }),

@@ -30,6 +30,8 @@ pub const RESTORED: &str = "Restored";
 pub const LINEAGE_RECORDED: &str = "LineageRecorded";
 /// Likewise, while the primary's fence admits other slots than the record has.
 pub const FENCE_MATCHES: &str = "FenceMatches";
+/// Likewise, while the application has discrepancies from a restore that await a correction.
+pub const RECONCILED: &str = "Reconciled";
 /// Likewise, while the unit's logical replication is not known to work.
 pub const LOGICAL_REPLICATION: &str = "LogicalReplication";
 
@@ -379,7 +381,7 @@ pub struct UnitStatus {
     /// The last activation of a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activation: Option<Activation>,
-    /// Set while the unit waits for a restore, or one reconciles its application.
+    /// Set while a restore reconciles the unit's application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closed: Option<Closure>,
     /// The state of slot transfers.
@@ -406,7 +408,7 @@ impl UnitStatus {
         self.handover().is_some_and(|handover| handover.is_fenced)
     }
 
-    /// Whether gateways must hold the unit's requests.
+    /// Whether gateways must hold the unit's requests, or reject them because it is closed.
     pub fn holds(&self) -> bool {
         self.phase.holds() || self.handover().is_some() || self.closed.is_some()
     }

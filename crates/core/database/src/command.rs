@@ -1,10 +1,11 @@
 //! The commands that the control plane sends to the agent of a replica.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use dujiang_api::database_import::DatabaseImportSource;
 use dujiang_api::migration::Migration;
-use dujiang_api::{DcId, Epoch, Revision, SlotRange};
+use dujiang_api::{AppId, DcId, Epoch, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -51,10 +52,22 @@ pub enum Command {
         /// The operation, by which a repeated command recognizes its own copy.
         operation: String,
     },
-    /// Restores to the end of the archive, runs the application's check and deletes the copy. Returns the `DatabaseCopy`.
-    Verify {
-        /// The name of the backup series.
-        series: String,
+    /// Starts a restored copy's server so that agents can write to it. Returns the `WritableCopy`.
+    OpenWritableCopy {
+        /// Its name.
+        copy: String,
+        /// The application from whose backups it was restored.
+        origin: AppId,
+    },
+    /// Applies migrations to a writable copy, and reduces it to the unit's slots with the application's split hooks.
+    PrepareCopy {
+        /// Its name.
+        copy: String,
+        /// The migrations that it lacks, in order.
+        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+        migrations: Vec<Migration>,
+        /// The argument of the `prepare` hook.
+        is_new: bool,
     },
     /// Records a successful test restore in the repository. Only the primary writes to it.
     MarkVerified {
@@ -72,13 +85,6 @@ pub enum Command {
         copy: String,
         /// Spares a complete copy.
         only_incomplete: bool,
-    },
-    /// Returns the `Activity` of a copy or of the replica.
-    ListActivity {
-        /// The copy, if any.
-        copy: Option<String>,
-        /// Older records are ignored.
-        since: Timestamp,
     },
     /// Returns every `DatabaseSession`.
     ListSessions,
@@ -171,6 +177,8 @@ pub enum TransferCommand {
     CatchUp(Publisher),
     /// On the fenced source: ends the application's sessions.
     Seal,
+    /// On a closed unit: ends the application's sessions, even within a transaction. It needs no link.
+    Close,
     /// On the target: applies the sealed source's last commits and sequences, and stops replicating.
     TakeOver {
         /// The database to replicate from.
@@ -198,7 +206,12 @@ impl TransferCommand {
             | Self::TakeOver {
                 source: publisher, ..
             } => Some(publisher),
-            Self::Confirm | Self::Publish | Self::Progress | Self::Seal | Self::CleanUp => None,
+            Self::Confirm
+            | Self::Publish
+            | Self::Progress
+            | Self::Seal
+            | Self::Close
+            | Self::CleanUp => None,
         }
     }
 }
@@ -219,6 +232,15 @@ pub struct OpenCopyRequest {
     /// The copy's data center. Default: that of the latest primary among the copies with the name.
     #[serde(default)]
     pub dc: Option<DcId>,
+}
+
+/// A running copy that agents can write to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WritableCopy {
+    /// Where its server listens until its agent restarts.
+    pub address: SocketAddr,
+    /// The checksum of each migration that it has, by version.
+    pub applied: BTreeMap<i32, String>,
 }
 
 /// A running copy.

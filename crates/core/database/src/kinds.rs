@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
+use crate::reconciliation::RestoreRecord;
 use crate::series::BackupSet;
 
 /// Leaves room in a DNS label for a suffix and for the tag of the scope.
@@ -112,6 +113,9 @@ pub struct DatabaseStatus {
     pub series: Option<String>,
     /// The `BackupRepository` that it last archived to.
     pub repository: Option<String>,
+    /// The restore that has put it into service, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreRecord>,
 }
 
 impl Kind for DatabaseSpec {

@@ -4,7 +4,6 @@
 //! This crate is pure. Agents execute the [`command`]s, and the control plane runs the [`operation`]s.
 
 pub mod command;
-pub mod discard;
 pub mod fence;
 pub mod import;
 pub mod kinds;
@@ -12,6 +11,7 @@ pub mod lineage;
 pub mod operation;
 mod publisher;
 pub mod reconciliation;
+pub mod recovery;
 pub mod replication;
 pub mod report;
 pub mod schema;

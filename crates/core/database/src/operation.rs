@@ -8,6 +8,7 @@ use std::fmt;
 
 use dujiang_api::operation::{OperationSpec, OperationState, Target};
 use dujiang_api::parameters::major_version;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, Kind as _, Revision, SlotRange, UnitId, params};
 use jiff::Timestamp;
@@ -30,6 +31,7 @@ params! {
         pub full: bool,
     }
     /// Restores a unit's newest backup and all later WAL into a temporary copy, and runs the application's check on it.
+    /// If the application has `hooks.reconcile`, all its units are restored, reconciled and checked together.
     VerifyBackup = "verify-backup", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
@@ -50,17 +52,26 @@ params! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub dc: Option<DcId>,
     }
-    /// Makes a copy the unit's database, which discards all later commits. Requires approval.
-    ActivateCopy = "activate-copy", |params| target(&params.database), {
-        /// The unit.
-        pub database: UnitId,
-        /// The copy's name.
-        pub copy: String,
-        /// The copy's data center, which becomes the unit's home.
-        pub dc: DcId,
-        /// The copy's `recovered_until`, which binds the approval to this content.
-        #[schema(value_type = String, format = DateTime)]
-        pub as_of: Timestamp,
+    /// Replaces an application's data by that of an earlier time, once it is reconciled and checked. Requires approval.
+    RestoreApplication = "restore-application", |params| Target::new(ApplicationSpec::PLURAL, params.application.as_str()), {
+        /// The application whose data is replaced.
+        pub application: AppId,
+        /// The time to recover to. Default: the end of the archive.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<String>, format = DateTime)]
+        pub time: Option<Timestamp>,
+        /// The only unit to restore. Default: all.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub only: Option<UnitId>,
+        /// `SCOPE/NAME` of the application whose backups are restored, if it is another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub source: Option<String>,
+        /// Reconciles without reading the replaced databases, which may be damaged.
+        #[serde(default)]
+        pub without_replaced: bool,
+        /// Does not apply the migrations that followed that time.
+        #[serde(default)]
+        pub keep_schema: bool,
     }
     /// Deletes a copy from every host that has it.
     DeleteCopy = "delete-copy", |params| target(&params.database), {

@@ -97,6 +97,21 @@ pub struct ReconciliationReport {
     pub exhausted_sequences: Vec<String>,
 }
 
+/// The restore that has put a database into service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RestoreRecord {
+    /// Its operation, after which its evidence is named.
+    pub operation: String,
+    /// The time to which it recovered.
+    #[schema(value_type = String, format = DateTime)]
+    pub time: Timestamp,
+    /// When it replaced the unit's database.
+    #[schema(value_type = String, format = DateTime)]
+    pub switched_at: Timestamp,
+    /// What it discarded and replayed.
+    pub report: ReconciliationReport,
+}
+
 impl fmt::Display for ReconciliationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |counts: &BTreeMap<String, u64>| {

@@ -56,6 +56,8 @@ pub struct CompiledUnit {
     pub application: usize,
     /// Where its requests go.
     pub destination: Destination,
+    /// Whether its requests are rejected instead of held.
+    pub is_closed: bool,
     is_local: bool,
     database: Option<DatabaseRoute>,
 }
@@ -274,7 +276,7 @@ impl CompiledTable {
             }
 
             let destination = match route.mode {
-                Mode::Hold => Destination::Hold,
+                Mode::Hold | Mode::Closed => Destination::Hold,
                 Mode::Forward if route.home == *host => Destination::Local,
                 Mode::Forward => match table.mesh.get(&route.home) {
                     Some(address) => Destination::Mesh {
@@ -300,6 +302,7 @@ impl CompiledTable {
                 epoch: route.epoch,
                 application,
                 destination,
+                is_closed: route.mode == Mode::Closed,
                 is_local: route.home == *host,
                 database: route.database.clone(),
             });

@@ -72,6 +72,8 @@ pub enum Mode {
     Forward,
     /// Hold them until the route changes.
     Hold,
+    /// Reject them, including those that are held: a message from discarded data must not arrive after a restore.
+    Closed,
 }
 
 /// How to route to one application.

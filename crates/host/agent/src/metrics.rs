@@ -87,6 +87,21 @@ const BACKUP_GAUGES: [BackupGauge; 3] = [
     ),
 ];
 
+fn unresolved(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> MetricFamily {
+    let mut family = MetricFamily::gauge(
+        "dujiang_agent_restore_unresolved",
+        "Discrepancies from restores that await a correction",
+    );
+    for (unit, handle) in handles {
+        let maintenance = handle.maintenance();
+        if let Some(count) = maintenance.and_then(|maintenance| maintenance.report()?.unresolved) {
+            family.add(vec![("unit", unit.to_string())], count as f64);
+        }
+    }
+
+    family
+}
+
 /// The counters that the reporter increments. All other values are read at scrape time.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -190,6 +205,7 @@ impl Metrics {
         gauges
             .into_iter()
             .chain(backups)
+            .chain([unresolved(handles)])
             .chain([failing, lag, lease_lost, drift, drift_at, sent, failed])
             .collect()
     }

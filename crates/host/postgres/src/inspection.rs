@@ -1,32 +1,21 @@
-//! Queries for database administrators: version and pending restarts, sessions, recent activity and the application's check.
+//! Queries for database administrators: version and pending restarts, sessions and the application's check.
 
 use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::unit::Unit;
 use dujiang_api::upgrade::PENDING_GUARD;
-use dujiang_database::discard::{Activity, ActivityRecord, RecordKind};
 use dujiang_database::report::{DatabaseReport, DatabaseSession};
 use dujiang_service::proc;
-use jiff::Timestamp;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::settings::{ROLE_AGENT, ROLE_REPLICATION};
-use crate::sql::{field, flag};
+use crate::sql::field;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The application's check may read every table.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// Records of each kind that are compared one by one.
-const RECORDS_MAX: usize = 50_000;
-
-/// The SDK's tables with their key columns.
-const ACTIVITY: [(RecordKind, &str, &str); 3] = [
-    (RecordKind::Request, "public.dujiang_idempotency", "key"),
-    (RecordKind::Sent, "public.dujiang_outbox", "message"),
-    (RecordKind::Received, "public.dujiang_inbox", "key"),
-];
 
 /// The rows of `pg_stat_activity` that belong to applications and users.
 fn client_sessions() -> String {
@@ -158,46 +147,6 @@ impl Replica {
         }
 
         Ok(())
-    }
-
-    /// The requests and messages that the SDK has recorded since a time.
-    pub async fn activity(&self, since: Timestamp) -> Result<Activity, PostgresError> {
-        let session = self.new_session().await?;
-        let mut activity = Activity::default();
-        for (kind, table, key) in ACTIVITY {
-            if !flag(
-                &session
-                    .row(
-                        "find a table",
-                        &format!("SELECT to_regclass('{table}') IS NOT NULL"),
-                    )
-                    .await?,
-                0,
-            ) {
-                continue;
-            }
-
-            let sql = format!(
-                "SELECT {key}, count(*) OVER () FROM {table} WHERE created_at >= '{since}' ORDER BY created_at LIMIT {RECORDS_MAX}"
-            );
-            let rows = session
-                .application_rows(QUERY_TIMEOUT, "list recent activity", 2, &sql)
-                .await?;
-            activity.counts.insert(
-                kind,
-                rows.first()
-                    .and_then(|row| field(row, 1))
-                    .unwrap_or_default(),
-            );
-            activity.records.extend(rows.iter().filter_map(|row| {
-                Some(ActivityRecord {
-                    kind,
-                    id: field(row, 0)?,
-                })
-            }));
-        }
-
-        Ok(activity)
     }
 
     /// Runs an application's query, with its privileges, and fails if it returns rows. The error omits them, because it is

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use dujiang_api::unit::SyncSet;
 use dujiang_service::process::{ENV_RECORD, Priority, Process, Spec};
 use dujiang_service::{files, lock, proc};
 use nix::sys::signal::{Signal, kill, killpg};
@@ -223,6 +224,29 @@ impl Replica {
             .await?;
         self.remove_partial_segments().await?;
 
+        self.start_prepared().await
+    }
+
+    /// Starts a stopped copy outside recovery, on the timeline that it has. It admits no clients, and waits for no standby.
+    pub(crate) async fn start_standalone(&self, set: SyncSet) -> Result<(), PostgresError> {
+        self.update_state(|state| state.sync_set = Some(set))
+            .await?;
+        self.files.write(&self.settings, &self.state())?;
+        self.install_certificate()?;
+
+        let data = self.pgdata();
+        let installation = self.settings.installation.clone();
+        self.run_blocking(move |_| {
+            prepare_data(&data, &installation)?;
+            let signal = data.join("standby.signal");
+            std::fs::remove_file(&signal).map_err(file_error("remove", &signal))
+        })
+        .await?;
+
+        self.start_prepared().await
+    }
+
+    async fn start_prepared(&self) -> Result<(), PostgresError> {
         let log = self.log_file();
         let log_from = std::fs::metadata(&log).map_or(0, |meta| meta.size());
         lock(&self.monitor).log_from = Some(log_from);

@@ -179,6 +179,29 @@ impl Replica {
         }
 
         let session = self.new_session().await?;
+        self.end_sessions(&session).await?;
+
+        // Creating one is no schema change, so it was possible until now.
+        if session
+            .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
+            .await?
+        {
+            return Err(PostgresError::State(
+                "the database has large objects, which logical replication does not copy; store them as bytea".to_owned(),
+            ));
+        }
+
+        Ok(())
+    }
+
+    /// Like [`Self::seal`], for a restore. It also ends a transaction that does not finish in time.
+    pub async fn close_to_application(&self) -> Result<(), PostgresError> {
+        let _drained = self.drain_sidecars().await;
+        let session = self.new_session().await?;
+        self.end_sessions(&session).await
+    }
+
+    async fn end_sessions(&self, session: &Session) -> Result<(), PostgresError> {
         let deadline = Instant::now() + TERMINATION_TIMEOUT;
         if !session
             .exists(
@@ -214,16 +237,6 @@ impl Replica {
                 ));
             }
             sleep(POLL).await;
-        }
-
-        // Creating one is no schema change, so it was possible until now.
-        if session
-            .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
-            .await?
-        {
-            return Err(PostgresError::State(
-                "the database has large objects, which logical replication does not copy; store them as bytea".to_owned(),
-            ));
         }
 
         Ok(())

@@ -317,6 +317,20 @@ tests:
               summary: "No test restore of unit u has succeeded in the last eight days"
               runbook_url: docs/runbooks/BackupNotVerified.md
 
+  - name: discrepancies after a restore
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_restore_unresolved{unit="u",dc="a"}', values: "2x5" }
+      - { series: 'dujiang_agent_restore_unresolved{unit="v",dc="a"}', values: "0x5" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RestoreUnresolved
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "A restore has left discrepancies in unit u that need a correction"
+              runbook_url: docs/runbooks/RestoreUnresolved.md
+
   - name: witness and gateway down
     interval: 10s
     input_series:

@@ -179,6 +179,12 @@ groups:
         annotations:
           summary: "No test restore of unit {{ $labels.unit }} has succeeded in the last eight days"
           runbook_url: docs/runbooks/BackupNotVerified.md
+      - alert: RestoreUnresolved
+        expr: max by (unit) (dujiang_agent_restore_unresolved) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A restore has left discrepancies in unit {{ $labels.unit }} that need a correction"
+          runbook_url: docs/runbooks/RestoreUnresolved.md
 
   - name: control
     rules:

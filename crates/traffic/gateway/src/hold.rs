@@ -123,6 +123,11 @@ impl Hold {
             return Err(problem);
         };
 
+        if matches!(route.target, Target::Unit(index) if route.view.compiled.units[index].is_closed)
+        {
+            return Err(problem::unavailable("The application is being restored."));
+        }
+
         let worker = Rc::clone(context.worker);
         if self.permit.is_none() {
             let full = || problem::overloaded("Too many requests are held for this unit.");

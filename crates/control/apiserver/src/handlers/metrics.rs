@@ -190,7 +190,8 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
         Some(view.unit.status.epoch.0)
     });
     gauge("unit_serving", "0 while requests are held", |view| {
-        Some((!view.unit.status.phase.holds()).into())
+        let status = &view.unit.status;
+        Some((!status.phase.holds() && status.closed.is_none()).into())
     });
     gauge(
         "unit_sync_replication_required",

@@ -1,6 +1,7 @@
 //! Turns the names in an operation's parameters into ids.
 //!
-//! Only the target of an operation is authorized. Every other resource that it names must therefore be in the same scope.
+//! Only the target of an operation is authorized. Every other resource that it names must therefore be in the same scope,
+//! unless its workflow authorizes it, as a restore does with its `source`.
 
 use dujiang_api::FieldError;
 use dujiang_api::scope::{name_of, sibling_id};
@@ -12,7 +13,7 @@ use crate::state::App;
 
 /// The parameters that name a resource below the platform, as JSON pointers with the plural of its kind. The first one
 /// that an operation has determines the scope. `object` precedes them all, and has the kind in `kind`.
-const REFERENCES: [(&str, &str); 10] = [
+const REFERENCES: [(&str, &str); 11] = [
     ("/unit", "units"),
     ("/database", "units"),
     ("/application", "applications"),
@@ -21,6 +22,7 @@ const REFERENCES: [(&str, &str); 10] = [
     ("/pipeline", "pipelines"),
     ("/release", "releases"),
     ("/into", "units"),
+    ("/only", "units"),
     ("/plan/application", "applications"),
     ("/job/migrate/application", "applications"),
 ];

@@ -8,7 +8,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_database::operation::{ActivateCopy, DeleteCopy};
+use dujiang_database::operation::{DeleteCopy, RestoreApplication};
 use dujiang_database::report::REPLACED_COPY_PREFIX;
 use dujiang_workflow::{Progress, Step};
 
@@ -36,9 +36,9 @@ impl Workflow for DeleteCopyWorkflow {
         agents::view(&ctx.app, &unit)
             .find_copy(copy)
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
-        check_exclusive(&ctx.app, database, &[ActivateCopy::TYPE], None)?;
+        check_exclusive(&ctx.app, database, &[RestoreApplication::TYPE], None)?;
 
-        // Replaced data may hold the only record of the commits that an activation discarded.
+        // Replaced data may hold the only record of the commits that a restore discarded.
         let approval = copy
             .starts_with(REPLACED_COPY_PREFIX)
             .then_some(APPROVAL_TTL);

@@ -2,6 +2,8 @@
 //!
 //! Pausing or cancelling it starts no further wave; the children that are running continue.
 
+use std::collections::BTreeSet;
+
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::UnitId;
@@ -23,7 +25,7 @@ use serde_json::json;
 
 use super::steps::{change_approval, require_repository, stored};
 use super::transfer_plan::preflight;
-use super::{migrate, update};
+use super::{migrate, update, verify};
 use crate::agents::{self, rejected};
 
 /// A wave starts in one store transaction.
@@ -142,11 +144,24 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
         _ => true,
     };
 
-    let units = cache
+    let matching = cache
         .units
         .iter()
         .filter(|(_, unit)| selector.matches(&unit.metadata.labels) && applies_to(unit));
-    let units: Vec<UnitId> = units.map(|(id, _)| id.clone()).collect();
+
+    // One test restore covers all the units that are checked together.
+    let mut tested = BTreeSet::<UnitId>::new();
+    let mut units = Vec::new();
+    for (id, unit) in matching {
+        if tested.contains(id) {
+            continue;
+        }
+        if params.job == FleetJob::Verify {
+            tested.extend(verify::tested_with(&cache, unit).into_keys());
+        }
+        units.push(id.clone());
+    }
+
     if units.is_empty() || units.len() > UNITS_MAX {
         return Err(rejected(format!(
             "the selector matches {} units to which the job applies; it must match 1 to {UNITS_MAX}",

@@ -1,6 +1,5 @@
 //! The workflows of the database service, one per module.
 
-mod activate;
 mod backup;
 mod cancel_session;
 mod delete_copy;
@@ -12,19 +11,21 @@ mod import_finalize;
 mod import_rollback;
 mod import_steps;
 mod migrate;
+mod recovery;
 mod restore;
+mod restore_application;
+mod restore_checks;
 mod rotate;
 mod steps;
 mod transfer;
 mod transfer_plan;
 mod update;
-mod verify;
+pub(crate) mod verify;
 pub(crate) mod write_access;
 
 use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
 
 pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
-    workflows.register::<activate::ActivateWorkflow>();
     workflows.register::<backup::BackupWorkflow>();
     workflows.register::<cancel_session::CancelSessionWorkflow>();
     workflows.register::<delete_copy::DeleteCopyWorkflow>();
@@ -42,6 +43,7 @@ pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows)
     workflows.register::<transfer::TransferWorkflow<UpgradeDatabase>>();
     workflows.register::<write_access::WriteAccessWorkflow>();
     workflows.register::<restore::RestoreWorkflow>();
+    workflows.register::<restore_application::RestoreApplicationWorkflow>();
     workflows.register::<update::UpdateWorkflow>();
     workflows.register::<verify::VerifyWorkflow>();
 }

@@ -12,8 +12,8 @@ use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{FinalizeImport, ImportDatabase, ImportDump, RollBackImport};
 use dujiang_database::operation::{
-    ActivateCopy, FinalizeUpgrade, MigrateDatabase, RollBackUpgrade, SplitUnit, UpdateDatabase,
-    UpgradeDatabase,
+    FinalizeUpgrade, MigrateDatabase, RestoreApplication, RollBackUpgrade, SplitUnit,
+    UpdateDatabase, UpgradeDatabase,
 };
 use dujiang_hosts::tasks;
 use dujiang_workflow::Progress;
@@ -34,12 +34,12 @@ const WAITING_EVENTS_MAX: usize = 200;
 
 /// The operations of which only one may change a unit's database at a time.
 pub(super) const EXCLUSIVE: &[&str] = &[
-    ActivateCopy::TYPE,
     FinalizeImport::TYPE,
     FinalizeUpgrade::TYPE,
     ImportDatabase::TYPE,
     ImportDump::TYPE,
     MigrateDatabase::TYPE,
+    RestoreApplication::TYPE,
     RollBackImport::TYPE,
     RollBackUpgrade::TYPE,
     SplitUnit::TYPE,
@@ -158,7 +158,7 @@ pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit
     Ok(unit)
 }
 
-/// Fails if an operation of one of these types is running on the unit, and was created before `own` if that is given.
+/// Fails if an operation of one of these types is running on the unit or its application, and was created before `own` if that is given.
 pub(super) fn check_exclusive(
     app: &App,
     id: &UnitId,
@@ -173,7 +173,18 @@ pub(super) fn check_exclusive(
 
     let target = id.clone();
     let reader = app.cache.reader();
-    let unfinished = reader.unfinished(move |other| other.spec.target.name == target.as_str());
+    let application = app
+        .cache()
+        .units
+        .get(id)
+        .map(|unit| unit.spec.application.to_string());
+    let unfinished = reader.unfinished(move |other| {
+        if other.spec.is::<RestoreApplication>() {
+            Some(&other.spec.target.name) == application.as_ref()
+        } else {
+            other.spec.target.name == target.as_str()
+        }
+    });
     match unfinished.into_iter().find(conflicts) {
         Some(other) => Err(rejected(format!("{} is in progress on {id}", other.name()))),
         None => Ok(()),

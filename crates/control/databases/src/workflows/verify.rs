@@ -1,27 +1,45 @@
-//! The `verify-backup` workflow: a test restore with the application's check.
+//! The `verify-backup` workflow: a test restore, which runs the steps of a restore up to the application's check.
+
+use std::collections::BTreeMap;
 
 use dujiang_access::Action;
+use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::unit::Unit;
+use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_cache::ResourceCache;
 use dujiang_database::command::Command;
-use dujiang_database::operation::VerifyBackup;
-use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
-use dujiang_database::series::RecoveryTarget;
+use dujiang_database::operation::{RestoreApplication, SplitUnit, VerifyBackup};
+use dujiang_database::reconciliation::Purpose;
+use dujiang_database::report::VERIFICATION_COPY;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
 
-use super::steps::{
-    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore,
-    require_repository, run_job, stored,
-};
+use super::recovery::{Attempt, Job, Request, delete_copies, owners, undo_restore};
+use super::steps::{COPY_TIMEOUT_S, check_exclusive, require_repository};
+use crate::agents::{self, rejected};
+use crate::lineage;
+
+/// The other two change which databases belong together.
+const CONFLICTS: &[&str] = &[
+    VerifyBackup::TYPE,
+    RestoreApplication::TYPE,
+    SplitUnit::TYPE,
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VerifyStep {
-    Preflight,
+    Plan,
     Restore,
-    /// Marks the backup as verified in the repository.
+    Open,
+    Prepare,
+    Reconcile,
+    Check,
+    Discard,
+    /// Marks the backups as verified in the repository.
     Record,
 }
 
@@ -32,97 +50,125 @@ impl Workflow for VerifyWorkflow {
     type Step = VerifyStep;
 
     const STEPS: &'static [Step<VerifyStep>] = &[
-        Step::new(VerifyStep::Preflight, "preflight").timeout_s(3600),
+        Step::new(VerifyStep::Plan, "plan").timeout_s(3600),
         Step::new(VerifyStep::Restore, "restore").timeout_s(COPY_TIMEOUT_S),
+        Step::new(VerifyStep::Open, "open").timeout_s(3600),
+        Step::new(VerifyStep::Prepare, "prepare").timeout_s(COPY_TIMEOUT_S),
+        Step::new(VerifyStep::Reconcile, "reconcile").timeout_s(COPY_TIMEOUT_S),
+        Step::new(VerifyStep::Check, "check").timeout_s(COPY_TIMEOUT_S),
+        Step::new(VerifyStep::Discard, "discard").timeout_s(3600),
         Step::new(VerifyStep::Record, "record").timeout_s(COPY_TIMEOUT_S),
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(
-        ctx: &mut Context,
-        _: &Caller,
-        VerifyBackup { database }: &VerifyBackup,
-    ) -> ApiResult<Admission> {
-        require_repository(&ctx.app, database).await?;
-        check_exclusive(&ctx.app, database, &[VerifyBackup::TYPE], None)?;
-        Ok(Admission::harmless(format!("test restore of {database}")))
+    async fn admit(ctx: &mut Context, _: &Caller, params: &VerifyBackup) -> ApiResult<Admission> {
+        let request = validate(&ctx.app, &params.database, None).await?;
+        let units = join(request.units.keys());
+        Ok(Admission::harmless(format!("test restore of {units}")))
     }
 
     async fn run(
         ctx: &mut Context,
-        VerifyBackup { database }: &VerifyBackup,
+        params: &VerifyBackup,
         step: VerifyStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app;
-        let unit = require_repository(&ctx.app, database).await?;
-        match step {
-            VerifyStep::Preflight => {
-                check_exclusive(app, database, &[VerifyBackup::TYPE], Some(operation))?;
-                plan_restore(app, operation, &unit, &RecoveryTarget::Latest, (None, None)).await
-            }
-            VerifyStep::Restore => {
-                let RestorePlan { dc, series } = stored(operation)?;
-                let Some(copy) = run_job::<DatabaseCopy>(
-                    app,
-                    operation,
-                    (&unit, &dc),
-                    Command::Verify { series },
-                )
-                .await?
-                else {
-                    return Ok(Progress::Waiting);
-                };
-
-                let cache = app.cache();
-                let has_check =
-                    cache
-                        .applications
-                        .get(&unit.spec.application)
-                        .is_some_and(|application| {
-                            application
-                                .spec
-                                .hooks
-                                .iter()
-                                .any(|hooks| hooks.restore_check.is_some())
-                        });
-
-                let check = if has_check {
-                    "the application's check passed"
-                } else {
-                    "the application has no check"
-                };
-                operation.status.log(
-                    "verified",
-                    format!(
-                        "recovered until {:.0}; {check}",
-                        copy.recovered_until.unwrap_or_default()
-                    ),
-                    ctx.app.now(),
-                );
-                operation.status.result = Some(json!(copy));
-
-                Ok(Progress::Done)
-            }
-            VerifyStep::Record => {
-                let command = Command::MarkVerified {
-                    backup: stored::<DatabaseCopy>(operation)?
-                        .backup
-                        .unwrap_or_default(),
-                };
-                let done =
-                    run_job::<()>(app, operation, (&unit, &unit.status.home), command).await?;
-
-                Ok(done.map_or(Progress::Waiting, |()| Progress::Done))
-            }
+        if step == VerifyStep::Plan {
+            let request = validate(&ctx.app, &params.database, Some(&*operation)).await?;
+            Box::pin(delete_leftovers(&ctx.app, &request.units)).await;
+            return Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned())).await;
         }
+
+        let mut attempt = Attempt::resume(ctx, operation)?;
+        let progress = match step {
+            VerifyStep::Plan | VerifyStep::Restore => Box::pin(attempt.restore()).await,
+            VerifyStep::Open => Box::pin(attempt.open()).await,
+            VerifyStep::Prepare => Box::pin(attempt.prepare(true)).await,
+            VerifyStep::Reconcile => Box::pin(attempt.reconcile()).await,
+            VerifyStep::Check => Box::pin(attempt.check()).await,
+            VerifyStep::Discard => Ok(Box::pin(attempt.discard()).await),
+            VerifyStep::Record => Box::pin(mark_verified(&mut attempt)).await,
+        };
+
+        attempt.finish(progress?)
     }
 
-    async fn undo(ctx: &mut Context, params: &VerifyBackup, step: VerifyStep) -> ApiResult<()> {
+    async fn undo(ctx: &mut Context, _: &VerifyBackup, step: VerifyStep) -> ApiResult<()> {
         if step == VerifyStep::Restore {
-            delete_everywhere(&ctx.app, &params.database, VERIFICATION_COPY, false).await?;
+            Box::pin(undo_restore(ctx)).await;
         }
         Ok(())
     }
+}
+
+/// The units that a test restore of `unit` covers: all of its application's, if that checks them against each other.
+/// Empty for a unit without slots.
+pub(crate) fn tested_with(cache: &ResourceCache, unit: &Unit) -> BTreeMap<UnitId, Unit> {
+    let application = &unit.spec.application;
+    let is_reconciled = cache
+        .applications
+        .get(application)
+        .and_then(|resource| resource.spec.hooks.as_ref())
+        .is_some_and(|hooks| hooks.reconcile.is_some());
+
+    let mut units = owners(cache, application);
+    if !is_reconciled || unit.spec.slots.is_empty() {
+        units.retain(|id, _| id.as_str() == unit.id());
+    }
+    units
+}
+
+async fn validate(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<Request> {
+    let unit = require_repository(app, id).await?;
+    let cache = app.cache();
+    let units = tested_with(&cache, &unit);
+    if units.is_empty() {
+        return Err(rejected(format!(
+            "{} has no slots; test the unit that serves them",
+            unit.name()
+        )));
+    }
+
+    for tested in units.keys() {
+        check_exclusive(app, tested, CONFLICTS, own)?;
+    }
+
+    Ok(Request {
+        lineage: lineage::of(&cache, &unit.spec.application),
+        application: unit.spec.application,
+        purpose: Purpose::Test,
+        time: None,
+        reads_replaced: false,
+        units,
+        live: Vec::new(),
+    })
+}
+
+/// Deletes the copies that an earlier test has left on hosts that were unreachable then.
+async fn delete_leftovers(app: &App, units: &BTreeMap<UnitId, Unit>) {
+    let mut replicas = Vec::new();
+    for (id, unit) in units {
+        for (dc, copy) in agents::view(app, unit).copies() {
+            if copy.name == VERIFICATION_COPY {
+                replicas.push((id.clone(), dc.clone()));
+            }
+        }
+    }
+
+    delete_copies(app, &replicas, VERIFICATION_COPY).await;
+}
+
+async fn mark_verified(attempt: &mut Attempt<'_>) -> ApiResult<Progress> {
+    let mut jobs = Vec::new();
+    for (id, restored) in &attempt.recovery.units {
+        let backup = restored.copy.as_ref().and_then(|copy| copy.backup.clone());
+        let command = Command::MarkVerified {
+            backup: backup.unwrap_or_default(),
+        };
+        jobs.push(Job::on_primary(id, &attempt.unit(id)?, command)?);
+    }
+
+    let outcomes = attempt.run_jobs(&jobs).await?;
+    Ok(outcomes.map_or(Progress::Waiting, |_| Progress::Done))
 }

@@ -73,6 +73,12 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
         remarks.push(remark.to_owned());
     }
 
+    // What a restore has discarded and proven, and any caveat of an operation.
+    let findings = events
+        .iter()
+        .filter(|event| ["reconciled", "verified", "warning"].contains(&event.name.as_str()));
+    remarks.extend(findings.map(|event| format!("{}: {}", event.name, event.reason)));
+
     if let Some(approval) = &operation.status.approval {
         let changes = approval.changes.iter();
         remarks

@@ -71,6 +71,10 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         claim.primary = dc.clone();
     }
 
+    // An earlier exchange would make hosts reject a copy on the other major version.
+    let mut ownership = unit.status.ownership.clone().unwrap_or_default();
+    ownership.exchange = None;
+
     UnitStatus {
         epoch,
         home: dc.clone(),
@@ -78,7 +82,7 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         placement: unit.status.placement.clone(),
         version: unit.status.version.clone(),
         closed: unit.status.closed.clone(),
-        ownership: unit.status.ownership.clone(),
+        ownership: Some(ownership),
         password_generation: unit.status.password_generation,
         activation: Some(Activation {
             epoch,

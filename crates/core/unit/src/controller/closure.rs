@@ -2,7 +2,7 @@
 
 use dujiang_api::unit::{Closure, UnitStatus};
 
-/// Makes gateways hold the unit's requests, and its fence admit no slot. A closed unit keeps its earlier closure.
+/// Makes gateways reject the unit's requests, and its fence admit no slot. A closed unit keeps its earlier closure.
 pub fn close(status: &mut UnitStatus, closure: Closure) {
     if status.closed.is_none() {
         status.closed = Some(closure);

@@ -77,7 +77,7 @@ pub(super) fn abort(view: &View, cause: &str) -> Decision {
 }
 
 /// Describes each gateway that does not hold the unit's requests yet, or still has some in flight.
-fn undrained_gateways(view: &View) -> Vec<String> {
+pub fn undrained_gateways(view: &View) -> Vec<String> {
     let unit = UnitId::new(view.unit.id());
     // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
     // and it retries them.

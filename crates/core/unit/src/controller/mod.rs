@@ -25,6 +25,7 @@ use dujiang_api::unit::{Phase, UnitStatus};
 pub use crate::view::{ControllerState, Observation, View};
 pub use activation::{ActivationError, activate, check_activation};
 pub use change::{Change, Decision, Effect};
+pub use cutover::undrained_gateways;
 pub use failover::{
     CandidateError, automatic_target, check_force_promote, force, proven_candidate,
 };

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dujiang_api::hooks::HooksSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
-use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
-use dujiang_database::series::{BackupType, RecoveryTarget};
+use dujiang_database::series::BackupType;
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy, restore};
 use dujiang_postgres::{PostgresError, exchange};
 use dujiang_service::lock;
@@ -18,6 +18,8 @@ use super::state::Maintenance;
 
 /// The lifetime of a user's database credentials.
 const COPY_UPTIME: Duration = Duration::from_secs(3 * 3600);
+/// The longest step of a restore.
+const WRITABLE_COPY_UPTIME: Duration = Duration::from_secs(24 * 3600);
 /// Allows for the agent's watch to lag behind the control plane.
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -62,11 +64,34 @@ impl Maintenance {
                 self.refresh_copies().await;
                 json!(restored)
             }
-            Command::Verify { series } => {
-                self.delete(VERIFICATION_COPY).await?;
-                let result = self.verify(&series).await;
-                self.delete(VERIFICATION_COPY).await?;
-                json!(result?)
+            Command::OpenWritableCopy { copy, origin } => {
+                let server = Box::pin(self.open_writable(&copy)).await?;
+                json!(Box::pin(server.inspect(&origin)).await?)
+            }
+            Command::PrepareCopy {
+                copy,
+                migrations,
+                is_new,
+            } => {
+                let server = Box::pin(self.open_writable(&copy)).await?;
+                let unit = self.current_unit()?;
+                let hooks = self.hooks()?.split;
+                let prepared =
+                    server.prepare(&migrations, &unit.spec.slots, hooks.as_ref(), is_new);
+                json!(Box::pin(prepared).await?)
+            }
+            Command::Reconcile(request) => {
+                let server = Box::pin(self.open_writable(&request.copy)).await?;
+                let hooks = self.hooks()?;
+                json!(Box::pin(server.replica().reconcile(&request, &hooks)).await?)
+            }
+            Command::CheckCopy(request) => {
+                let server = Box::pin(self.open_writable(&request.copy)).await?;
+                let hooks = self.hooks()?;
+                Box::pin(server.replica().check_restored(&request, &hooks)).await?;
+
+                // An activation stops the server at once, and the hooks may have committed asynchronously.
+                json!(server.replica().checkpoint().await?)
             }
             Command::MarkVerified { backup } => {
                 json!(self.archiver().await?.mark_verified(&backup).await?)
@@ -83,21 +108,17 @@ impl Maintenance {
             }
             Command::DeleteCopy { copy: name, .. } => {
                 self.cancel_jobs(|command| match command {
-                    Command::Restore { copy, .. } | Command::OpenCopy { copy } => *copy == name,
-                    Command::Verify { .. } => name == VERIFICATION_COPY,
+                    Command::Restore { copy, .. }
+                    | Command::OpenCopy { copy }
+                    | Command::OpenWritableCopy { copy, .. }
+                    | Command::PrepareCopy { copy, .. } => *copy == name,
+                    Command::Reconcile(request) | Command::CheckCopy(request) => {
+                        request.copy == name
+                    }
                     _ => false,
                 })
                 .await;
                 json!(self.delete(&name).await?)
-            }
-            Command::ListActivity { copy: None, since } => {
-                json!(self.replica.activity(since).await?)
-            }
-            Command::ListActivity {
-                copy: Some(copy),
-                since,
-            } => {
-                json!(self.open(&copy).await?.replica().activity(since).await?)
             }
             Command::ListSessions => json!(self.replica.client_sessions().await?),
             Command::CancelSession { pid, terminate } => {
@@ -197,30 +218,35 @@ impl Maintenance {
             })
     }
 
-    async fn verify(&self, series: &str) -> Result<DatabaseCopy, PostgresError> {
-        let copy = self
-            .repository()?
-            .restore(VERIFICATION_COPY, "", series, &RecoveryTarget::Latest)
-            .await?;
-        let application = self
-            .resources
-            .borrow()
+    /// The application's hooks. Without its record they are unknown, which must not pass for having no check.
+    fn hooks(&self) -> Result<HooksSpec, PostgresError> {
+        let resources = self.resources.borrow();
+        let application = resources
             .applications
-            .get(&self.replica.settings().application)
-            .cloned();
+            .get(&self.replica.settings().application);
 
-        if let Some(query) = application
-            .as_ref()
-            .and_then(|application| application.spec.hooks.as_ref()?.restore_check.as_ref())
-        {
-            self.open(VERIFICATION_COPY)
-                .await?
-                .replica()
-                .run_check(query)
-                .await?;
-        }
+        application
+            .map(|application| application.spec.hooks.clone().unwrap_or_default())
+            .ok_or_else(|| {
+                PostgresError::State("the agent has no record of the application".to_owned())
+            })
+    }
 
-        Ok(copy)
+    async fn open_writable(&self, name: &str) -> Result<Arc<CopyServer>, PostgresError> {
+        let _lock = self.copy_lock.lock().await;
+        let running = lock(&self.servers)
+            .get(name)
+            .map(|(server, _)| server.clone());
+        let server = match running {
+            Some(server) if server.is_writable() && server.renew().await.is_ok() => server,
+            _ => Arc::new(CopyServer::start_writable(self.replica.settings(), name).await?),
+        };
+        lock(&self.servers).insert(
+            name.to_owned(),
+            (server.clone(), Instant::now() + WRITABLE_COPY_UPTIME),
+        );
+
+        Ok(server)
     }
 
     async fn open(&self, name: &str) -> Result<Arc<CopyServer>, PostgresError> {

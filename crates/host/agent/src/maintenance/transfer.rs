@@ -198,7 +198,10 @@ impl Maintenance {
             self.check_fence(&unit)?;
         }
 
-        let needs_link = !matches!(step, TransferCommand::Confirm | TransferCommand::CleanUp);
+        let needs_link = !matches!(
+            step,
+            TransferCommand::Confirm | TransferCommand::Close | TransferCommand::CleanUp
+        );
         let has_ended = |resources: &ResourceCache| {
             self.serving_unit(resources).is_none_or(|unit| {
                 unit.status.epoch != epoch
@@ -230,6 +233,7 @@ impl Maintenance {
             }
             TransferCommand::CatchUp(source) => json!(replica.catch_up_with(&source).await?),
             TransferCommand::Seal => json!(replica.seal().await?),
+            TransferCommand::Close => json!(replica.close_to_application().await?),
             TransferCommand::TakeOver {
                 source,
                 token,

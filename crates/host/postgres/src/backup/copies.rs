@@ -1,7 +1,7 @@
 //! Copies of a unit's database in `copies/NAME` of a replica's directory, and their activation.
 //!
 //! A copy is complete once it has a record. It runs only on demand, as a standby without an upstream that admits the
-//! read-only role. Its guard stops it unless the agent renews its lease.
+//! read-only role, or writable for agents during a restore. Its guard stops it unless the agent renews its lease.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -34,7 +34,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The server of a copy.
 #[derive(Debug)]
 pub struct CopyServer {
-    recovered_until: Timestamp,
+    pub(super) recovered_until: Timestamp,
+    pub(super) is_writable: bool,
     pub(super) replica: Replica,
 }
 
@@ -57,6 +58,7 @@ impl CopyServer {
         replica.stop_now().await?;
         Ok(Self {
             recovered_until: Timestamp::UNIX_EPOCH,
+            is_writable: false,
             replica,
         })
     }
@@ -209,7 +211,7 @@ pub async fn install_activated_copy(
     let source_data = source.dir.join("pgdata");
     if is_source && !source.dir.join(RECORD).exists() {
         return Err(PostgresError::Missing(format!(
-            "the copy {} is missing; activate another",
+            "the copy {} is missing; restore the application again",
             activation.copy
         )));
     }

@@ -10,6 +10,7 @@ mod info;
 mod pgbackrest;
 mod restore;
 mod stanzas;
+mod writable;
 
 pub use archiver::{Archiver, drop_archive_slot};
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};

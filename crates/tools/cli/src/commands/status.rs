@@ -11,7 +11,9 @@ use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{Durability, Phase};
-use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RESTORED};
+use dujiang_api::unit::{
+    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED,
+};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
@@ -24,7 +26,7 @@ use crate::{format, operations};
 
 const WIDTH: u16 = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an unverified interval is listed after its end. `unit losses` lists it without a time limit.
+/// How long an unverified interval or a restore is listed after its end. `unit losses` lists it without a time limit.
 const UNVERIFIED_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 
 /// Show the health of units, replicas and data centers
@@ -171,10 +173,11 @@ fn units(status: &Status) -> Table {
 
     for view in status.units.values() {
         let unit = &view.unit.status;
-        let tone = match unit.phase {
-            Phase::Serving => Tone::Good,
-            Phase::Electing => Tone::Bad,
-            _ => Tone::Warning,
+        let phase = match &unit.phase {
+            Phase::Serving if unit.closed.is_some() => Cell::new("closed", Tone::Bad),
+            phase @ Phase::Serving => Cell::new(phase.to_string(), Tone::Good),
+            phase @ Phase::Electing => Cell::new(phase.to_string(), Tone::Bad),
+            phase => Cell::new(phase.to_string(), Tone::Warning),
         };
         let replication = match view.rpo.durability.fully_replicated {
             ConditionStatus::True => Cell::new("synchronous", Tone::Good),
@@ -189,7 +192,7 @@ fn units(status: &Status) -> Table {
             view.unit.path().into(),
             unit.home.as_str().into(),
             unit.epoch.to_string().into(),
-            Cell::new(unit.phase.to_string(), tone),
+            phase,
             replication,
             failover_outcome(view),
         ]);
@@ -400,7 +403,7 @@ fn notes(status: &Status) -> Vec<Cell> {
                     Tone::Bad,
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
-                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RESTORED => {
+                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED => {
                     add(Tone::Bad, format!("{unit}: {reason}"))
                 }
                 _ => {}
@@ -520,6 +523,23 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
             );
         }
         _ => {}
+    }
+
+    if let Some(closure) = &unit.closed {
+        add(Tone::Bad, format!("{name} is closed: {}", closure.reason));
+    }
+
+    if let Some(activation) = &unit.activation
+        && now.duration_since(activation.at) < UNVERIFIED_RETENTION
+    {
+        let age = format::age(now, activation.at);
+        let id = view.unit.id();
+        add(
+            Tone::Warning,
+            format!(
+                "{name} was restored {age} ago; `dujiang unit losses {id}` shows what that discarded"
+            ),
+        );
     }
 
     for interval in &unit.unverified {

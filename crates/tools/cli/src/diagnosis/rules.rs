@@ -111,7 +111,11 @@ fn check_units(status: &Status) -> Finding {
         join(views.map(|view| view.unit.path()))
     };
 
-    let down = names(|view| view.unit.status.phase.holds() || !view.is_home_reporting());
+    let down = names(|view| {
+        view.unit.status.phase.holds()
+            || view.unit.status.closed.is_some()
+            || !view.is_home_reporting()
+    });
     let degraded = names(|view| view.rpo.durability.fully_replicated != ConditionStatus::True);
     if !down.is_empty() {
         UNITS.failed(

@@ -145,6 +145,24 @@ async fn hold_does_not_affect_other_units() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rejects_held_requests_when_the_unit_closes() {
+    let instance = Instance::ok().await;
+    let fixture = Fixture::start(moving(1, &[instance.address], Mode::Hold, 1)).await;
+    let mut held = RawClient::connect(fixture.clients()).await;
+    held.send(get("/x", &customer(true))).await;
+    fixture
+        .metric_reaches("dujiang_gateway_held_requests", 1.0)
+        .await;
+
+    fixture
+        .publish(moving(2, &[instance.address], Mode::Closed, 1))
+        .await;
+    let response = held.response(false).await.unwrap();
+    assert_eq!(response.status, 503);
+    assert!(String::from_utf8_lossy(&response.body).contains("being restored"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn enforces_hold_timeout_and_queue_limit() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start_with(moving(1, &[instance.address], Mode::Hold, 1), |options| {

@@ -1,4 +1,4 @@
-//! Backups, point-in-time recovery, activation, and the rebuild of a platform from S3.
+//! Backups, point-in-time recovery, and the rebuild of a platform from S3.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,11 +22,6 @@ async fn db(cluster: &Cluster, args: &str) -> String {
         .dujiang(&[vec!["db"], args.split(' ').collect()].concat())
         .await
         .unwrap()
-}
-
-/// Activates a copy with a second operator's approval, and returns the finished operation.
-async fn activate(cluster: &Cluster, unit: &str, copy: &str) -> Value {
-    approved(cluster, &format!("db activate {unit} {copy}")).await
 }
 
 /// The files below a directory whose names start with `prefix`, in order.
@@ -57,7 +52,7 @@ fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
 async fn recovers_dropped_table_across_move_and_failover() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 3).await.unwrap();
-    db(&cluster, "backup unit-1").await;
+    db(&cluster, "backup --all").await;
     // Neither primary has archived its last segment when it stops.
     cluster
         .dujiang(&["move", "unit-1", "--to", "chengdu-2"])
@@ -105,7 +100,7 @@ async fn recovers_dropped_table_across_move_and_failover() {
     }
     let error = failure(&cluster, "db verify unit-1").await;
     assert!(
-        error.contains("\"public.entries\" does not exist"),
+        error.contains("entries") && error.contains("does not exist"),
         "{error}"
     );
     db(
@@ -123,13 +118,31 @@ async fn recovers_dropped_table_across_move_and_failover() {
         entries
     );
 
-    let result = &activate(&cluster, "unit-1", "before").await["status"]["result"];
-    let messages = json!([{"kind": "received", "id": "lost-message"}]);
+    let restore = format!("app restore bank --to {before} --unit unit-1 --without-replaced");
+    let result = &approved(&cluster, &restore).await["status"]["result"];
+    assert_eq!(result["live"], json!(["unit-2", "unit-3"]));
+    assert_eq!(result["units"]["unit-1"]["report"]["is_complete"], false);
     assert_eq!(
-        result["discarded"],
-        json!({"counts": {"request": 0, "sent": 0, "received": 1}, "messages": messages})
+        query(&cluster, "unit-1", "SELECT count(*) FROM entries").await,
+        entries
     );
-    let replaced = format!("unit-1 --copy replaced-{}", result["epoch"]);
+
+    let losses = cluster
+        .dujiang(&["unit", "losses", "unit-1"])
+        .await
+        .unwrap();
+    let status = cluster.dujiang(&["status"]).await.unwrap();
+    assert!(
+        losses.contains("restored unit-1 to") && losses.contains("incomplete"),
+        "{losses}"
+    );
+    assert!(status.contains("unit-1: discrepancies"), "{status}");
+
+    let epoch = &json_of(&cluster, "get unit unit-1").await["status"]["activation"]["epoch"];
+    let replaced = format!("unit-1 --copy replaced-{epoch}");
+    let message = "SELECT count(*) FROM dujiang_inbox WHERE key = 'lost-message'";
+    assert_eq!(query(&cluster, &replaced, message).await, "1");
+    assert_eq!(query(&cluster, "unit-1", message).await, "0");
     assert_eq!(
         query(&cluster, &replaced, "SELECT to_regclass('entries') IS NULL").await,
         "t"
@@ -144,7 +157,7 @@ async fn recovers_dropped_table_across_move_and_failover() {
             .dujiang(&["audit", "list"])
             .await
             .unwrap()
-            .contains("databases.maintain")
+            .contains("databases.transfer")
     );
 }
 
@@ -154,7 +167,7 @@ async fn reports_damage_outage_and_gap() {
     let cluster = cluster().await;
     let repository = cluster.data().join("backups");
     let away = cluster.data().join("unmounted");
-    db(&cluster, "backup unit-1").await;
+    db(&cluster, "backup --all").await;
     db(&cluster, "verify unit-1").await;
     for (prefix, expected) in [("1", "pgbackrest"), ("0000", "damaged or missing")] {
         // The backup's first bundle, or the segment before the last.

@@ -16,7 +16,7 @@ const ENTRIES: &str = "SELECT count(*) FROM entries";
 async fn rotates_all_keys_under_load() {
     let cluster = Cluster::start_ha().await.unwrap();
     cluster.wait_healthy().await.unwrap();
-    json_of(&cluster, "db backup unit-1").await;
+    json_of(&cluster, "db backup --all").await;
     let entries = query(&cluster, "unit-1", ENTRIES).await;
     let before = Timestamp::now();
     let old_key = json_of(&cluster, "evidence key").await;

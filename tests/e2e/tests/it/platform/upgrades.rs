@@ -262,6 +262,8 @@ async fn upgrades_major_version_and_rolls_back() {
     json_of(&cluster, "db upgrade finalize unit-1").await;
     write(&cluster, UNIT, "DROP TABLE notes").await.unwrap();
     assert_eq!(query(&cluster, UNIT, publications).await, "0");
+    json_of(&cluster, "db backup unit-2").await;
+    json_of(&cluster, "db backup unit-3").await;
     json_of(&cluster, &format!("db verify {UNIT}")).await;
 
     // The fleet's upgrade leaves that unit as it is.

@@ -73,8 +73,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
 /// A value of a workflow's parameter. One that names a resource in a scope names the victim's.
 pub(super) fn parameter(name: &str) -> Value {
     match name {
-        "application" | "database" | "into" | "object" | "pipeline" | "snapshot" | "unit"
-        | "wave" => json!(NAME),
+        "application" | "database" | "into" | "object" | "only" | "pipeline" | "snapshot"
+        | "source" | "unit" | "wave" => json!(NAME),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
@@ -82,7 +82,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
         "command" | "hosts" | "without" => json!(["a"]),
-        "check" | "replace" | "without_source" => json!(false),
+        "check" | "keep_schema" | "replace" | "without_replaced" | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),
         "sha256" => json!("0".repeat(64)),
@@ -90,7 +90,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
         | "to" | "uid" | "version" => json!("a"),
         "generation" | "overlap_s" | "pid" | "timeout_s" | "wave_size" => json!(1),
-        "as_of" => json!("2020-01-01T00:00:00Z"),
+        "time" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
         "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "recovery_key"
         | "region" | "seconds" | "selector" | "series" | "slots" | "terminate"

@@ -278,6 +278,10 @@ async fn no_workflow_reaches_another_tenant() {
     let plan = json!({"application": foreign, "revision": 1, "lock_timeout_ms": 1});
     for (workflow, params) in [
         ("split-unit", json!({"database": "own", "into": foreign})),
+        (
+            "restore-application",
+            json!({"application": "own", "only": foreign}),
+        ),
         ("migrate", json!({"database": "own", "plan": plan})),
         ("migrate", json!(["own", plan])),
     ] {

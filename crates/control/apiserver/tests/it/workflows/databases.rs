@@ -22,7 +22,6 @@ const COPY: &str = "yesterday";
 const NEXT_MAJOR: &str = VERSIONS[2];
 
 cases! { setup:
-    activate_copy => "activate-copy",
     backup => "backup",
     cancel_session => "cancel-session",
     delete_copy => "delete-copy",
@@ -31,6 +30,7 @@ cases! { setup:
     grant_write_access => "grant-write-access",
     migrate => "migrate",
     restore => "restore",
+    restore_application => "restore-application",
     roll_back_upgrade => "roll-back-upgrade",
     rotate_credentials => "rotate-credentials",
     split_unit => "split-unit",
@@ -50,7 +50,7 @@ async fn setup(kind: &str) -> DatabaseCase {
     let hosts = fake_hosts::with_unit(&server).await;
 
     match kind {
-        "activate-copy" | "delete-copy" | "restore" | "verify-backup" => {
+        "restore-application" | "delete-copy" | "restore" | "verify-backup" => {
             hosts
                 .run(&server, "backup", json!({"database": UNIT}))
                 .await;
@@ -109,20 +109,18 @@ impl DatabaseCase {
         )
     }
 
-    /// Replaces all copies by a new one in `b`, and returns the time of its last commit.
-    async fn restore(&self) -> Value {
+    /// Replaces all copies by a new one in `b`.
+    async fn restore(&self) {
         self.database(|database| database.copies.clear());
         self.hosts.tick(&self.server).await;
 
-        let restored = self
-            .hosts
+        self.hosts
             .run(
                 &self.server,
                 "restore",
                 json!({"database": UNIT, "copy": COPY, "dc": "b"}),
             )
             .await;
-        restored.status.result.unwrap()["copy"]["recovered_until"].take()
     }
 
     /// The commands of this run that must not be repeated, although steps were.
@@ -142,8 +140,7 @@ impl DatabaseCase {
                 Command::Backup { .. }
                 | Command::CancelSession { .. }
                 | Command::Migrate { .. }
-                | Command::Restore { .. }
-                | Command::Verify { .. } => true,
+                | Command::Restore { .. } => true,
                 _ => false,
             };
 
@@ -156,7 +153,7 @@ impl DatabaseCase {
     /// Checks that the run has left one child of the unit's first database.
     fn verify_lineage(&self) {
         let (origin, state) = match self.kind.as_str() {
-            "activate-copy" => (DatabaseOrigin::Restore, DatabaseState::Current),
+            "restore-application" => (DatabaseOrigin::Restore, DatabaseState::Current),
             "restore" => (DatabaseOrigin::Restore, DatabaseState::Copy),
             "split-unit" => (DatabaseOrigin::Split, DatabaseState::Current),
             "roll-back-upgrade" | "upgrade-database" => {
@@ -199,7 +196,7 @@ impl DatabaseCase {
         let changes = self.changes();
         let expected = match self.kind.as_str() {
             "backup" | "cancel-session" | "fleet" | "restore" | "verify-backup" => 1,
-            "migrate" => 2,
+            "migrate" | "restore-application" => 2,
             // Copy, backup, seal and takeover.
             "roll-back-upgrade" | "split-unit" | "upgrade-database" => 4,
             _ => 0,
@@ -214,7 +211,7 @@ impl DatabaseCase {
             }
             "migrate" => assert_eq!(self.database(|database| database.schema.applied.len()), 2),
             "rotate-credentials" => assert_eq!(self.unit().status.password_generation, 1),
-            "activate-copy" => assert_eq!(self.unit().status.epoch.0, 2),
+            "restore-application" => assert_eq!(self.unit().status.epoch.0, 2),
             "finalize-upgrade" | "upgrade-database" => self.verify_exchange(2, NEXT_MAJOR),
             "roll-back-upgrade" => self.verify_exchange(3, VERSIONS[0]),
             "update-database" => {
@@ -241,9 +238,7 @@ impl Case for DatabaseCase {
 
     async fn prepare(&mut self) -> Value {
         let params = match self.kind.as_str() {
-            "activate-copy" => {
-                json!({"database": UNIT, "copy": COPY, "dc": "b", "as_of": self.restore().await})
-            }
+            "restore-application" => json!({"application": "shop"}),
             "cancel-session" => json!({"database": UNIT, "pid": SESSION_PID}),
             "delete-copy" => {
                 self.restore().await;
@@ -285,7 +280,7 @@ impl Case for DatabaseCase {
     async fn effect(&self) -> Option<Value> {
         let cache = self.server.app().cache();
         let effect = match self.kind.as_str() {
-            "activate-copy" => json!(self.unit().status.activation),
+            "restore-application" => json!(self.unit().status.activation),
             "finalize-upgrade" => json!(cache.units.len()),
             "rotate-credentials" => json!(self.unit().status.password_generation),
             "roll-back-upgrade" | "upgrade-database" => json!(self.unit().status.exchange()),
@@ -341,6 +336,10 @@ impl Case for DatabaseCase {
                 "0-16383"
             }
         );
+
+        if self.kind == "verify-backup" || (self.kind == "restore-application" && !has_succeeded) {
+            assert!(self.database(|database| database.copies.is_empty()));
+        }
 
         if has_succeeded {
             self.verify_success();

@@ -4,6 +4,7 @@ mod deploy;
 mod exec;
 mod local;
 pub(super) mod project;
+mod restore;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Create, deploy or scale an application
+/// Create, deploy, scale or restore an application
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 `dujiang get apps` lists them.
@@ -65,7 +66,7 @@ enum Command {
         #[command(flatten)]
         options: FollowOptions,
     },
-    /// Restore the previous release; the database keeps its schema
+    /// Return to the previous release; the database keeps its schema
     #[command(after_help = "Example:\n  dujiang app rollback hello")]
     Rollback {
         /// The application
@@ -73,6 +74,7 @@ enum Command {
         #[command(flatten)]
         options: StartOptions,
     },
+    Restore(restore::RestoreArgs),
     /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
     #[command(after_help = "Example:\n  dujiang app run hello")]
     Run {
@@ -140,6 +142,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             let spec = context.block_on(deploy::rollback(&context.client()?, name))?;
             operations::start(&spec, options, context)
         }
+        Command::Restore(args) => restore::run(args, context),
         Command::Run { dir } => {
             let project = project::read(dir)?;
             context.block_on(local::run(

@@ -77,13 +77,14 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang db backups unit-1")]
     Backups(UnitArgs),
     /// Restore the newest backup into a temporary copy, and run the application's check on it
+    ///
+    /// If the application reconciles its units, all of them are restored, reconciled and checked together.
     #[command(after_help = "Example:\n  dujiang db verify unit-1")]
     Verify(Selection),
     Restore(restore::RestoreArgs),
     /// List a unit's restored and replaced databases
     #[command(after_help = "Example:\n  dujiang db copies unit-1")]
     Copies(UnitArgs),
-    Activate(restore::ActivateArgs),
     /// Delete a copy; replaced data needs approval
     #[command(after_help = "Example:\n  dujiang db delete-copy unit-1 before-incident")]
     DeleteCopy {
@@ -165,7 +166,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Verify(selection) => selection.start(FleetJob::Verify, context),
         Command::Restore(args) => restore::restore(args, context),
         Command::Copies(args) => list::copies(args, context),
-        Command::Activate(args) => restore::activate(args, context),
         Command::DeleteCopy {
             unit,
             copy,

@@ -1,10 +1,10 @@
-//! `dujiang db restore` and `dujiang db activate`.
+//! `dujiang db restore`.
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Method;
 use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
-use dujiang_database::operation::{ActivateCopy, RestoreDatabase};
+use dujiang_database::operation::RestoreDatabase;
 use dujiang_database::series::RecoveryTarget;
 use dujiang_install::Failure;
 use jiff::Timestamp;
@@ -16,8 +16,8 @@ use crate::progress::Progress;
 
 /// Restore a unit's database into a new read-only copy
 ///
-/// The unit keeps serving. Query the copy with `dujiang db psql --copy`, or make it the unit's database with
-/// `dujiang db activate`.
+/// The unit keeps serving. Query the copy with `dujiang db psql --copy`. To put restored data into service, use
+/// `dujiang app restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang db restore unit-1 --to 2026-12-26T09:30:00+08:00 --name before-incident
@@ -44,24 +44,6 @@ pub(super) struct RestoreArgs {
     options: StartOptions,
 }
 
-/// Make a copy the unit's database, after approval
-///
-/// This discards every commit that the copy lacks, and does not undo their effects on other units. The unit does not serve
-/// until a standby has cloned the copy. The replaced data is kept as the copy `replaced-EPOCH`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  dujiang db activate unit-1 before-incident")]
-pub(super) struct ActivateArgs {
-    /// The unit
-    unit: UnitId,
-    /// The copy
-    copy: String,
-    /// Its data center, if several have a copy of that name
-    #[arg(long)]
-    dc: Option<DcId>,
-    #[command(flatten)]
-    options: StartOptions,
-}
-
 pub(super) fn restore(args: &RestoreArgs, context: &Context) -> Result<(), Failure> {
     let to = args
         .to
@@ -80,30 +62,6 @@ pub(super) fn restore(args: &RestoreArgs, context: &Context) -> Result<(), Failu
     };
 
     operations::start(&OperationSpec::new(&params), &args.options, context)
-}
-
-pub(super) fn activate(
-    ActivateArgs {
-        unit,
-        copy,
-        dc,
-        options,
-    }: &ActivateArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    let CopyEndpoint {
-        dc,
-        recovered_until,
-        ..
-    } = open_copy(unit, copy, dc.clone(), context)?;
-    let params = ActivateCopy {
-        database: unit.clone(),
-        copy: copy.clone(),
-        dc,
-        as_of: recovered_until,
-    };
-
-    operations::start(&OperationSpec::new(&params), options, context)
 }
 
 pub(super) fn open_copy(

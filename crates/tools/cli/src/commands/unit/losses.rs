@@ -1,10 +1,13 @@
-//! `dujiang unit losses`: prints the records that a unit lost in forced promotions.
+//! `dujiang unit losses`: prints the records that a unit lost in forced promotions, and what restores have discarded.
 
 use dujiang_api::UnitId;
 use dujiang_api::unit::UnitSpec;
+use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::reconciliation::RestoreRecord;
 use dujiang_drill::environment::Environment;
 use dujiang_drill::losses::LossReport;
 use dujiang_install::Failure;
+use serde::Serialize;
 
 use crate::context::Context;
 use crate::output;
@@ -17,6 +20,7 @@ use crate::table::Table;
 A former primary with diverged WAL writes a loss manifest before it is rewound. This command decodes the manifests with the
 application's loss decoder and compares them with the gateways' response journals and the current primary. An interval whose
 commits can be neither proven replicated nor listed is reported as unknown. So is a host that cannot be searched.
+Each restore of the unit is listed with the number of records that it has discarded.
 
 Examples:
   dujiang unit losses unit-1
@@ -37,6 +41,34 @@ enum Format {
     Csv,
 }
 
+/// The output as JSON.
+#[derive(Serialize)]
+struct Losses {
+    #[serde(flatten)]
+    report: LossReport,
+    restores: Vec<RestoreRecord>,
+}
+
+/// The restores of a unit, oldest first.
+fn list_restores(id: &UnitId, context: &Context) -> Result<Vec<RestoreRecord>, Failure> {
+    let client = context.client()?.unscoped();
+    let databases = context.call(client.resources::<DatabaseSpec>().list(None))?;
+    let mut restores: Vec<RestoreRecord> = databases
+        .into_iter()
+        .filter(|database| {
+            database
+                .status
+                .periods
+                .iter()
+                .any(|period| period.unit == *id)
+        })
+        .filter_map(|database| database.status.restore)
+        .collect();
+
+    restores.sort_by_key(|restore| restore.switched_at);
+    Ok(restores)
+}
+
 pub(super) fn run(
     Args {
         unit,
@@ -47,6 +79,23 @@ pub(super) fn run(
     let client = context.client()?;
     let id = &scopes::qualify(client.scope(), unit)?;
     let client = client.unscoped();
+    let note = |text: String| match format {
+        Format::Table => output::line(text),
+        Format::Json | Format::Csv => {
+            eprintln!("{text}");
+            Ok(())
+        }
+    };
+
+    // They come first, because reading the manifests takes a permission that a tenant's users lack.
+    let restores = list_restores(id, context)?;
+    for restore in &restores {
+        note(format!(
+            "{} restored {unit} to {:.0} at {:.0}; {}",
+            restore.operation, restore.time, restore.switched_at, restore.report
+        ))?;
+    }
+
     let report = context.block_on(async {
         let environment = Environment::fetch_for(&client, context.data(), id).await?;
         let resource = client.resources::<UnitSpec>().get(id.as_str()).await?;
@@ -54,20 +103,19 @@ pub(super) fn run(
     })?;
 
     for reason in &report.unknown {
-        match format {
-            Format::Table => output::line(format_args!("unknown: {reason}"))?,
-            Format::Json | Format::Csv => eprintln!("unknown: {reason}"),
-        }
+        note(format!("unknown: {reason}"))?;
     }
 
     match format {
-        Format::Json => output::json(&report),
+        Format::Json => output::json(&Losses { report, restores }),
         Format::Csv => output::bytes(
             &report
                 .to_csv()
                 .map_err(|error| Failure::because("cannot encode CSV", &error))?,
         ),
-        Format::Table if report.lost.is_empty() && report.unknown.is_empty() => {
+        Format::Table
+            if report.lost.is_empty() && report.unknown.is_empty() && restores.is_empty() =>
+        {
             output::line(format_args!("no data loss in {unit}"))
         }
         Format::Table if report.lost.is_empty() => Ok(()),

@@ -1,0 +1,37 @@
+<!-- Requests the restore of an application to a time, from its own backups or from those of another environment. -->
+<script lang="ts">
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { pathTo } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
+  let { application, onclose }: { application: string; onclose: () => void } = $props();
+
+  const starter = new OperationStarter();
+  let time = $state('');
+  let only = $state('');
+  let source = $state('');
+  let withoutReplaced = $state(false);
+  let keepSchema = $state(false);
+
+  async function submit() {
+    const operation = await starter.start('restore-application', {
+      application,
+      time: time ? new Date(time).toISOString() : null,
+      only: only || null,
+      source: source || null,
+      without_replaced: withoutReplaced,
+      keep_schema: keepSchema,
+    });
+    navigate(pathTo('operations', operation.metadata.name));
+  }
+</script>
+
+<FormDialog title={t().workflows['restore-application']} effects={t().effects['restore-application']} onsubmit={submit} {onclose}>
+  <label>{t().backups.target}<input type="datetime-local" step="1" bind:value={time} /></label>
+  <label>{t().backups.onlyUnit}<input autocapitalize="none" spellcheck="false" bind:value={only} /></label>
+  <label>{t().backups.source}<input autocapitalize="none" spellcheck="false" bind:value={source} /></label>
+  <label><input type="checkbox" bind:checked={withoutReplaced} />{t().backups.withoutReplaced}</label>
+  <label><input type="checkbox" bind:checked={keepSchema} />{t().backups.keepSchema}</label>
+</FormDialog>

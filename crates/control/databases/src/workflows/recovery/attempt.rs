@@ -1,0 +1,202 @@
+//! One attempt at a step of a recovery, which runs a command for each unit in parallel.
+
+use dujiang_api::operation::Operation;
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{HostId, UnitId};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::Context;
+use dujiang_assignment::{TaskState, Work};
+use dujiang_database::command::Command;
+use dujiang_hosts::tasks;
+use dujiang_workflow::Progress;
+use futures_util::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::state::{Recovery, RestoredUnit};
+use crate::agents::rejected;
+use crate::workflows::steps::{stored, wait};
+
+/// How long a host may be unreachable while the application serves. That allows for a reboot.
+const BLOCKED_MAX: SignedDuration = SignedDuration::from_mins(10);
+/// The same once the application is closed. That allows for a restart of the control plane.
+const BLOCKED_MAX_CLOSED: SignedDuration = SignedDuration::from_secs(30);
+
+/// A command for one replica.
+pub(crate) struct Job {
+    pub(super) unit: UnitId,
+    host: HostId,
+    command: Command,
+    /// Tells the jobs of one step apart.
+    part: String,
+    /// What a failure leads to, if it does not fail the step.
+    consequence: Option<&'static str>,
+}
+
+impl Job {
+    /// A job on the host of a unit's copy.
+    pub(super) fn on_copy(id: &UnitId, restored: &RestoredUnit, command: Command) -> Self {
+        Self {
+            unit: id.clone(),
+            host: restored.host.clone(),
+            command,
+            part: id.to_string(),
+            consequence: None,
+        }
+    }
+
+    /// A job for the copy that takes the place of a lost primary.
+    pub(super) fn on_archived(id: &UnitId, restored: &RestoredUnit, command: Command) -> Self {
+        Self {
+            part: format!("{id}.archived"),
+            ..Self::on_copy(id, restored, command)
+        }
+        .optional("the reconciliation lacks the end of its archive")
+    }
+
+    /// A job on a unit's primary. It starts over if the unit gets another home.
+    pub(crate) fn on_primary(id: &UnitId, unit: &Unit, command: Command) -> ApiResult<Self> {
+        let host = unit.status.host_in(&unit.status.home);
+        let host = host.ok_or_else(|| rejected(format!("{} has no primary", unit.name())))?;
+
+        Ok(Self {
+            unit: id.clone(),
+            host: host.clone(),
+            command,
+            part: id.to_string(),
+            consequence: None,
+        })
+    }
+
+    /// Makes a failure a warning.
+    pub(super) fn optional(mut self, consequence: &'static str) -> Self {
+        self.consequence = Some(consequence);
+        self
+    }
+}
+
+/// The results of a step's jobs, in their order. An optional job that has failed has none.
+pub(crate) type Outcomes = Vec<Option<Value>>;
+
+pub(super) fn decode<T: DeserializeOwned>(outcome: Option<Value>) -> ApiResult<T> {
+    serde_json::from_value(outcome.unwrap_or_default()).map_err(ApiError::internal)
+}
+
+/// The state of one attempt. The steps are its methods, in the neighboring modules.
+pub(crate) struct Attempt<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) operation: &'a mut Operation,
+    pub(crate) recovery: Recovery,
+}
+
+impl<'a> Attempt<'a> {
+    /// Continues the recovery that is stored in the operation.
+    pub(crate) fn resume(ctx: &'a mut Context, operation: &'a mut Operation) -> ApiResult<Self> {
+        Ok(Self {
+            recovery: stored(operation)?,
+            ctx,
+            operation,
+        })
+    }
+
+    /// Stores the recovery in the operation.
+    pub(crate) fn finish(self, progress: Progress) -> ApiResult<Progress> {
+        let result = serde_json::to_value(&self.recovery).map_err(ApiError::internal)?;
+        self.operation.status.result = Some(result);
+        Ok(progress)
+    }
+
+    /// A unit's cached record. Saving it fails if it has changed since.
+    pub(crate) fn unit(&self, id: &UnitId) -> ApiResult<Unit> {
+        let unit = self.ctx.app.cache().get::<UnitSpec>(id.as_str()).cloned();
+        unit.ok_or_else(|| ApiError::not_found("Unit", name_of(id.as_str())))
+    }
+
+    pub(super) fn log(&mut self, name: &str, reason: String) {
+        self.operation.status.log(name, reason, self.ctx.app.now());
+    }
+
+    pub(super) fn wait(&mut self, reason: String) -> Progress {
+        wait(self.operation, reason, self.ctx.app.now())
+    }
+
+    pub(super) fn step_started_at(&self) -> Timestamp {
+        let step = self.operation.status.step.as_ref();
+        step.map_or_else(|| self.ctx.app.now(), |step| step.since)
+    }
+
+    /// Starts or polls the jobs of the current step. `None` until all have ended. Fails as soon as a required one has.
+    pub(crate) async fn run_jobs(&mut self, jobs: &[Job]) -> ApiResult<Option<Outcomes>> {
+        let app = &self.ctx.app;
+        let operation = &*self.operation;
+        let step = operation.status.step.as_ref().map_or("", |step| &step.name);
+
+        let mut polls = Vec::new();
+        for job in jobs {
+            let work = Work::Database {
+                unit: job.unit.clone(),
+                command: job.command.clone(),
+            };
+            let poll = tasks::poll_part(app, operation, &job.part, step, &job.host, work);
+            polls.push(Box::pin(poll));
+        }
+
+        let states: ApiResult<Vec<TaskState>> = join_all(polls).await.into_iter().collect();
+        self.collect_outcomes(jobs, states?)
+    }
+
+    fn collect_outcomes(
+        &mut self,
+        jobs: &[Job],
+        states: Vec<TaskState>,
+    ) -> ApiResult<Option<Outcomes>> {
+        let now = self.ctx.app.now();
+        let is_blocked = states
+            .iter()
+            .any(|state| matches!(state, TaskState::Blocked(_)));
+        let since = self.recovery.blocked_since.unwrap_or(now);
+        let limit = if self.recovery.closed_at.is_some() {
+            BLOCKED_MAX_CLOSED
+        } else {
+            BLOCKED_MAX
+        };
+
+        let mut outcomes = Vec::new();
+        let mut warnings = Vec::new();
+        let mut obstacle = None;
+        for (job, state) in jobs.iter().zip(states) {
+            let describe = |cause: String| format!("{}: {cause}", name_of(job.unit.as_str()));
+            match state {
+                TaskState::Succeeded(result) => outcomes.push(Some(result)),
+                TaskState::Running(_) => {}
+                TaskState::Blocked(cause) if now < since + limit => {
+                    obstacle = Some(describe(cause));
+                }
+                TaskState::Blocked(cause) | TaskState::Failed(cause) => {
+                    let Some(consequence) = job.consequence else {
+                        return Err(rejected(describe(cause)));
+                    };
+                    warnings.push(format!("{}; {consequence}", describe(cause)));
+                    outcomes.push(None);
+                }
+            }
+        }
+
+        if outcomes.len() < jobs.len() {
+            self.recovery.blocked_since = is_blocked.then_some(since);
+            if let Some(reason) = obstacle {
+                self.wait(reason);
+            }
+            return Ok(None);
+        }
+
+        self.recovery.blocked_since = None;
+        for warning in warnings {
+            self.log("warning", warning);
+        }
+
+        Ok(Some(outcomes))
+    }
+}

@@ -1,0 +1,191 @@
+//! The steps that stop an application from changing its databases during the reconciliation.
+
+use dujiang_api::OperationId;
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::{Closure, Phase, Unit};
+use dujiang_api::validation::join;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::Context;
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::report::BackupStatus;
+use dujiang_store::Txn;
+use dujiang_unit::controller::{closure, undrained_gateways};
+use dujiang_workflow::Progress;
+use jiff::SignedDuration;
+
+use super::attempt::{Attempt, Job, decode};
+use super::state::{BATCH, Recovery};
+use crate::lineage;
+use crate::workflows::steps::on_primary;
+
+/// No delivery of a message lasts this long. What is still in flight then is a client's stream.
+const DRAIN_MAX: SignedDuration = SignedDuration::from_secs(30);
+
+impl Attempt<'_> {
+    /// The recovery's units that are closed, or else those that are not.
+    fn units_by_closure(&self, is_closed: bool) -> ApiResult<Vec<Unit>> {
+        let mut units = Vec::new();
+        for id in self.recovery.all_units() {
+            units.push(self.unit(&id)?);
+        }
+
+        units.retain(|unit| unit.status.closed.is_some() == is_closed);
+        Ok(units)
+    }
+
+    /// Saves the first batch of `units`. The step is repeated for the others.
+    fn save_batch(&mut self, event: &str, units: &[Unit]) -> ApiResult<Progress> {
+        let (batch, rest) = units.split_at(units.len().min(BATCH));
+        for unit in batch {
+            self.ctx.txn.save(unit)?;
+        }
+        self.log(event, join(batch.iter().map(Unit::name)));
+
+        Ok(if rest.is_empty() {
+            Progress::Done
+        } else {
+            Progress::Waiting
+        })
+    }
+
+    /// Records the closure of all units.
+    pub(crate) fn close(&mut self) -> ApiResult<Progress> {
+        let since = self.step_started_at();
+        let name = &self.recovery.operation;
+        let closed = Closure {
+            reason: format!("it is being restored; see `dujiang operation watch {name}`"),
+            operation: Some(OperationId::new(name.as_str()).map_err(ApiError::internal)?),
+            since,
+        };
+
+        let mut units = self.units_by_closure(false)?;
+        for unit in &mut units {
+            closure::close(&mut unit.status, closed.clone());
+        }
+
+        self.recovery.closed_at = Some(since);
+        self.save_batch("closed", &units)
+    }
+
+    /// Ends the closure of all units, also one that a failed restore has left.
+    pub(crate) fn reopen(&mut self) -> ApiResult<Progress> {
+        let mut units = self.units_by_closure(true)?;
+        for unit in &mut units {
+            closure::reopen(&mut unit.status);
+        }
+
+        self.save_batch("reopened", &units)
+    }
+
+    /// Makes each primary end the application's sessions, and prove that its closed fence is replicated.
+    pub(crate) async fn seal(&mut self) -> ApiResult<Progress> {
+        let mut jobs = Vec::new();
+        let mut epochs = Vec::new();
+
+        for id in self.recovery.all_units() {
+            let unit = self.unit(&id)?;
+            let restored = self.recovery.units.get(&id);
+            let is_needed =
+                restored.is_none_or(|restored| self.recovery.reads_replaced && !restored.is_lost);
+
+            if unit.status.phase == Phase::Serving {
+                let job = Job::on_primary(&id, &unit, on_primary(&unit, TransferCommand::Close))?;
+                epochs.push(unit.status.epoch);
+                jobs.push(if is_needed {
+                    job
+                } else {
+                    job.optional("its last commits are not archived")
+                });
+            } else if is_needed {
+                return Ok(self.wait(format!("{} is {}", unit.name(), unit.status.phase)));
+            }
+        }
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        for ((job, epoch), outcome) in jobs.into_iter().zip(epochs).zip(outcomes) {
+            if outcome.is_some() {
+                self.recovery.sealed.insert(job.unit, epoch);
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    /// Archives the last commits of the sealed databases that are replaced, so that another restore can return to them.
+    pub(crate) async fn archive(&mut self) -> ApiResult<Progress> {
+        const CONSEQUENCE: &str = "its last commits remain only in the replaced copy";
+
+        let mut jobs = Vec::new();
+        for id in self.recovery.units.keys() {
+            if self.recovery.sealed.contains_key(id) {
+                let job = Job::on_primary(id, &self.unit(id)?, Command::Archive)?;
+                jobs.push(job.optional(CONSEQUENCE));
+            }
+        }
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        let mut archived = 0;
+        for (job, outcome) in jobs.iter().zip(outcomes) {
+            match decode::<Option<(BackupStatus, Option<String>)>>(outcome)? {
+                Some((status, None)) => archived += usize::from(!status.windows.is_empty()),
+                Some((_, Some(cause))) => {
+                    let name = name_of(job.unit.as_str());
+                    self.log("warning", format!("{name}: {cause}; {CONSEQUENCE}"));
+                }
+                None => {}
+            }
+        }
+
+        if archived == self.recovery.units.len() {
+            let time = self.step_started_at();
+            self.log(
+                "archived",
+                format!("to undo this restore, restore to {time}"),
+            );
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Whether a message from discarded data may still be on its way to a unit, which would apply it after reopening.
+    pub(super) fn is_draining(&self) -> ApiResult<bool> {
+        let app = &self.ctx.app;
+        let units = self.units_by_closure(true)?;
+        let deadline = self.recovery.closed_at.unwrap_or_default() + DRAIN_MAX;
+        let is_busy = |unit: &Unit| {
+            !undrained_gateways(&ObservedState::of(app, unit).view(unit, None)).is_empty()
+        };
+
+        Ok(app.now() < deadline && units.iter().any(is_busy))
+    }
+}
+
+/// Reopens the units that a recovery has closed.
+pub(crate) async fn undo_close(ctx: &mut Context) -> ApiResult<()> {
+    let Some(recovery) = Recovery::of_undo(ctx) else {
+        return Ok(());
+    };
+
+    let mut units = lineage::units(&ctx.app.cache(), recovery.application.as_str());
+    units.retain(|unit| {
+        let closed = unit.status.closed.as_ref();
+        let owner = closed.and_then(|closed| closed.operation.as_ref());
+        owner.is_some_and(|id| id.as_str() == recovery.operation)
+    });
+
+    // An undo has only one transaction of its own, which may be too small.
+    for batch in units.chunks_mut(BATCH) {
+        let mut txn = Txn::new();
+        for unit in batch {
+            closure::reopen(&mut unit.status);
+            txn.save(&*unit)?;
+        }
+        ctx.app.commit(txn).await?;
+    }
+
+    Ok(())
+}

@@ -1,0 +1,354 @@
+//! The steps on a recovery's copies: restore, open, prepare, reconcile and check. None of them changes a unit.
+
+use std::net::SocketAddr;
+
+use dujiang_api::host::HostSpec;
+use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::protocol::Secret;
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::Unit;
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, UnitId};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Context;
+use dujiang_apiserver::state::App;
+use dujiang_database::command::{Command, Publisher, WritableCopy};
+use dujiang_database::lineage::BackupSource;
+use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
+use dujiang_database::recovery::{common_until, missing_migrations};
+use dujiang_database::schema::checksum;
+use dujiang_database::series::RecoveryTarget;
+use dujiang_workflow::Progress;
+use futures_util::future::join_all;
+
+use super::attempt::{Attempt, Job, decode};
+use super::state::Recovery;
+use crate::agents::{self, rejected};
+use crate::applied::{self, Checksums};
+use crate::lineage;
+
+impl Attempt<'_> {
+    /// Restores the copies.
+    pub(crate) async fn restore(&mut self) -> ApiResult<Progress> {
+        let recovery = &self.recovery;
+        let command = |copy, source: &BackupSource, target| Command::Restore {
+            copy,
+            source: Box::new(source.clone()),
+            target,
+            operation: recovery.operation.clone(),
+        };
+
+        let mut jobs = Vec::new();
+        for (id, restored) in &recovery.units {
+            let own = command(recovery.copy.clone(), &restored.source, recovery.target());
+            jobs.push(Job::on_copy(id, restored, own));
+            if let Some(source) = &restored.archived {
+                let latest = command(recovery.archived_copy(), source, RecoveryTarget::Latest);
+                jobs.push(Job::on_archived(id, restored, latest));
+            }
+        }
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        let mut outcomes = outcomes.into_iter();
+        for restored in self.recovery.units.values_mut() {
+            restored.copy = Some(decode(outcomes.next().flatten())?);
+            if restored.archived.is_some() && outcomes.next().flatten().is_none() {
+                restored.archived = None;
+            }
+        }
+
+        let until = self.recovery.recovered_until();
+        self.log("restored", format!("the copies are as of {until:.0}"));
+        Ok(Progress::Done)
+    }
+
+    /// Starts the copies' servers.
+    pub(crate) async fn open(&mut self) -> ApiResult<Progress> {
+        let recovery = &self.recovery;
+        let mut jobs = Vec::new();
+        for (id, restored) in &recovery.units {
+            let command = |copy| Command::OpenWritableCopy {
+                copy,
+                origin: restored.source.application.clone(),
+            };
+            jobs.push(Job::on_copy(id, restored, command(recovery.copy.clone())));
+            if restored.archived.is_some() {
+                let archived = command(recovery.archived_copy());
+                jobs.push(Job::on_archived(id, restored, archived));
+            }
+        }
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        let mut outcomes = outcomes.into_iter();
+        for restored in self.recovery.units.values_mut() {
+            let opened: WritableCopy = decode(outcomes.next().flatten())?;
+            restored.address = Some(opened.address);
+            restored.applied = opened.applied;
+
+            if restored.archived.is_some() {
+                let archived: Option<WritableCopy> = decode(outcomes.next().flatten())?;
+                restored.archived_address = archived.map(|copy| copy.address);
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    /// For each copy, the migrations that the application's units have applied and it has not.
+    fn later_migrations(&self) -> ApiResult<Vec<Vec<Migration>>> {
+        let app = &self.ctx.app;
+        let cache = app.cache();
+        let set = cache.get::<MigrationSetSpec>(self.recovery.application.as_str());
+        let known = set.map_or(&[][..], |set| set.spec.migrations.as_slice());
+
+        // A unit from a split has no record until its next migration.
+        let mut wanted = Checksums::new();
+        for id in self.recovery.all_units() {
+            wanted.extend(applied::read(&app.cache.reader(), &self.unit(&id)?)?);
+        }
+
+        self.recovery
+            .units
+            .values()
+            .map(|restored| missing_migrations(&restored.applied, &wanted, known).map_err(rejected))
+            .collect()
+    }
+
+    /// Gives each copy its unit's slots and, unless `keep_schema`, the migrations that followed its time.
+    pub(crate) async fn prepare(&mut self, keep_schema: bool) -> ApiResult<Progress> {
+        let missing = if keep_schema {
+            vec![Vec::new(); self.recovery.units.len()]
+        } else {
+            self.later_migrations()?
+        };
+
+        let mut jobs = Vec::new();
+        for ((id, restored), migrations) in self.recovery.units.iter().zip(&missing) {
+            let command = Command::PrepareCopy {
+                copy: self.recovery.copy.clone(),
+                migrations: migrations.clone(),
+                is_new: self.recovery.is_new(id, &restored.source),
+            };
+            jobs.push(Job::on_copy(id, restored, command));
+        }
+        if self.run_jobs(&jobs).await?.is_none() {
+            return Ok(Progress::Waiting);
+        }
+
+        let now = self.ctx.app.now();
+        for ((id, restored), migrations) in self.recovery.units.iter_mut().zip(&missing) {
+            for migration in migrations {
+                restored
+                    .applied
+                    .insert(migration.version, checksum(migration));
+            }
+
+            if !migrations.is_empty() {
+                let versions = join(migrations.iter().map(|migration| migration.version));
+                let reason = format!(
+                    "{}: applied migration {versions} again",
+                    name_of(id.as_str())
+                );
+                self.operation.status.log("migrated", reason, now);
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    /// Every database that the reconciliation reads. Fails if a primary has changed since it was sealed.
+    pub(super) fn peers(&self) -> ApiResult<Vec<Peer>> {
+        let recovery = &self.recovery;
+        let mut peers = Vec::new();
+
+        for id in recovery.all_units() {
+            let unit = self.unit(&id)?;
+            let restored = recovery.units.get(&id);
+            let peer = |role, dc: &DcId, address| Peer {
+                publisher: Publisher {
+                    unit: id.clone(),
+                    dc: dc.clone(),
+                    address,
+                    replication_password: Secret::default(),
+                    maintenance_password: Secret::default(),
+                },
+                slots: unit.spec.slots.clone(),
+                role,
+            };
+
+            let is_read = restored.is_none() || recovery.reads_replaced;
+            let sealed = recovery.sealed.get(&id).filter(|_| is_read);
+            if let Some(epoch) = sealed {
+                let address = self
+                    .primary_address(&unit)
+                    .filter(|_| unit.status.epoch == *epoch);
+                let address = address.ok_or_else(|| {
+                    rejected(format!(
+                        "the primary of {} has changed during the reconciliation; request the restore again",
+                        unit.name()
+                    ))
+                })?;
+                let role = restored.map_or(PeerRole::Live, |_| PeerRole::Replaced);
+                peers.push(peer(role, &unit.status.home, address));
+            }
+
+            if let Some(restored) = restored {
+                let dc = &restored.dc;
+                let archived = restored.archived_address.filter(|_| sealed.is_none());
+                peers.extend(archived.map(|address| peer(PeerRole::Archived, dc, address)));
+                peers.extend(
+                    restored
+                        .address
+                        .map(|address| peer(PeerRole::Restored, dc, address)),
+                );
+            }
+        }
+
+        Ok(peers)
+    }
+
+    fn primary_address(&self, unit: &Unit) -> Option<SocketAddr> {
+        let placement = unit.status.placement.get(&unit.status.home)?;
+        let cache = self.ctx.app.cache();
+        let host = cache.get::<HostSpec>(placement.host.as_str())?;
+
+        Some(host.spec.socket(placement.port))
+    }
+
+    fn reconciliation_jobs(
+        &self,
+        command: fn(Box<Reconciliation>) -> Command,
+    ) -> ApiResult<Vec<Job>> {
+        let recovery = &self.recovery;
+        let all_peers = self.peers()?;
+
+        let mut to = recovery.recovered_until();
+        if let Some(time) = recovery
+            .time
+            .filter(|_| recovery.purpose == Purpose::InPlace)
+        {
+            let known = lineage::of(&self.ctx.app.cache(), &recovery.application);
+            to = to.min(common_until(&known, time));
+        }
+
+        let mut jobs = Vec::new();
+        for (id, restored) in &recovery.units {
+            let mut peers = all_peers.clone();
+            peers.retain(|peer| peer.role != PeerRole::Restored || peer.publisher.unit != *id);
+
+            let reconciliation = Reconciliation {
+                copy: recovery.copy.clone(),
+                operation: recovery.operation.clone(),
+                to,
+                slots: self.unit(id)?.spec.slots,
+                purpose: recovery.purpose,
+                peers,
+            };
+            jobs.push(Job::on_copy(
+                id,
+                restored,
+                command(Box::new(reconciliation)),
+            ));
+        }
+
+        Ok(jobs)
+    }
+
+    /// Reconciles each copy with all other databases.
+    pub(crate) async fn reconcile(&mut self) -> ApiResult<Progress> {
+        let jobs = self.reconciliation_jobs(Command::Reconcile)?;
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        let now = self.ctx.app.now();
+        let is_test = self.recovery.purpose == Purpose::Test;
+        for ((id, restored), outcome) in self.recovery.units.iter_mut().zip(outcomes) {
+            restored.report = decode(outcome)?;
+            if !is_test {
+                let reason = format!("{}: {}", name_of(id.as_str()), restored.report);
+                self.operation.status.log("reconciled", reason, now);
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    /// Runs the application's checks on each copy.
+    pub(crate) async fn check(&mut self) -> ApiResult<Progress> {
+        let jobs = self.reconciliation_jobs(Command::CheckCopy)?;
+        if self.run_jobs(&jobs).await?.is_none() {
+            return Ok(Progress::Waiting);
+        }
+
+        let cache = self.ctx.app.cache();
+        let has_check = cache
+            .applications
+            .get(&self.recovery.application)
+            .and_then(|application| application.spec.hooks.as_ref())
+            .is_some_and(|hooks| hooks.restore_check.is_some() || hooks.reconcile.is_some());
+        let outcome = if has_check {
+            "the application's check passed"
+        } else {
+            "the application has no check"
+        };
+
+        let until = self.recovery.recovered_until();
+        self.log("verified", format!("recovered until {until:.0}; {outcome}"));
+        Ok(Progress::Done)
+    }
+
+    /// Deletes the copies of a test restore.
+    pub(crate) async fn discard(&mut self) -> Progress {
+        delete_copies(
+            &self.ctx.app,
+            &locations(&self.recovery),
+            &self.recovery.copy,
+        )
+        .await;
+        Progress::Done
+    }
+}
+
+fn locations(recovery: &Recovery) -> Vec<(UnitId, DcId)> {
+    let units = recovery.units.iter();
+    units
+        .map(|(id, restored)| (id.clone(), restored.dc.clone()))
+        .collect()
+}
+
+/// Deletes a copy from these replicas. One that remains on an unreachable host is listed by `dujiang db copies`.
+pub(crate) async fn delete_copies(app: &App, replicas: &[(UnitId, DcId)], copy: &str) {
+    let cache = app.cache();
+    let mut calls = Vec::new();
+    for (id, dc) in replicas {
+        if let Some(unit) = cache.units.get(id) {
+            let command = Command::DeleteCopy {
+                copy: copy.to_owned(),
+                only_incomplete: false,
+            };
+            calls.push(Box::pin(agents::try_call::<()>(app, unit, dc, command)));
+        }
+    }
+
+    join_all(calls).await;
+}
+
+/// Deletes the copies that took the place of lost primaries.
+pub(super) async fn delete_archived(app: &App, recovery: &Recovery) {
+    let mut replicas = locations(recovery);
+    replicas.retain(|(id, _)| recovery.units[id].archived.is_some());
+    delete_copies(app, &replicas, &recovery.archived_copy()).await;
+}
+
+/// Deletes all copies of a recovery that is being undone.
+pub(crate) async fn undo_restore(ctx: &mut Context) {
+    if let Some(recovery) = Recovery::of_undo(ctx) {
+        delete_copies(&ctx.app, &locations(&recovery), &recovery.copy).await;
+        delete_archived(&ctx.app, &recovery).await;
+    }
+}

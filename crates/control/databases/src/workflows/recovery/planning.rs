@@ -1,0 +1,230 @@
+//! Chooses the backups, the host and the version for each unit of a recovery.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::operation::Operation;
+use dujiang_api::parameters::major_version;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{AppId, DcId, UnitId};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Context;
+use dujiang_apiserver::state::App;
+use dujiang_cache::ResourceCache;
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::command::Command;
+use dujiang_database::lineage::Lineage;
+use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
+use dujiang_database::series::RecoveryTarget;
+use dujiang_unit::controller::check_activation;
+use dujiang_workflow::Progress;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+
+use super::attempt::Attempt;
+use super::state::{Recovery, RestoredUnit};
+use crate::agents::{self, rejected};
+use crate::workflows::steps::CALL_INTERVAL;
+use crate::{lineage, sources};
+
+/// The units of an application that have slots.
+pub(crate) fn owners(cache: &ResourceCache, application: &AppId) -> BTreeMap<UnitId, Unit> {
+    lineage::units(cache, application.as_str())
+        .into_iter()
+        .filter(|unit| !unit.spec.slots.is_empty())
+        .filter_map(|unit| Some((UnitId::new(unit.id()).ok()?, unit)))
+        .collect()
+}
+
+/// What to recover. See [`Recovery`] for the fields that it shares.
+pub(crate) struct Request {
+    pub(crate) application: AppId,
+    /// The lineage of the application whose backups are restored.
+    pub(crate) lineage: Lineage,
+    pub(crate) purpose: Purpose,
+    pub(crate) time: Option<Timestamp>,
+    pub(crate) reads_replaced: bool,
+    pub(crate) units: BTreeMap<UnitId, Unit>,
+    pub(crate) live: Vec<UnitId>,
+}
+
+impl Request {
+    /// Plans each unit's part from the store and the reports, without asking a host.
+    pub(crate) fn place(&self, app: &App) -> ApiResult<BTreeMap<UnitId, RestoredUnit>> {
+        self.units
+            .iter()
+            .map(|(id, unit)| Ok((id.clone(), self.place_unit(app, unit)?)))
+            .collect()
+    }
+
+    fn place_unit(&self, app: &App, unit: &Unit) -> ApiResult<RestoredUnit> {
+        let name = unit.name();
+        let status = &unit.status;
+        let slots = &unit.spec.slots;
+        let source = self.lineage.source(slots, self.time);
+        let source = source.map_err(|error| rejected(format!("{name}: {error}")))?;
+
+        // The copy becomes the primary, so the unit keeps its home unless that has failed.
+        let view = agents::view(app, unit);
+        let is_test = self.purpose == Purpose::Test;
+        let is_lost = matches!(status.phase, Phase::Initializing | Phase::Electing);
+        let has_home =
+            view.replicas.contains_key(&status.home) && (!is_lost || status.awaits_restore);
+        let dc = if has_home && !is_test {
+            status.home.clone()
+        } else {
+            agents::worker(unit, &view)?
+        };
+        if !is_test {
+            check_replaceable(app, unit, &dc)?;
+        }
+
+        let host = status.host_in(&dc).cloned();
+        let needs_archived = is_lost && self.reads_replaced && self.time.is_some();
+        let latest = self.lineage.source(slots, None).ok();
+
+        Ok(RestoredUnit {
+            host: host.ok_or_else(|| rejected(format!("{name} has no replica in {dc}")))?,
+            dc,
+            source,
+            version: None,
+            is_lost,
+            archived: latest.filter(|_| needs_archived),
+            archived_address: None,
+            copy: None,
+            address: None,
+            applied: BTreeMap::new(),
+            report: ReconciliationReport::default(),
+        })
+    }
+
+    /// The first step: checks that every unit's backups reach the time, and stores the [`Recovery`].
+    pub(crate) async fn plan(
+        self,
+        ctx: &mut Context,
+        operation: &mut Operation,
+        copy: String,
+    ) -> ApiResult<Progress> {
+        let mut recovery = Recovery {
+            operation: operation.id().to_owned(),
+            application: self.application.clone(),
+            purpose: self.purpose,
+            time: self.time,
+            copy,
+            reads_replaced: self.reads_replaced,
+            units: self.place(&ctx.app)?,
+            live: self.live.clone(),
+            sealed: BTreeMap::new(),
+            blocked_since: None,
+            closed_at: None,
+            switched_at: None,
+        };
+
+        let target = recovery.target();
+        let mut checks = Vec::new();
+        for (unit, restored) in self.units.values().zip(recovery.units.values_mut()) {
+            let check = self.check_hosts(&ctx.app, operation.clone(), unit, restored, &target);
+            checks.push(Box::pin(check));
+        }
+
+        let mut events = Vec::new();
+        let outcomes = join_all(checks).await;
+        for (unit, outcome) in self.units.values().zip(outcomes) {
+            let outcome = outcome.map_err(|mut error| {
+                error.0.detail = format!("{}: {}", unit.name(), error.0.detail);
+                error
+            });
+            let Some(reason) = outcome? else {
+                ctx.retry_after = Some(CALL_INTERVAL);
+                return Ok(Progress::Waiting);
+            };
+            events.push(reason);
+        }
+
+        let mut attempt = Attempt {
+            ctx,
+            operation,
+            recovery,
+        };
+        for reason in events {
+            attempt.log("restoring", reason);
+        }
+
+        attempt.finish(Progress::Done)
+    }
+
+    /// Completes a unit's plan with what only hosts know, and describes it. `None` means that the step must wait.
+    async fn check_hosts(
+        &self,
+        app: &App,
+        mut operation: Operation,
+        unit: &Unit,
+        restored: &mut RestoredUnit,
+        target: &RecoveryTarget,
+    ) -> ApiResult<Option<String>> {
+        let replica = (unit, &restored.dc);
+        let known_events = operation.status.events.len();
+        let Some(backup) =
+            sources::check_reachable(app, &mut operation, replica, &restored.source, target)
+                .await?
+        else {
+            return Ok(None);
+        };
+
+        if self.purpose != Purpose::Test {
+            restored.version = choose_version(app, unit, &restored.source.version).await?;
+        }
+
+        let mut parts = vec![format!(
+            "{} from backup {} in {}",
+            unit.name(),
+            backup.label,
+            restored.dc
+        )];
+        if let Some(version) = &restored.version {
+            parts.push(format!("it will run PostgreSQL {version}"));
+        }
+        let warnings = operation.status.events.into_iter().skip(known_events);
+        parts.extend(warnings.map(|event| event.reason));
+
+        Ok(Some(parts.join("; ")))
+    }
+}
+
+/// Fails unless a copy in `dc` may replace the unit's database now.
+pub(super) fn check_replaceable(app: &App, unit: &Unit, dc: &DcId) -> ApiResult<()> {
+    check_activation(&ObservedState::of(app, unit).view(unit, None), dc)
+        .map_err(|error| rejected(format!("{}: {error}", unit.name())))
+}
+
+/// The release for data that `written` has written: one that all reporting hosts have. `None` if the unit's own suits it.
+async fn choose_version(app: &App, unit: &Unit, written: &str) -> ApiResult<Option<String>> {
+    let major = major_version(written).map_err(rejected)?;
+    let running = lineage::current(&app.cache(), unit).status.version;
+    let own = unit.version().or(running.as_deref());
+    if !unit.status.awaits_restore && own.map(major_version) == Some(Ok(major)) {
+        return Ok(None);
+    }
+
+    let mut common: Option<Vec<String>> = None;
+    for dc in agents::view(app, unit).replicas.into_keys() {
+        let mut installed: Vec<String> =
+            agents::call(app, unit, &dc, Command::ListVersions).await?;
+        installed.retain(|version| {
+            major_version(version) == Ok(major)
+                && common
+                    .as_ref()
+                    .is_none_or(|others| others.contains(version))
+        });
+        common = Some(installed);
+    }
+
+    // Among the releases of one major version, a longer number is later.
+    let candidates = common.unwrap_or_default().into_iter();
+    let chosen =
+        candidates.max_by_key(|version| (version == written, version.len(), version.clone()));
+    chosen.map(Some).ok_or_else(|| {
+        rejected(format!(
+            "the backup needs PostgreSQL {major}; install {written} on the hosts of all replicas"
+        ))
+    })
+}

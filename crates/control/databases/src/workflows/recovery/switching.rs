@@ -1,0 +1,234 @@
+//! The steps that put the checked copies of a recovery into service.
+
+use dujiang_api::UnitId;
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::{Phase, RECONCILED, Unit};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::reconciliation::RestoreRecord;
+use dujiang_database::report::REPLACED_COPY_PREFIX;
+use dujiang_unit::controller::activate;
+use dujiang_workflow::Progress;
+use jiff::SignedDuration;
+
+use super::attempt::{Attempt, Job};
+use super::copies::delete_archived;
+use super::planning::check_replaceable;
+use super::state::BATCH;
+use crate::agents::rejected;
+use crate::workflows::steps::{CALL_INTERVAL, on_primary};
+use crate::{applied, conditions, lineage, recorder};
+
+/// How long a restore waits for the repository to have its lineage.
+const RECORD_MAX: SignedDuration = SignedDuration::from_secs(20);
+
+impl Attempt<'_> {
+    /// The last step that can fail: checks that nothing on which the reconciliation has relied has changed.
+    pub(crate) fn confirm(&mut self) -> ApiResult<Progress> {
+        self.peers()?;
+        if self.is_draining()? {
+            return Ok(Progress::Waiting);
+        }
+
+        let mut switched_at = None;
+        for (id, restored) in &self.recovery.units {
+            let unit = self.unit(id)?;
+            if unit.status.host_in(&restored.dc) != Some(&restored.host) {
+                return Err(rejected(format!(
+                    "the replica of {} has left the host of its copy; request the restore again",
+                    unit.name()
+                )));
+            }
+
+            // A new leader may not have the agents' reports yet.
+            if let Err(error) = check_replaceable(&self.ctx.app, &unit, &restored.dc) {
+                return Ok(self.wait(error.0.detail));
+            }
+            switched_at = switched_at.max(Some(lineage::next_start(&self.ctx.app, &unit)));
+        }
+
+        self.recovery.switched_at = switched_at;
+        Ok(Progress::Done)
+    }
+
+    fn has_switched(&self, unit: &Unit) -> bool {
+        let activation = unit.status.activation.as_ref();
+        activation.is_some_and(|activation| activation.copy == self.recovery.copy)
+    }
+
+    /// Activates the copies. Their units stay closed until all have switched.
+    pub(crate) fn switch(&mut self) -> ApiResult<Progress> {
+        let mut pending = Vec::new();
+        for id in self.recovery.units.keys() {
+            let unit = self.unit(id)?;
+            if !self.has_switched(&unit) {
+                pending.push((id.clone(), unit));
+            }
+        }
+
+        let is_last = pending.len() <= BATCH;
+        for (id, unit) in pending.into_iter().take(BATCH) {
+            self.switch_unit(&id, unit)?;
+        }
+
+        Ok(if is_last {
+            Progress::Done
+        } else {
+            Progress::Waiting
+        })
+    }
+
+    fn switch_unit(&mut self, id: &UnitId, mut unit: Unit) -> ApiResult<()> {
+        let now = self.ctx.app.now();
+        let cache = self.ctx.app.cache();
+        let recovery = &self.recovery;
+        let restored = &recovery.units[id];
+        let copy = restored.copy.as_ref();
+        let copy = copy.ok_or_else(|| ApiError::not_found("Copy", &recovery.copy))?;
+
+        if let Some(name) = &unit.status.operation
+            && let Some(mut cutover) = cache.get::<OperationSpec>(name.as_str()).cloned()
+        {
+            let reason = format!("superseded by {}", recovery.operation);
+            cutover.status.fail("failed", reason, now);
+            self.ctx.txn.save(&cutover)?;
+        }
+
+        let had_data = !unit.status.awaits_restore;
+        if restored.version.is_some() {
+            unit.status.version.clone_from(&restored.version);
+        }
+        unit.status = activate(&unit, &copy.name, &restored.dc, copy.timeline, now);
+
+        let unresolved = conditions::unresolved_reason(restored.report.unresolved);
+        conditions::replace_fault(&mut unit, RECONCILED, unresolved.as_deref(), now);
+        self.ctx.txn.save(&unit)?;
+
+        let record = RestoreRecord {
+            operation: recovery.operation.clone(),
+            time: recovery.time.or(copy.recovered_until).unwrap_or_default(),
+            switched_at: recovery.switched_at.unwrap_or(now),
+            report: restored.report.clone(),
+        };
+        lineage::record_activation(self.ctx, &unit, &restored.source, record)?;
+
+        let txn = std::mem::take(&mut self.ctx.txn);
+        self.ctx.txn = applied::put(txn, &unit, &restored.applied)?;
+
+        let epoch = unit.status.epoch;
+        let replaced = had_data
+            .then(|| format!("; the replaced data is the copy {REPLACED_COPY_PREFIX}{epoch}"));
+        let reason = format!(
+            "{} starts epoch {epoch} in {}{}",
+            unit.name(),
+            restored.dc,
+            replaced.unwrap_or_default()
+        );
+        self.log("switched", reason);
+        Ok(())
+    }
+
+    /// A job for the primary of each of these units. `None` while one of them does not serve.
+    fn primary_jobs(
+        &mut self,
+        ids: &[UnitId],
+        command: fn(&Unit) -> Command,
+        consequence: &'static str,
+    ) -> ApiResult<Option<Vec<Job>>> {
+        let mut jobs = Vec::new();
+        for id in ids {
+            let unit = self.unit(id)?;
+            if self.recovery.units.contains_key(id) && !self.has_switched(&unit) {
+                let reason = "a later restore has replaced this one";
+                self.operation
+                    .status
+                    .fail("superseded", reason, self.ctx.app.now());
+                return Ok(None);
+            }
+
+            if unit.status.phase != Phase::Serving {
+                let cause = ObservedState::of(&self.ctx.app, &unit)
+                    .fresh_report(&unit.status.home)
+                    .and_then(|report| report.error.as_ref())
+                    .map(|error| format!(": {error}"))
+                    .unwrap_or_default();
+                self.wait(format!("{} is {}{cause}", unit.name(), unit.status.phase));
+                return Ok(None);
+            }
+
+            jobs.push(Job::on_primary(id, &unit, command(&unit))?.optional(consequence));
+        }
+
+        Ok(Some(jobs))
+    }
+
+    /// Waits until every unit serves, and its fence is open.
+    pub(crate) async fn promote(&mut self) -> ApiResult<Progress> {
+        let ids = self.recovery.all_units();
+        let command = |unit: &Unit| on_primary(unit, TransferCommand::Confirm);
+        let Some(jobs) = self.primary_jobs(&ids, command, "see `dujiang status`")? else {
+            return Ok(Progress::Waiting);
+        };
+        if self.run_jobs(&jobs).await?.is_none() {
+            return Ok(Progress::Waiting);
+        }
+
+        let now = self.ctx.app.now();
+        let outage = now.duration_since(self.recovery.closed_at.unwrap_or(now));
+        let name = name_of(self.recovery.application.as_str());
+        let reason = format!("{name} was closed for {} ms", outage.as_millis());
+        self.log("serving", reason);
+        Ok(Progress::Done)
+    }
+
+    /// Starts each restored unit's new series of backups.
+    pub(crate) async fn back_up(&mut self) -> ApiResult<Progress> {
+        let ids: Vec<UnitId> = self.recovery.units.keys().cloned().collect();
+        let command = |_: &Unit| Command::Backup { full: true };
+        let consequence = "new commits cannot be restored until `dujiang db backup` succeeds";
+        let Some(jobs) = self.primary_jobs(&ids, command, consequence)? else {
+            return Ok(Progress::Waiting);
+        };
+        if self.run_jobs(&jobs).await?.is_none() {
+            return Ok(Progress::Waiting);
+        }
+
+        delete_archived(&self.ctx.app, &self.recovery).await;
+        Ok(Progress::Done)
+    }
+
+    /// Waits until a rebuilt platform would find the restored databases.
+    pub(crate) async fn record_lineage(&mut self) -> ApiResult<Progress> {
+        let ids: Vec<UnitId> = self.recovery.units.keys().cloned().collect();
+        for id in &ids {
+            let unit = self.unit(id)?;
+            let Some(cause) = Box::pin(recorder::pending(&self.ctx.app, &unit)).await else {
+                continue;
+            };
+
+            if self.ctx.app.now() < self.step_started_at() + RECORD_MAX {
+                self.ctx.retry_after = Some(CALL_INTERVAL);
+                return Ok(Progress::Waiting);
+            }
+            self.log("warning", cause);
+            break;
+        }
+
+        let recovery = &self.recovery;
+        let unresolved = recovery
+            .units
+            .values()
+            .map(|restored| restored.report.unresolved)
+            .fold(0, u64::saturating_add);
+        let reason = format!(
+            "restored {} of {} units to {:.0}; discrepancies to correct: {unresolved}",
+            ids.len(),
+            ids.len() + recovery.live.len(),
+            recovery.time.unwrap_or_else(|| recovery.recovered_until())
+        );
+        self.log("completed", reason);
+        Ok(Progress::Done)
+    }
+}

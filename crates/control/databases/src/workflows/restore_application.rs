@@ -1,0 +1,142 @@
+//! The `restore-application` workflow: replaces an application's databases by reconciled and checked copies (ADR 0097).
+
+use dujiang_access::Action;
+use dujiang_api::cutover::RequestHold;
+use dujiang_api::operation::Operation;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::kinds::derived_name;
+use dujiang_database::operation::RestoreApplication;
+use dujiang_workflow::{Progress, Step};
+
+use super::recovery::{Attempt, undo_close, undo_restore};
+use super::restore_checks::{self, AFTER_REOPENING};
+use super::steps::{APPROVAL_TTL, COPY_TIMEOUT_S};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RecoveryStep {
+    Plan,
+    Restore,
+    Open,
+    Prepare,
+    Close,
+    Seal,
+    Archive,
+    Reconcile,
+    Check,
+    Confirm,
+    Switch,
+    Reopen,
+    Promote,
+    BackUp,
+    RecordLineage,
+}
+
+pub(super) struct RestoreApplicationWorkflow;
+
+impl Workflow for RestoreApplicationWorkflow {
+    type Params = RestoreApplication;
+    type Step = RecoveryStep;
+
+    const STEPS: &'static [Step<RecoveryStep>] = &[
+        Step::new(RecoveryStep::Plan, "plan").timeout_s(3600),
+        Step::new(RecoveryStep::Restore, "restore").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RecoveryStep::Open, "open").timeout_s(3600),
+        Step::new(RecoveryStep::Prepare, "prepare").timeout_s(COPY_TIMEOUT_S),
+        Step::new(RecoveryStep::Close, "close").timeout_s(60),
+        Step::new(RecoveryStep::Seal, "seal")
+            .timeout_s(120)
+            .while_paused(),
+        Step::new(RecoveryStep::Archive, "archive")
+            .timeout_s(600)
+            .while_paused(),
+        Step::new(RecoveryStep::Reconcile, "reconcile")
+            .timeout_s(COPY_TIMEOUT_S)
+            .while_paused(),
+        Step::new(RecoveryStep::Check, "check")
+            .timeout_s(COPY_TIMEOUT_S)
+            .while_paused(),
+        Step::new(RecoveryStep::Confirm, "confirm")
+            .timeout_s(60)
+            .while_paused(),
+        Step::new(RecoveryStep::Switch, "switch")
+            .timeout_s(3600)
+            .point_of_no_return(),
+        Step::new(RecoveryStep::Reopen, "reopen").timeout_s(3600),
+        Step::new(RecoveryStep::Promote, AFTER_REOPENING[0]).timeout_s(COPY_TIMEOUT_S),
+        Step::new(RecoveryStep::BackUp, AFTER_REOPENING[1]).timeout_s(COPY_TIMEOUT_S),
+        Step::new(RecoveryStep::RecordLineage, AFTER_REOPENING[2]).timeout_s(3600),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &RestoreApplication,
+    ) -> ApiResult<Admission> {
+        Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
+        let request = Box::pin(restore_checks::validate(&ctx.app, params, None)).await?;
+        request.place(&ctx.app)?;
+
+        Ok(Admission::new(restore_checks::summary(params)).approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RestoreApplication,
+        step: RecoveryStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        if step == RecoveryStep::Plan {
+            let request = Box::pin(restore_checks::validate(
+                &ctx.app,
+                params,
+                Some(&*operation),
+            ))
+            .await?;
+            let copy = derived_name("restore", operation.id());
+            return Box::pin(request.plan(ctx, operation, copy)).await;
+        }
+
+        // Only the steps of a closed application run during a pause.
+        RequestHold::check(&operation.status).map_err(ApiError)?;
+
+        // Hours may have passed, in which a flow rule or a zone may have changed.
+        if step == RecoveryStep::Confirm {
+            Box::pin(restore_checks::source(&ctx.app, params)).await?;
+        }
+
+        let mut attempt = Attempt::resume(ctx, operation)?;
+        let progress = match step {
+            RecoveryStep::Plan | RecoveryStep::Restore => Box::pin(attempt.restore()).await,
+            RecoveryStep::Open => Box::pin(attempt.open()).await,
+            RecoveryStep::Prepare => Box::pin(attempt.prepare(params.keep_schema)).await,
+            RecoveryStep::Close => attempt.close(),
+            RecoveryStep::Seal => Box::pin(attempt.seal()).await,
+            RecoveryStep::Archive => Box::pin(attempt.archive()).await,
+            RecoveryStep::Reconcile => Box::pin(attempt.reconcile()).await,
+            RecoveryStep::Check => Box::pin(attempt.check()).await,
+            RecoveryStep::Confirm => attempt.confirm(),
+            RecoveryStep::Switch => attempt.switch(),
+            RecoveryStep::Reopen => attempt.reopen(),
+            RecoveryStep::Promote => Box::pin(attempt.promote()).await,
+            RecoveryStep::BackUp => Box::pin(attempt.back_up()).await,
+            RecoveryStep::RecordLineage => Box::pin(attempt.record_lineage()).await,
+        };
+
+        attempt.finish(progress?)
+    }
+
+    async fn undo(ctx: &mut Context, _: &RestoreApplication, step: RecoveryStep) -> ApiResult<()> {
+        // The first undo reopens the units, and leaves nothing for the others.
+        if step >= RecoveryStep::Close {
+            Box::pin(undo_close(ctx)).await?;
+        } else if step == RecoveryStep::Restore {
+            Box::pin(undo_restore(ctx)).await;
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,262 @@
+//! Decides whether an application may be restored as requested.
+
+use std::collections::BTreeMap;
+
+use dujiang_access::Action;
+use dujiang_api::operation::{Operation, OperationState, Params as _, Target};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{AppId, Kind as _, Scope, UnitId};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::Context;
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::{approval, authz};
+use dujiang_database::lineage::Lineage;
+use dujiang_database::operation::RestoreApplication;
+use dujiang_database::reconciliation::Purpose;
+use dujiang_database::recovery::check_alone;
+use dujiang_database::series::RecoveryTarget;
+
+use super::recovery::{Request, owners};
+use super::steps::{EXCLUSIVE, check_exclusive, check_unlinked};
+use crate::agents::rejected;
+use crate::lineage;
+
+/// The steps in which a restore does not exclude another, because it may be stuck on a copy that is lost.
+pub(super) const AFTER_REOPENING: [&str; 3] = ["promote", "back-up", "record-lineage"];
+
+/// The scope and the id of the application that `reference` names.
+fn resolve(target: &Application, reference: &str) -> ApiResult<(Scope, String)> {
+    let (scope, name) = target
+        .scope()
+        .resolve(reference)
+        .map_err(|error| ApiError::invalid(format!("params.source: {error}")))?;
+    let id = scope.id_of(name);
+
+    Ok((scope, id))
+}
+
+/// The requester must be allowed to take data out of the source, and the approver to approve changes of it.
+///
+/// This precedes every check that would reveal whether the source exists.
+pub(super) async fn authorize_source(
+    ctx: &mut Context,
+    caller: &Caller,
+    params: &RestoreApplication,
+) -> ApiResult<()> {
+    let Some(reference) = &params.source else {
+        return Ok(());
+    };
+
+    let app = &ctx.app;
+    let target = app
+        .require::<ApplicationSpec>(params.application.as_str())
+        .await?;
+    let (scope, id) = resolve(&target, reference)?;
+    let action = if ctx.is_approval {
+        Action::OperationsApprove
+    } else {
+        Action::DatabasesTransfer
+    };
+
+    let mut attributes = Target::new(ApplicationSpec::PLURAL, id.as_str()).attributes();
+    attributes.scope = scope;
+    authz::authorize(
+        app,
+        caller,
+        action,
+        ApplicationSpec::PLURAL,
+        &id,
+        &attributes,
+    )
+    .await
+}
+
+/// The application whose backups are restored. Fails unless its data may enter the one that is overwritten.
+pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<AppId> {
+    let Some(reference) = &params.source else {
+        return Ok(params.application.clone());
+    };
+
+    let target = app
+        .require::<ApplicationSpec>(params.application.as_str())
+        .await?;
+    let (_, id) = resolve(&target, reference)?;
+    let origin = app.require::<ApplicationSpec>(&id).await?;
+    let origin_zone = approval::zone_of_resource(app, ApplicationSpec::PLURAL, &id).await?;
+    let target_zone = approval::zone_of_resource(app, ApplicationSpec::PLURAL, target.id()).await?;
+
+    let obstacle = if origin.scope() == target.scope() {
+        "they are in the same environment, whose services the copy could call; choose another one"
+    } else if origin.scope().tenant() != target.scope().tenant() {
+        "they belong to different tenants"
+    } else if origin_zone != target_zone {
+        "they are in different zones, and nothing is masked; use an environment in the same zone"
+    } else if origin.spec.sdk != target.spec.sdk {
+        "only one of them uses the SDK; deploy the same program"
+    } else if !target.status.flows.egress.is_empty() {
+        "the copy could reach external systems; delete those flow rules first"
+    } else if params.only.is_some() {
+        "one unit would not agree with the others; restore all units"
+    } else {
+        return AppId::new(id).map_err(ApiError::internal);
+    };
+
+    Err(rejected(format!(
+        "{} cannot be restored into {}: {obstacle}",
+        origin.path(),
+        target.path()
+    )))
+}
+
+/// Checks a request against the store, and against the operations that were created before `own` if that is given.
+pub(super) async fn validate(
+    app: &App,
+    params: &RestoreApplication,
+    own: Option<&Operation>,
+) -> ApiResult<Request> {
+    let application = app
+        .require::<ApplicationSpec>(params.application.as_str())
+        .await?;
+    let name = application.name();
+    let origin = source(app, params).await?;
+
+    if application.metadata.deleted_at.is_some() {
+        return Err(rejected(format!(
+            "{name} is deleted; run `dujiang undelete app {name}` first"
+        )));
+    }
+    if let Some(time) = params.time.filter(|time| *time > app.now()) {
+        return Err(rejected(format!("{time} is in the future")));
+    }
+
+    let cache = app.cache();
+    let known = lineage::of(&cache, &origin);
+    let mut units = owners(&cache, &params.application);
+    if units.is_empty() {
+        return Err(rejected(format!("{name} has no database")));
+    }
+    check_idle(app, &params.application, &units, own)?;
+
+    let mut live = Vec::new();
+    if let Some(only) = &params.only {
+        let unit = units.remove(only);
+        let unit =
+            unit.ok_or_else(|| rejected(format!("{name} has no unit {}", name_of(only.as_str()))))?;
+        if !units.is_empty() {
+            check_partial(&application, &known, params, &unit, &units)?;
+        }
+
+        live = units.into_keys().collect();
+        units = BTreeMap::from([(only.clone(), unit)]);
+    }
+
+    let is_clone = params.source.is_some();
+    Ok(Request {
+        application: params.application.clone(),
+        lineage: known,
+        purpose: if is_clone {
+            Purpose::Clone
+        } else {
+            Purpose::InPlace
+        },
+        time: params.time,
+        reads_replaced: !is_clone && !params.without_replaced,
+        units,
+        live,
+    })
+}
+
+fn check_idle(
+    app: &App,
+    application: &AppId,
+    units: &BTreeMap<UnitId, Unit>,
+    own: Option<&Operation>,
+) -> ApiResult<()> {
+    let mut kinds = EXCLUSIVE.to_vec();
+    kinds.retain(|kind| *kind != RestoreApplication::TYPE);
+    for (id, unit) in units {
+        check_exclusive(app, id, &kinds, own)?;
+        check_unlinked(unit)?;
+    }
+
+    let target = application.clone();
+    let reader = app.cache.reader();
+    let restores = reader.unfinished(move |other| {
+        other.spec.is::<RestoreApplication>() && other.spec.target.name == target.as_str()
+    });
+    let conflicts = |other: &&Operation| {
+        let step = other.status.step.as_ref();
+        other.status.state != OperationState::Awaiting
+            && step.is_none_or(|step| !AFTER_REOPENING.contains(&step.name.as_str()))
+            && own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)
+    };
+
+    match restores.into_iter().find(conflicts) {
+        Some(other) => Err(rejected(format!("{} is in progress", other.name()))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that `unit` can be made to agree with `others`, which keep their data.
+fn check_partial(
+    application: &Application,
+    known: &Lineage,
+    params: &RestoreApplication,
+    unit: &Unit,
+    others: &BTreeMap<UnitId, Unit>,
+) -> ApiResult<()> {
+    let hooks = application.spec.hooks.as_ref();
+    if application.spec.sdk && hooks.is_none_or(|hooks| hooks.reconcile.is_none()) {
+        return Err(rejected(format!(
+            "{} declares no hooks.reconcile for the messages between its units; restore all units",
+            application.name()
+        )));
+    }
+
+    let is_unavailable =
+        |other: &&Unit| other.status.phase != Phase::Serving || other.status.closed.is_some();
+    if let Some(other) = others.values().find(is_unavailable) {
+        return Err(rejected(format!(
+            "{} does not serve, so nothing can be reconciled with it; wait for it, or restore all units",
+            other.name()
+        )));
+    }
+
+    check_alone(known, &unit.spec.slots, params.time)
+        .map_err(|error| rejected(format!("{}: {error}", unit.name())))
+}
+
+/// What the approver is told.
+pub(super) fn summary(params: &RestoreApplication) -> String {
+    let application = &params.application;
+    let target = params
+        .time
+        .map_or(RecoveryTarget::Latest, RecoveryTarget::Time);
+    let units = params.only.as_ref().map_or("all units", UnitId::as_str);
+    let action = match &params.source {
+        Some(origin) => {
+            format!("replace all data of {application} by that of {origin} at {target}")
+        }
+        None => {
+            format!("restore {units} of {application} to {target}, which discards later commits")
+        }
+    };
+
+    let mut parts = vec![
+        action.as_str(),
+        "all units are closed for the reconciliation",
+    ];
+    if params.without_replaced {
+        parts.push("that does not read the replaced databases");
+    }
+    parts.push(if params.keep_schema {
+        "later migrations are undone"
+    } else {
+        "later migrations are applied again"
+    });
+
+    parts.join("; ")
+}

@@ -1,0 +1,209 @@
+//! The decisions of an application's restore that follow from its lineage and its migrations (ADR 0097).
+
+use std::collections::BTreeMap;
+
+use dujiang_api::SlotRange;
+use dujiang_api::migration::Migration;
+use jiff::Timestamp;
+
+use crate::kinds::Database;
+use crate::lineage::Lineage;
+use crate::schema::checksum;
+
+/// Why a restore cannot be carried out as requested.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RecoveryError {
+    #[error("it has taken part in a split since that time; restore all units")]
+    Split,
+    #[error("an earlier restore has discarded that time; restore all units")]
+    Discarded,
+    #[error(
+        "migration {version} cannot be applied again, because the MigrationSet no longer has its text or the backup has another; put it back, or restore with --keep-schema"
+    )]
+    Migration { version: i32 },
+}
+
+/// The time to which the restore that created `database` has returned, if it has thereby discarded `time`.
+fn rewound_to(lineage: &Lineage, database: &Database, time: Timestamp) -> Option<Timestamp> {
+    let switched_at = database.status.restore.as_ref()?.switched_at;
+    let parent = database.spec.parent.as_deref();
+
+    // The data of another application has no history in common with what it has replaced.
+    let is_own = lineage
+        .databases
+        .iter()
+        .any(|other| Some(other.id()) == parent);
+    let branched_at = database.spec.branched_at.filter(|_| is_own);
+    let branched_at = branched_at.unwrap_or(Timestamp::UNIX_EPOCH);
+
+    (branched_at < time && time < switched_at).then_some(branched_at)
+}
+
+/// A time up to which today's databases agree with those that served at `time`.
+///
+/// That is `time` itself, unless a restore has discarded it.
+pub fn common_until(lineage: &Lineage, mut time: Timestamp) -> Timestamp {
+    loop {
+        let databases = lineage.databases.iter();
+        let earliest = databases
+            .filter_map(|database| rewound_to(lineage, database, time))
+            .min();
+
+        match earliest {
+            Some(earlier) => time = earlier,
+            None => return time,
+        }
+    }
+}
+
+/// Checks that the unit with `slots` can return to a time, by default the latest, while the others keep their data.
+///
+/// # Errors
+/// If another unit has data that it had then, or may have forgotten messages that it had exchanged with it by then.
+pub fn check_alone(
+    lineage: &Lineage,
+    slots: &[SlotRange],
+    time: Option<Timestamp>,
+) -> Result<(), RecoveryError> {
+    let Some(time) = time else {
+        return Ok(());
+    };
+
+    let serving = lineage.serving(slots, Some(time));
+    if serving.iter().any(|(_, period)| period.slots != slots) {
+        return Err(RecoveryError::Split);
+    }
+
+    let is_discarded = lineage.databases.iter().any(|database| {
+        database
+            .status
+            .periods
+            .iter()
+            .any(|period| period.slots == slots)
+            && rewound_to(lineage, database, time).is_some()
+    });
+    if is_discarded {
+        return Err(RecoveryError::Discarded);
+    }
+
+    Ok(())
+}
+
+/// The migrations among `known` that take a copy from `applied` to `wanted`, in order. Both map versions to checksums.
+///
+/// # Errors
+/// If the text of one is not known any more, or the copy has applied another under its version.
+pub fn missing_migrations(
+    applied: &BTreeMap<i32, String>,
+    wanted: &BTreeMap<i32, String>,
+    known: &[Migration],
+) -> Result<Vec<Migration>, RecoveryError> {
+    wanted
+        .iter()
+        .filter(|&(version, sum)| applied.get(version) != Some(sum))
+        .map(|(&version, sum)| {
+            known
+                .iter()
+                .find(|migration| migration.version == version && checksum(migration) == *sum)
+                .filter(|_| !applied.contains_key(&version))
+                .cloned()
+                .ok_or(RecoveryError::Migration { version })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::{DatabaseOrigin, DatabaseSpec, DatabaseStatus, ServicePeriod};
+    use crate::reconciliation::RestoreRecord;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    /// A database that serves from a time on, perhaps as a restore of the first one to an earlier time.
+    fn database(slots: &str, from: i64, restored_to: Option<i64>) -> Database {
+        let spec = DatabaseSpec {
+            application: "shop".parse().unwrap(),
+            origin: DatabaseOrigin::Restore,
+            parent: Some("from-1".to_owned()),
+            branched_at: restored_to.map(at),
+        };
+        let status = DatabaseStatus {
+            periods: vec![ServicePeriod {
+                from: at(from),
+                unit: "a".parse().unwrap(),
+                slots: vec![slots.parse().unwrap()],
+                repository: "default".to_owned(),
+            }],
+            restore: restored_to.map(|_| RestoreRecord {
+                switched_at: at(from),
+                ..RestoreRecord::default()
+            }),
+            ..DatabaseStatus::default()
+        };
+
+        Database::new(format!("from-{from}").as_str(), spec, status)
+    }
+
+    /// A split at 20. One half is restored at 100 to 50, and at 200 to 70.
+    fn lineage() -> Lineage {
+        Lineage {
+            application: "shop".parse().unwrap(),
+            is_deleted: false,
+            databases: vec![
+                database("0-9", 1, None),
+                database("0-4", 20, None),
+                database("5-9", 20, None),
+                database("5-9", 100, Some(50)),
+                database("5-9", 200, Some(70)),
+            ],
+            units: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn follows_discarded_branches_back_to_their_fork() {
+        let common = |second| common_until(&lineage(), at(second));
+        assert_eq!(
+            [40, 50, 90, 150, 250].map(common),
+            [40, 50, 50, 50, 250].map(at)
+        );
+    }
+
+    #[test]
+    fn restores_one_unit_only_within_the_history_that_the_others_share() {
+        let check = |slots: &str, second| {
+            check_alone(&lineage(), &[slots.parse().unwrap()], Some(at(second)))
+        };
+
+        assert_eq!(check("0-4", 10), Err(RecoveryError::Split));
+        assert_eq!(check("5-9", 90), Err(RecoveryError::Discarded));
+        assert_eq!(check("5-9", 50), Ok(()));
+        assert_eq!(check("0-4", 90), Ok(()));
+    }
+
+    #[test]
+    fn repeats_only_the_migrations_that_were_applied() {
+        let known = [1, 2, 3].map(|version| Migration {
+            version,
+            sql: format!("SELECT {version}"),
+        });
+        let through = |count: usize| -> BTreeMap<i32, String> {
+            known[..count]
+                .iter()
+                .map(|migration| (migration.version, checksum(migration)))
+                .collect()
+        };
+        let edited = BTreeMap::from([(1, "other".to_owned())]);
+
+        assert_eq!(
+            missing_migrations(&through(1), &through(2), &known).unwrap(),
+            known[1..2]
+        );
+        assert!(missing_migrations(&through(1), &through(2), &known[2..]).is_err());
+        assert!(missing_migrations(&edited, &through(1), &known).is_err());
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs a restored copy so that agents can change it before it replaces a database. The application cannot connect.
+
+use std::time::Duration;
+
+use dujiang_api::hooks::SplitHooks;
+use dujiang_api::migration::Migration;
+use dujiang_api::unit::SyncSet;
+use dujiang_api::{AppId, Epoch, SlotRange};
+use dujiang_database::command::WritableCopy;
+use tokio::time::{Instant, sleep};
+
+use super::copies::{CopyServer, list_copies};
+use crate::error::PostgresError;
+use crate::settings::Settings;
+use crate::sql::{Session, literal};
+
+/// The copy shares the host's memory with the replica.
+const BUFFERS_MB_MAX: u32 = 256;
+/// Allows for crash recovery after an agent's restart.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+const START_POLL: Duration = Duration::from_millis(100);
+/// Only autovacuum or a reader can hold a lock.
+const LOCK_TIMEOUT_MS: u32 = 10_000;
+
+impl CopyServer {
+    /// Starts a restored copy for writing, after stopping any server that it has.
+    ///
+    /// # Errors
+    /// If there is no such copy, or it is replaced data, which must stay as it is.
+    pub async fn start_writable(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
+        let record = list_copies(owner)?
+            .into_iter()
+            .find(|copy| copy.name == name && copy.operation.is_some())
+            .ok_or_else(|| {
+                PostgresError::State(format!("there is no restored copy {name} in {}", owner.dc))
+            })?;
+
+        let mut server = Self::new(owner, name).await?;
+        server.is_writable = true;
+        server.recovered_until = record.recovered_until.unwrap_or_default();
+        server.replica.settings.tuning.shared_buffers_mb =
+            owner.tuning.shared_buffers_mb.min(BUFFERS_MB_MAX);
+
+        let alone = SyncSet {
+            members: [].into(),
+            required_acks: 0,
+        };
+        let fence = server.replica.fence_sql(Epoch(0), &alone);
+        server.replica.start_standalone(alone).await?;
+
+        let session = server.wait_for_session().await?;
+        session.rows("write the fence", &fence).await?;
+        Ok(server)
+    }
+
+    async fn wait_for_session(&self) -> Result<Session, PostgresError> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            self.replica.extend_copy_lease().await?;
+            match self.replica.new_session().await {
+                Err(_) if Instant::now() < deadline => {}
+                result => return result,
+            }
+            sleep(START_POLL).await;
+        }
+    }
+
+    /// Whether it was started by [`Self::start_writable`].
+    pub fn is_writable(&self) -> bool {
+        self.is_writable
+    }
+
+    /// Describes a writable copy that was restored from the backups of `origin`, whose migrations now count as its own.
+    pub async fn inspect(&self, origin: &AppId) -> Result<WritableCopy, PostgresError> {
+        let replica = &self.replica;
+        let application = &replica.settings.application;
+
+        // The rows are copied, not renamed, because the SDK looks for them under the name that the program has.
+        if origin != application {
+            let inherit = format!(
+                "DO $$ BEGIN IF to_regclass('public.dujiang_migrations') IS NOT NULL THEN
+                    INSERT INTO public.dujiang_migrations (component, version, checksum)
+                    SELECT {}, version, checksum FROM public.dujiang_migrations WHERE component = {} ON CONFLICT DO NOTHING;
+                 END IF; END $$",
+                literal(application.as_str()),
+                literal(origin.as_str())
+            );
+            let session = replica.maintenance_session().await?;
+            session
+                .rows("inherit the applied migrations", &inherit)
+                .await?;
+        }
+
+        Ok(WritableCopy {
+            address: replica.settings.address,
+            applied: replica.schema_state().await?.applied,
+        })
+    }
+
+    /// Applies `migrations`, which may create the split hooks, and then reduces the copy to `slots`. It can be repeated.
+    pub async fn prepare(
+        &self,
+        migrations: &[Migration],
+        slots: &[SlotRange],
+        hooks: Option<&SplitHooks>,
+        is_new: bool,
+    ) -> Result<(), PostgresError> {
+        // Schema changes were forbidden if the database was being replicated at the restored time.
+        if !migrations.is_empty() {
+            self.replica.end_replication().await?;
+        }
+
+        for migration in migrations {
+            Box::pin(self.replica.migrate(migration, LOCK_TIMEOUT_MS)).await?;
+        }
+
+        Box::pin(self.replica.narrow_slots(slots, hooks, is_new)).await
+    }
+}
