@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Instant;
 
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
@@ -15,6 +16,8 @@ use super::support::{
     RATE, approved, assert_clean, cluster, dc, failure, json_of, query, superuser, tool, unit,
     until_acknowledged,
 };
+
+const ACCOUNTS: &str = "SELECT count(*) FROM accounts";
 
 /// Runs `dujiang db ARGS`.
 async fn db(cluster: &Cluster, args: &str) -> String {
@@ -307,6 +310,11 @@ async fn rebuilds_platform_from_s3_and_secret() {
     until_acknowledged(&load, 60).await;
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 60);
+    db(&cluster, "backup --all").await;
+    let before_split = Timestamp::now();
+    let accounts = query(&cluster, "unit-1", ACCOUNTS).await;
+    json_of(&cluster, "unit split unit-1").await;
+
     // The idle databases are destroyed as soon as their backups have succeeded.
     db(&cluster, "backup --all").await;
     let old = json_of(&cluster, "db list").await;
@@ -322,18 +330,40 @@ async fn rebuilds_platform_from_s3_and_secret() {
         .dujiang(&["up", "--detach", "-f", manifest, "--secret", secret])
         .await
         .unwrap();
-    cluster.wait_healthy().await.unwrap();
+
+    // The manifest does not know the split.
+    let deadline = Instant::now() + TIMEOUT;
     for (unit, view) in old.as_object().unwrap() {
-        let series = view["replicas"][view["home"].as_str().unwrap()]["backups"]["series"]["name"]
-            .as_str()
-            .unwrap();
-        db(
-            &cluster,
-            &format!("restore {unit} --series {series} --name rebuilt"),
-        )
-        .await;
-        activate(&cluster, unit, "rebuilt").await;
+        loop {
+            let found = json_of(&cluster, "db list").await[unit].take();
+            assert_eq!(found["slots"], view["slots"], "{unit}");
+            if found["replicas"][found["home"].as_str().unwrap()].is_object() {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{unit} is not reported: {found}");
+        }
     }
+    assert!(
+        !cluster
+            .data()
+            .join("dc/chengdu-1/units/unit-1/pgdata")
+            .exists()
+    );
+
+    db(
+        &cluster,
+        &format!("restore unit-4 --to {before_split} --name parent"),
+    )
+    .await;
+    assert_eq!(
+        query(&cluster, "unit-4 --copy parent", ACCOUNTS).await,
+        accounts
+    );
+
+    approved(&cluster, "app restore bank").await;
+    cluster.wait_healthy().await.unwrap();
+    // The new store's generations are lower than those in the backups.
+    json_of(&cluster, "unit split unit-1").await;
     cluster.wait_healthy().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 6).await.unwrap();
     until_acknowledged(&load, 20).await;

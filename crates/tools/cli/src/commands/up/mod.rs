@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use dujiang_api::unit::UnitSpec;
 use dujiang_install::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
 use dujiang_install::supervisor::{Options, STOPPING, Started, Supervisor};
 use dujiang_install::{DataDir, Failure, Reporter as _, RunState, VERSION, first_user, readiness};
@@ -133,7 +134,7 @@ async fn serve(
         output.send(
             &match supervisor.wait_until_serving(&platform, output).await {
                 Ok(()) => {
-                    let summary = summarize(&platform, &supervisor.data, started).await;
+                    let summary = summarize(&platform, &supervisor.data, started, output).await;
                     for project in projects {
                         output.send(&Message::Note(
                             match super::app::install(&platform.client, project).await {
@@ -168,12 +169,24 @@ async fn summarize(
     Started { client, manifest }: &Started,
     data: &DataDir,
     started: Instant,
+    output: &Output,
 ) -> Summary {
     let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let serving_ms = elapsed_ms();
     tracing::info!(serving_ms, "the platform is ready");
 
-    let smoke_test = dujiang_drill::smoke_test(&manifest.applications, data.path()).await;
+    let mut serving = manifest.applications.clone();
+    let units = client.resources::<UnitSpec>().list(None).await;
+    for unit in units.unwrap_or_default() {
+        let application = &unit.spec.application;
+        if unit.status.awaits_restore && serving.remove(application).is_some() {
+            output.send(&Message::Note(format!(
+                "{application} serves nothing until it is restored; see `dujiang status`"
+            )));
+        }
+    }
+
+    let smoke_test = dujiang_drill::smoke_test(&serving, data.path()).await;
     let smoke_test =
         smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
     let smoke_test_ms = elapsed_ms();
