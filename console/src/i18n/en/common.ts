@@ -427,7 +427,7 @@ export const messages = {
     true: 'True',
     false: 'False',
     unknown: 'Unknown',
-    restoring: 'Closed for a restore',
+    restoring: 'Closed for a restore or import',
     initializing: 'Initializing',
     serving: 'Serving',
     holding: 'Holding requests',

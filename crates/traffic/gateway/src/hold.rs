@@ -125,7 +125,9 @@ impl Hold {
 
         if matches!(route.target, Target::Unit(index) if route.view.compiled.units[index].is_closed)
         {
-            return Err(problem::unavailable("The application is being restored."));
+            return Err(problem::unavailable(
+                "The unit is closed for a restore or an import.",
+            ));
         }
 
         let worker = Rc::clone(context.worker);

@@ -50,6 +50,7 @@ mod recording_store;
 mod records;
 mod releases;
 mod resources;
+mod restores;
 mod server;
 mod sessions;
 mod settings;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::hooks::SplitHooks;
+use dujiang_api::migration::Migration;
 use dujiang_api::ownership::Ownership;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Kind as _, SlotRange};
@@ -119,6 +120,32 @@ async fn each_loss_of_slots_runs_the_hooks_once() {
     );
 }
 
+/// Checks that a copy can be migrated and narrowed, also after a crash, and then starts as a standby with those changes.
+async fn check_writable(owner: &Settings, source: &BackupSource) {
+    let slots = record(1, "0-99").spec.slots;
+    let migrations = [Migration {
+        version: 1,
+        sql: "CREATE TABLE later ()".to_owned(),
+    }];
+
+    for applied in 0..2 {
+        let copy = Box::pin(CopyServer::start_writable(owner, "copy"))
+            .await
+            .unwrap();
+        let opened = Box::pin(copy.inspect(&source.application)).await.unwrap();
+        assert_eq!(opened.applied.len(), applied);
+        Box::pin(copy.prepare(&migrations, &slots, Some(&hooks()), false))
+            .await
+            .unwrap();
+        copy.replica().stop_now().await.unwrap();
+    }
+
+    let copy = CopyServer::start(owner, "copy").await.unwrap();
+    let fence = copy.replica().fence_state().await;
+    copy.stop().await.unwrap();
+    assert_eq!(fence.unwrap().unwrap().owned, slots);
+}
+
 #[tokio::test]
 #[ignore = "full: a backup and two restores"]
 async fn unit_of_another_application_restores_and_expires_a_series() {
@@ -175,6 +202,7 @@ async fn unit_of_another_application_restores_and_expires_a_series() {
     let fence = copy.replica().fence_state().await;
     copy.stop().await.unwrap();
     assert_eq!(fence.unwrap().unwrap().owned, [SlotRange::ALL]);
+    Box::pin(check_writable(other.settings(), &source)).await;
 
     let repository = Repository::of_source(other, &source).unwrap();
     for (before, is_gone) in [

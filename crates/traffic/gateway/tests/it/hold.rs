@@ -159,7 +159,7 @@ async fn rejects_held_requests_when_the_unit_closes() {
         .await;
     let response = held.response(false).await.unwrap();
     assert_eq!(response.status, 503);
-    assert!(String::from_utf8_lossy(&response.body).contains("being restored"));
+    assert!(String::from_utf8_lossy(&response.body).contains("is closed"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -281,3 +281,41 @@ async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
     .await;
     assert_eq!(status, 202, "it only awaits approval: {body}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_data_stays_within_its_tenant_and_zone() {
+    let (server, li, _) = start().await;
+    for (name, zone) in [("test", "dev-test"), ("prod", "internal")] {
+        let environment = format!("/v1/environments/{name}?scope=emei/web");
+        let web = format!("/v1/applications/web?scope=emei/web/{name}");
+        let mut spec = application(name);
+        spec["database"] = json!(false);
+        server
+            .put(&environment, &json!({"spec": {"zone": zone}}))
+            .await;
+        server.put(&web, &json!({"spec": spec})).await;
+    }
+
+    let path = "/v1/operations?scope=emei/web/dev";
+    let restore = |source: &str| json!({"type": "restore-application", "params": {"application": "web", "source": source}});
+    for (source, code, expected) in [
+        ("emeishan/web/dev/web", 403, "databases.transfer"),
+        ("emeishan/web/dev/missing", 403, "databases.transfer"),
+        ("emei/web/prod/web", 409, "different zones"),
+        ("web", 409, "same environment"),
+        // This one is permitted, but has no backups.
+        ("emei/web/test/web", 409, "no database served"),
+    ] {
+        let (status, text) = send(&li, Method::POST, path, &restore(source)).await;
+        assert!(
+            status == code && text.contains(expected),
+            "{source}: {text}"
+        );
+    }
+
+    let by_staff = server
+        .request(Method::POST, path)
+        .json(&restore("emeishan/web/dev/web"));
+    let text = by_staff.send().await.unwrap().text().await.unwrap();
+    assert!(text.contains("different tenants"), "{text}");
+}
