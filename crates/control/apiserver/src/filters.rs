@@ -23,7 +23,7 @@ use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, ProblemCode, chain};
 use crate::flow_control::FlowControl;
-use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
+use crate::router::{Endpoint, Endpoints, Mode};
 use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::{operations, proxy};
@@ -181,8 +181,7 @@ async fn handle(
         && app.leader.term().is_none()
     {
         // A client certificate cannot be forwarded, and a request is forwarded at most once.
-        let is_upload = route.as_str().ends_with(UPLOAD_SUFFIX);
-        if caller.has_certificate() || request.headers().contains_key(proxy::FROM) || is_upload {
+        if caller.has_certificate() || request.headers().contains_key(proxy::FROM) {
             return Err(proxy::redirect(&app));
         }
         return proxy::to_leader(&app, caller.from, request).await;

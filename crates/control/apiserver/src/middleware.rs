@@ -13,7 +13,7 @@ use dujiang_cluster::metrics::RequestLabels;
 use crate::authn::sessions;
 use crate::error::ApiError;
 use crate::flow_control::FlowControl;
-use crate::router::UPLOAD_SUFFIX;
+use crate::router::{UPLOAD_SUFFIX, UPLOAD_TIME_MAX};
 use crate::state::App;
 
 /// Default request timeout: ten seconds each for the body and the store.
@@ -22,8 +22,6 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 const REPORT_TIME_MAX: Duration = Duration::from_secs(70);
 /// Timeout of a store backup with its test restore.
 const BACKUP_TIME_MAX: Duration = Duration::from_secs(290);
-/// Timeout of a disk image upload.
-const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Maximum length of a framework error message in a problem detail.
 const DETAIL_BYTES_MAX: usize = 1024;
 const AGENT_REPORT_ROUTE: &str = "/v1/agents/{host}/report";

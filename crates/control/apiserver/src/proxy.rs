@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
@@ -13,6 +13,7 @@ use dujiang_api::{Code, Problem};
 
 use crate::body;
 use crate::error::{ApiError, ApiResult, chain, not_leader};
+use crate::router::{UPLOAD_SUFFIX, UPLOAD_TIME_MAX};
 use crate::state::App;
 
 /// Header with the client address of a request forwarded to the leader.
@@ -100,11 +101,16 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
     let request = request
         .headers(select(&parts.headers, LEADER_HEADERS))
         .header(FROM, from.to_string());
-    let response = request
-        .body(body::read(body).await?)
-        .send()
-        .await
-        .map_err(failed)?;
+
+    let route = parts.extensions.get::<MatchedPath>();
+    let request = if route.is_some_and(|route| route.as_str().ends_with(UPLOAD_SUFFIX)) {
+        request
+            .timeout(UPLOAD_TIME_MAX)
+            .body(reqwest::Body::wrap_stream(body.into_data_stream()))
+    } else {
+        request.body(body::read(body).await?)
+    };
+    let response = request.send().await.map_err(failed)?;
 
     let status = response.status();
     let headers = select(response.headers(), RESPONSE_HEADERS);

@@ -1,6 +1,7 @@
 //! Route registration. Every route declares the action under which it is authorized and audited.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use axum::http::Method;
 use dujiang_access::Action;
@@ -26,8 +27,10 @@ pub(crate) enum Mode {
     Filtered,
 }
 
-/// The suffix of routes that stream a large body. They have a long timeout and are not forwarded to the leader.
+/// The suffix of routes that stream a large body.
 pub(crate) const UPLOAD_SUFFIX: &str = "/content";
+/// The timeout of those routes. It allows for a disk image.
+pub(crate) const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Endpoints by method and path pattern. A request without one is rejected.
 pub(crate) type Endpoints = HashMap<(Method, String), Endpoint>;

@@ -296,7 +296,8 @@ async fn follower_forwards_session_writes() {
     let li = signed_in(&leader, console, "li", &["operator"]).await;
 
     let mut other = leader.another("b").await;
-    let li = li.on_server(other.open_console().await);
+    let other_console = other.open_console().await;
+    let li = li.on_server(other_console);
     assert_eq!(
         li.get("/v1/status").await,
         200,
@@ -348,4 +349,13 @@ async fn follower_forwards_session_writes() {
     assert_eq!(actual(1), r#""datacenters/home" "operation.rejected""#);
     assert_eq!(actual(2), r#""datacenters/b" "done""#);
     assert_eq!(actual(3), r#""datacenters/b" "session.csrf_missing""#);
+
+    // A session is valid only at its console, so an upload cannot be redirected.
+    let wang = signed_in(&leader, console, "wang", &["operator"]).await;
+    let upload = wang
+        .on_server(other_console)
+        .request(Method::PUT, "/v1/pipelines/missing/content")
+        .body("package");
+    let refused = problem(upload.send().await.unwrap()).await;
+    assert_eq!(refused.status, 404, "{refused}");
 }
