@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::HostId;
-use dujiang_api::keys::{
-    KeyList, KeyName, KeyState, KeyView, Recipient, RevokeHostKey, RotateKeys,
-};
+use dujiang_api::keys::{KeyList, KeyName, KeyState, KeyView, RevokeHostKey, RotateKeys};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::validation::join;
 use dujiang_client::Client;
@@ -174,14 +172,22 @@ fn rotate(args: &Rotate, client: &Client, context: &Context) -> Result<(), Failu
     let identity = context.identity().filter(|file| {
         keys.contains(&KeyName::PlatformCa) && *file != operator_file(context.data())
     });
+    let recovery_key = recovery_file.map(new_recovery_key).transpose()?;
     let spec = OperationSpec::new(&RotateKeys {
         keys,
         without: args.without.iter().cloned().collect(),
         overlap_s: args.overlap.as_secs().try_into().unwrap_or(u32::MAX),
-        recovery_key: recovery_file
-            .map(|file| new_recovery_key(file, options.dry_run))
-            .transpose()?,
+        recovery_key: recovery_key.as_ref().map(SealingKey::recipient),
     });
+
+    // The file is written before the rotation starts, so that no backup is sealed to a key that nobody has. The dry run
+    // keeps a refused rotation from leaving a file that opens nothing.
+    if let Some((key, file)) = recovery_key.zip(recovery_file).filter(|_| !options.dry_run) {
+        context.block_on(async {
+            let _: Operation = client.post("/v1/operations?dry_run=true", &spec).await?;
+            key.write(file).map_err(Failure::file("write", file))
+        })?;
+    }
 
     match identity {
         Some(file) if !options.dry_run && !options.no_wait => context.block_on(Box::pin(
@@ -191,18 +197,14 @@ fn rotate(args: &Rotate, client: &Client, context: &Context) -> Result<(), Failu
     }
 }
 
-/// The file is written first, so that no backup is sealed to a key that nobody has.
-fn new_recovery_key(file: &Path, is_dry_run: bool) -> Result<Recipient, Failure> {
+/// Fails if the key would overwrite `file`.
+fn new_recovery_key(file: &Path) -> Result<SealingKey, Failure> {
     if file.exists() {
         return Err(Failure::usage(format!("{} already exists", file.display()))
             .hint("choose another file, and keep earlier recovery keys as long as their backups"));
     }
 
-    let key = SealingKey::generate();
-    if !is_dry_run {
-        key.write(file).map_err(Failure::file("write", file))?;
-    }
-    Ok(key.recipient())
+    Ok(SealingKey::generate())
 }
 
 /// Follows a rotation that would otherwise lock its requester out.
