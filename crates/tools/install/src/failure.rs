@@ -113,12 +113,22 @@ impl From<Problem> for Failure {
     }
 }
 
+/// How rustls reports that either side has rejected the other's certificate.
+const TLS_ERRORS: [&str; 2] = ["invalid peer certificate", "received fatal alert"];
+
 impl From<dujiang_client::Error> for Failure {
     fn from(error: dujiang_client::Error) -> Self {
         use dujiang_client::Error::{Config, Problem, Stream, Unreachable};
         match error {
             Problem(problem) => problem.into(),
             Config(message) => Self::usage(message),
+            // The HTTP client exposes a TLS error only as text.
+            Unreachable { .. } if TLS_ERRORS.iter().any(|text| chain(&error).contains(text)) => {
+                Self::unreachable(chain(&error)).hint(
+                    "your certificate has expired, predates a CA rotation or belongs to another platform; \
+                     ask an operator for a new one",
+                )
+            }
             Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error)).hint(
                 "start the platform with `dujiang up`, or select another one with --control URL",
             ),

@@ -129,7 +129,8 @@ impl Supervisor {
             &self.children,
             reporter,
         )
-        .await?;
+        .await
+        .map_err(|failure| self.explain_fenced_store(failure))?;
         self.renew_operator()?;
         children::stop_removed_agents(&self.data, &self.manifest).await;
 
@@ -186,6 +187,17 @@ impl Supervisor {
 
     fn is_powered_off(&self, dc: &DcId) -> bool {
         self.data.power_off_marker(dc).exists()
+    }
+
+    /// After an outage, etcd waits for every control host.
+    fn explain_fenced_store(&self, failure: Failure) -> Failure {
+        let mut data_centers = self.manifest.data_centers.keys();
+        match data_centers.find(|dc| self.is_powered_off(dc)) {
+            Some(dc) if self.manifest.control == ControlPlane::Replicated && failure.hint.is_some() => failure.hint(format!(
+                "the store waits for {dc}, which is powered off; start it, or run `dujiang store resume` while `up` waits"
+            )),
+            _ => failure,
+        }
     }
 
     /// Waits until everything in the manifest serves. On timeout, the error describes what is missing.
