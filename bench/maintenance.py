@@ -69,7 +69,7 @@ def recover_region(platform, accounts):
     request = json.loads(on_survivor("store", "recover", "--reason", "benchmark", "--request", "--identity", "li.pem", "-o", "json"))
 
     approved_at = time.monotonic()
-    on_survivor("store", "recover", "--approve", request["id"], "--identity", "wang.pem")
+    on_survivor("store", "recover", "--approve", request["id"], "--confirm-fenced", "--identity", "wang.pem")
     for account in accounts:
         with Probe(platform.writer(account, exclude=None)) as clients:
             clients.wait_for_writes(1, RECOVERY_TIMEOUT_S)

@@ -69,7 +69,7 @@ pub(super) struct RestoreArgs {
 #[command(after_help = "\
 Example:
   dujiang store recover --reason earthquake --request --identity li.pem
-  dujiang store recover --approve recover-store-0192f3a1 --identity wang.pem")]
+  dujiang store recover --approve recover-store-0192f3a1 --confirm-fenced --identity wang.pem")]
 pub(super) struct RecoverArgs {
     /// The reason, which is recorded in the operation
     #[arg(long, value_name = "TEXT", required_unless_present = "approve")]
@@ -80,6 +80,9 @@ pub(super) struct RecoverArgs {
     /// Approve and execute another operator's request
     #[arg(long, value_name = "REQUEST", conflicts_with_all = ["reason", "request"])]
     approve: Option<String>,
+    /// Confirm that the unreachable hosts are powered off, or disconnected from all clients; required with --approve
+    #[arg(long, requires = "approve")]
+    confirm_fenced: bool,
 }
 
 /// Start a fenced store although a control host is missing, on any other control host
@@ -164,7 +167,8 @@ fn read_backup(args: &RestoreArgs, data: &Path) -> Result<StoreBackup, Failure> 
     let opened = if let Some(key) = &args.recovery_key {
         StoreBackup::open(
             &bytes,
-            &SealingKey::read(key).map_err(Failure::file("read", key))?,
+            &SealingKey::read(key)
+                .map_err(|error| Failure::because("invalid recovery key", &error))?,
         )
     } else {
         let keys = KeyStore::open(data)
@@ -231,6 +235,13 @@ pub(super) fn recover(
     format: Format,
     context: &Context,
 ) -> Result<(), Failure> {
+    if args.approve.is_some() && !args.confirm_fenced {
+        return Err(Failure::rejected(
+            "if the unreachable hosts are only cut off, they still serve, and each unit would get a second primary",
+        )
+        .hint("have them powered off or disconnected from all clients, then pass --confirm-fenced"));
+    }
+
     context.block_on(Box::pin(async {
         let (host, operator) = open(context).await?;
         let own = host.config.spec.control_address().to_string();

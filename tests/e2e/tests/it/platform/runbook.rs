@@ -1,5 +1,6 @@
 //! Executes the commands of the recovery runbooks under `up --ha`, where the host `chengdu-1a` is called `chengdu-1`.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -58,7 +59,7 @@ impl<'a> Operators<'a> {
     }
 
     /// Runs `HOST# COMMAND` or `laptop$ COMMAND`, and returns its output or its error.
-    pub(super) async fn run(&self, line: &str) -> Result<String, String> {
+    pub(super) async fn run(&self, line: &str) -> io::Result<String> {
         let line = DATA_CENTERS.iter().fold(line.to_owned(), |line, dc| {
             line.replace(&format!("{dc}a"), dc)
         });
@@ -92,20 +93,19 @@ impl<'a> Operators<'a> {
             .kill_on_drop(true);
 
         let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await;
-        let output = output.map_err(|elapsed| elapsed.to_string())?.unwrap();
+        let output = output??;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
             return Ok(printed);
         }
-        Err(format!(
-            "{printed}{}",
-            String::from_utf8_lossy(&output.stderr)
-        ))
+
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(io::Error::other(format!("{printed}{stderr}")))
     }
 
     /// Asserts that a command fails with this text.
     pub(super) async fn assert_refused(&self, line: &str, expected: &str) {
-        let error = self.run(line).await.unwrap_err();
+        let error = self.run(line).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{line}: {error}");
     }
 

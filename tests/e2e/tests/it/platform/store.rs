@@ -184,7 +184,9 @@ async fn two_operators_recover_lost_quorum() {
     let output = operators.run(request).await.unwrap();
     let id = request_in(&output);
     let approve = |identity: &str| {
-        format!("guiyang-1a# dujiang store recover --approve {id} --identity {identity}")
+        format!(
+            "guiyang-1a# dujiang store recover --approve {id} --confirm-fenced --identity {identity}"
+        )
     };
     std::fs::write(operators.dir.join("empty.pem"), "").unwrap();
     for (identity, expected) in [
@@ -198,6 +200,8 @@ async fn two_operators_recover_lost_quorum() {
         operators.assert_refused(&approve(identity), expected).await;
     }
 
+    let unconfirmed = approve("wang.pem").replace(" --confirm-fenced", "");
+    operators.assert_refused(&unconfirmed, "only cut off").await;
     operators.run(&approve("wang.pem")).await.unwrap();
     operators
         .assert_refused(&approve("wang.pem"), "was not found")
