@@ -7,7 +7,7 @@ use dujiang_api::operation::{Move, Operation, OperationSpec, Params};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::{ConditionStatus, DcId, UnitId};
 use dujiang_client::{Client, Method};
 use dujiang_install::data_dir::control_urls;
 use dujiang_install::{Failure, operator_file};
@@ -23,7 +23,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Goal {
     /// Every unit serves.
     Serving,
-    /// In addition, every replica is in its sync set, every etcd member votes, and every agent and gateway reports.
+    /// In addition, every standby streams, every sync set is complete, every etcd member votes, and every agent and gateway reports.
     Healthy,
 }
 
@@ -98,11 +98,13 @@ impl Goal {
             return Some("has an unconfirmed sync set".to_owned());
         }
 
+        // A complete sync set leaves out the standbys in the primary's own failure domain.
+        let is_complete = view.rpo.durability.fully_replicated == ConditionStatus::True;
         let in_sync = |dc: &DcId| {
-            standbys.get(dc).is_some_and(|standby| standby.streaming)
-                && confirmed
-                    .as_ref()
-                    .is_some_and(|set| set.members.contains(dc))
+            let is_member = confirmed
+                .as_ref()
+                .is_some_and(|set| set.members.contains(dc));
+            standbys.get(dc).is_some_and(|standby| standby.streaming) && (is_member || is_complete)
         };
         let absent = spec
             .replicas
