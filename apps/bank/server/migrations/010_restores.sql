@@ -248,6 +248,12 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
         FROM entries_between(first_entry, last_entry) AS leg
         WHERE recent.kind NOT IN ('transfer', 'transfer_out') AND leg.posting = recent.posting AND account IN ('cash', 'bank') LIMIT 1
     ) AS counter ON true
+    UNION ALL
+    -- A split leaves the legacy system's side of a transfer in the old unit.
+    SELECT 'posting', id::text, to_jsonb(recent) || jsonb_build_object('posting', id, 'kind', 'transfer_in', 'account', 'bank',
+        'to_account', NULL, 'idempotency_key', NULL, 'peer_posting', posting, 'counter_gl', '0000/0000/300105')
+    FROM recent JOIN dujiang_outbox ON message = posting, CAST(md5(posting::text) AS uuid) AS id
+    WHERE outcome ->> 'outcome' = 'external' AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = recent.posting)
     UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
     UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
     UNION ALL SELECT 'payment_outcomes', NULL, to_jsonb(payment_outcomes) FROM payment_outcomes WHERE received_at >= since
@@ -379,6 +385,9 @@ BEGIN
         SELECT body FROM restore_facts
         WHERE kind = 'posting' AND NOT EXISTS (SELECT FROM postings WHERE posting = (CASE restore_facts.kind WHEN 'posting' THEN key END)::uuid) OFFSET 0
     ) AS missing, jsonb_populate_record(NULL::postings, body) AS posted;
+    -- The legacy system's side of a settled transfer is booked, if only in the old unit of a split.
+    DELETE FROM discarded_postings AS arrived USING postings AS sent
+    WHERE arrived.account = 'bank' AND sent.posting = arrived.peer_posting AND sent.state <> 'in_transit';
     CREATE INDEX ON discarded_postings (reverses);
     ANALYZE discarded_postings;
 
@@ -581,6 +590,9 @@ BEGIN
         WHEN 'recall' THEN EXISTS (SELECT FROM recalls WHERE recall = message AND state = 'pending')
         ELSE true END
     ON CONFLICT DO NOTHING;
+
+    UPDATE dujiang_outbox SET outcome = '{"outcome": "external"}' FROM replays
+    WHERE replays.kind = 'transfer_in' AND body ->> 'account' = 'bank' AND message = key;
 
     -- A legacy number can lead to this unit.
     DELETE FROM dujiang_inbox WHERE request_hash = '' AND key IN (SELECT message::text FROM resent);
