@@ -10,13 +10,11 @@ use dujiang_database::import::ImportCommand;
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{BackupStatus, DatabaseCopy, DatabaseReport};
-use dujiang_database::schema::checksum;
-use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
+use dujiang_database::series::Series;
 use dujiang_tasks::TaskError;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::world::{Database, SESSION_PID, VERSIONS, WorldState};
+use crate::world::{Database, SESSION_PID, VERSIONS, WorldState, require};
 
 /// One replica, during one command or report.
 pub(crate) struct Replica<'a> {
@@ -31,26 +29,13 @@ pub(crate) struct Replica<'a> {
 /// A fake database has no passwords and no encrypted backups, so it is never behind a rotation.
 const SECRET_VERSION: Option<u32> = Some(u32::MAX);
 
-fn require(condition: bool, cause: &str) -> Result<(), TaskError> {
-    if condition { Ok(()) } else { Err(cause.into()) }
-}
-
 impl Replica<'_> {
     fn database(&mut self) -> &mut Database {
-        self.world.databases.entry(self.id.clone()).or_default()
+        self.world.database(self.id)
     }
 
     fn is_primary(&self) -> bool {
         self.unit.status.home == *self.dc && self.unit.status.phase == Phase::Serving
-    }
-
-    fn series(&mut self) -> Series {
-        let first = format!("{}-0", self.id);
-        Series {
-            name: self.database().series.get_or_insert(first).clone(),
-            backups: self.database().backups.clone(),
-            ..Series::default()
-        }
     }
 
     fn backup_status(&mut self) -> Result<BackupStatus, TaskError> {
@@ -63,12 +48,16 @@ impl Replica<'_> {
             "the replica is not a serving primary with a backup repository",
         )?;
 
-        let series = self.series();
+        let series = self.database().read_series();
         Ok(BackupStatus {
-            windows: series.windows(None),
+            windows: series.windows(self.database().archived_until),
             series: Some(series),
             secret_version: SECRET_VERSION,
-            error: None,
+            error: self
+                .world
+                .check_repository()
+                .err()
+                .map(|error| error.to_string()),
         })
     }
 
@@ -95,11 +84,11 @@ impl Replica<'_> {
                 .then(|| "version".to_owned())
                 .into_iter()
                 .collect(),
-            version: Some(version),
+            version: (!self.unit.status.awaits_restore).then_some(version),
             bytes: Some(1),
             unresolved: None,
             secret_version: SECRET_VERSION,
-            fence: None,
+            fence: self.database().fence.clone(),
             replication: self.unit.status.link().map(|_| ReplicationReport {
                 subscription: Some(ReplicationState::Streaming),
                 slot: Some(LinkStatus {
@@ -115,19 +104,30 @@ impl Replica<'_> {
     pub(crate) fn execute(&mut self, command: &Command) -> Result<Value, TaskError> {
         let host = self.host;
         match command {
-            Command::Archive => return Ok(json!((self.backup_status()?, None::<String>))),
-            Command::Backup { .. } => return Ok(json!(self.back_up()?)),
-            Command::ReadSeries { .. } => return Ok(json!(self.series())),
+            Command::Archive => {
+                self.backup_status()?;
+                let error = self
+                    .world
+                    .archive(self.id)
+                    .err()
+                    .map(|error| error.to_string());
+                return Ok(json!((self.backup_status()?, error)));
+            }
+            Command::Backup { .. } => {
+                self.backup_status()?;
+                return Ok(json!(self.world.back_up(self.id)?));
+            }
+            Command::ReadSeries { source } => {
+                return Ok(json!(self.world.find_source(source)?.read_series()));
+            }
             Command::DeleteSeries { .. } => return Ok(json!(true)),
             Command::CheckReplicable | Command::CheckImport { .. } => return Ok(json!([])),
             Command::Import { step, .. } => return Ok(import_result(*step)),
-            Command::ListSeries => return Ok(json!([self.series()])),
-            Command::OpenWritableCopy { copy, .. } => {
-                let address = self.open(copy)?.address;
-                let applied = self.database().schema.applied.clone();
-                return Ok(json!(WritableCopy { address, applied }));
+            Command::ListSeries => {
+                let databases = self.world.directory(self.id).into_iter();
+                let all: Vec<Series> = databases.map(Database::read_series).collect();
+                return Ok(json!(all));
             }
-            Command::OpenCopy { copy } => return Ok(json!(self.open(copy)?)),
             Command::ListSessions => {
                 return Ok(
                     json!([{"pid": SESSION_PID, "user": self.unit.spec.application, "blocked_by": [], "query": ""}]),
@@ -135,37 +135,12 @@ impl Replica<'_> {
             }
             Command::ListVersions => return Ok(json!(VERSIONS)),
             Command::InspectSchema => return Ok(json!(self.database().schema)),
-            Command::Restore {
-                copy,
-                target,
-                operation,
-                ..
-            } => {
-                let restored = self.recover(copy, target, operation)?;
-                let kept = self
-                    .database()
-                    .copies
-                    .entry((host.clone(), copy.clone()))
-                    .or_insert(restored);
-                require(
-                    kept.operation.as_ref() == Some(operation),
-                    "the copy exists",
-                )?;
-                return Ok(json!(kept));
-            }
-            Command::PrepareCopy { copy, .. } => {
-                self.open(copy)?;
-            }
-            Command::Reconcile(reconciliation) => {
-                self.open(&reconciliation.copy)?;
-                return Ok(json!(ReconciliationReport {
-                    is_complete: reconciliation.is_complete(),
-                    ..ReconciliationReport::default()
-                }));
-            }
-            Command::CheckCopy(reconciliation) => {
-                self.open(&reconciliation.copy)?;
-            }
+            Command::Restore { .. }
+            | Command::OpenCopy { .. }
+            | Command::OpenWritableCopy { .. }
+            | Command::PrepareCopy { .. }
+            | Command::Reconcile(_)
+            | Command::CheckCopy(_) => return self.execute_on_copy(command),
             Command::Transfer {
                 revision,
                 epoch,
@@ -183,12 +158,13 @@ impl Replica<'_> {
             }
             Command::MarkVerified { backup } => {
                 self.backup_status()?;
+                let now = self.world.now();
                 let found = self
                     .database()
                     .backups
                     .iter_mut()
                     .find(|candidate| candidate.label == *backup);
-                found.ok_or("the backup does not exist")?.verified_at = Some(Timestamp::now());
+                found.ok_or("the backup does not exist")?.verified_at = Some(now);
             }
             Command::DeleteCopy {
                 copy,
@@ -205,10 +181,7 @@ impl Replica<'_> {
             }
             Command::Migrate { migration, .. } => {
                 require(self.is_primary(), "the replica is not the primary")?;
-                self.database()
-                    .schema
-                    .applied
-                    .insert(migration.version, checksum(migration));
+                self.world.migrate(self.id, migration);
             }
             Command::DeleteCopy { .. } | Command::Restart | Command::PrepareExchange => {}
         }
@@ -216,44 +189,57 @@ impl Replica<'_> {
         Ok(Value::Null)
     }
 
-    fn back_up(&mut self) -> Result<BackupSet, TaskError> {
-        self.backup_status()?;
+    fn execute_on_copy(&mut self, command: &Command) -> Result<Value, TaskError> {
+        match command {
+            Command::Restore {
+                copy,
+                source,
+                target,
+                operation,
+            } => {
+                let key = (self.host.clone(), copy.clone());
+                if let Some(kept) = self.database().copies.get(&key) {
+                    require(
+                        kept.operation.as_ref() == Some(operation),
+                        "the copy exists",
+                    )?;
+                    return Ok(json!(kept));
+                }
 
-        let now = Timestamp::now();
-        let backups = &mut self.database().backups;
-        let backup = BackupSet {
-            label: format!("{}F", backups.len()),
-            kind: BackupType::Full,
-            started_at: now,
-            finished_at: now,
-            bytes: 1,
-            stored_bytes: 1,
-            has_checksum_errors: false,
-            verified_at: None,
-            later_gaps: 0,
-        };
+                let mut restored = self.world.restore(self.id, copy, source, target)?;
+                restored.operation = Some(operation.clone());
+                self.database().copies.insert(key, restored.clone());
+                return Ok(json!(restored));
+            }
+            Command::OpenCopy { copy } => return Ok(json!(self.open(copy)?)),
+            Command::OpenWritableCopy { copy, .. } => {
+                let address = self.open(copy)?.address;
+                let applied = self.world.restored(self.id, copy)?.schema.applied.clone();
+                return Ok(json!(WritableCopy { address, applied }));
+            }
+            Command::PrepareCopy {
+                copy, migrations, ..
+            } => {
+                self.open(copy)?;
+                self.world
+                    .prepare_copy(self.id, copy, &self.unit.spec.slots, migrations)?;
+            }
+            Command::Reconcile(reconciliation) => {
+                self.open(&reconciliation.copy)?;
+                self.world.reconcile(self.id, reconciliation)?;
+                return Ok(json!(ReconciliationReport {
+                    is_complete: reconciliation.is_complete(),
+                    ..ReconciliationReport::default()
+                }));
+            }
+            Command::CheckCopy(reconciliation) => {
+                self.open(&reconciliation.copy)?;
+                self.world.check_copy(self.id, reconciliation)?;
+            }
+            _ => return Err("the command is not for a copy".into()),
+        }
 
-        backups.push(backup.clone());
-        Ok(backup)
-    }
-
-    fn recover(
-        &mut self,
-        name: &str,
-        target: &RecoveryTarget,
-        operation: &str,
-    ) -> Result<DatabaseCopy, TaskError> {
-        let series = self.series();
-        let backup = series.base_backup(target)?;
-
-        Ok(DatabaseCopy {
-            name: name.to_owned(),
-            operation: Some(operation.to_owned()),
-            backup: Some(backup.label.clone()),
-            recovered_until: Some(backup.finished_at),
-            timeline: 1,
-            primary_epoch: None,
-        })
+        Ok(Value::Null)
     }
 
     fn open(&mut self, name: &str) -> Result<CopyEndpoint, TaskError> {
@@ -313,17 +299,22 @@ impl Replica<'_> {
                 }));
             }
             TransferCommand::Compare(_) => return Ok(json!(0)),
+            TransferCommand::Copy(source) => self.world.copy(&source.unit, self.id)?,
+            TransferCommand::CatchUp(source) => self.world.catch_up(&source.unit, self.id),
+            TransferCommand::Follow(_) => self.database().is_subscribed = true,
+            TransferCommand::CleanUp => self.world.clean_up(self.id),
             TransferCommand::Publish => self.database().is_published = true,
             TransferCommand::Close => require(status.closed.is_some(), "the fence is open")?,
             TransferCommand::Seal => {
                 self.database().sealed = Some(fence(self.unit).ok_or("the fence is open")?);
             }
-            TransferCommand::TakeOver { source, .. } => {
+            TransferCommand::TakeOver { source, split, .. } => {
                 let sealed = self.world.databases[&source.unit].sealed;
                 require(
                     sealed.is_some() && sealed == fence(&self.world.units[&source.unit]),
                     "the source is not sealed",
                 )?;
+                self.world.take_over(&source.unit, self.id, split.is_some());
             }
             _ => {}
         }

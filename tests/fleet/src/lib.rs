@@ -2,16 +2,20 @@
 //!
 //! It runs tasks with the agent's own runner. [`conformance`] holds both to the same behavior.
 
+mod application;
 mod cache;
 pub mod conformance;
+mod content;
 mod database;
 mod host;
 mod next_build;
+mod recovery;
 mod replica;
 mod storage;
 mod world;
 
+pub use content::{Content, Row};
 pub use host::{FakeHost, HostOptions};
 pub use next_build::NEXT_BUILD;
 pub use replica::replica_report;
-pub use world::{Database, SESSION_PID, VERSIONS, World, WorldState};
+pub use world::{Database, SESSION_PID, Snapshot, VERSIONS, World, WorldState};

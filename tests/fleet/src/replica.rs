@@ -25,7 +25,9 @@ pub fn replica_report(
     let epoch = status.epoch;
     primary_epoch.take_if(|promoted| status.supersedes(*promoted));
 
+    let is_absent = status.awaits_restore && status.phase == Phase::Initializing;
     let state = match &status.phase {
+        _ if is_absent => ReplicaState::Stopped { sealed: None },
         Phase::Electing => ReplicaState::Detached { epoch },
         _ if status.home != *dc => ReplicaState::Following {
             from: status.home.clone(),
@@ -62,8 +64,12 @@ pub fn replica_report(
     ReplicaReport {
         revision: unit.metadata.revision,
         epoch_seen: epoch,
-        data: DataState::Present {
-            primary_epoch: *primary_epoch,
+        data: if is_absent {
+            DataState::Absent
+        } else {
+            DataState::Present {
+                primary_epoch: *primary_epoch,
+            }
         },
         health: ReplicaHealth::default(),
         state,

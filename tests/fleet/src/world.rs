@@ -1,24 +1,52 @@
 //! What lies behind all fake hosts: the databases, their backups and the Git server. Tests set and inspect it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
+use dujiang_api::ownership::principal_id;
+use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
 use dujiang_api::version::{Build, BuildInfo};
-use dujiang_api::{AppId, HostId, UnitId};
+use dujiang_api::{AppId, HostId, SlotRange, UnitId};
 use dujiang_assignment::Work;
+use dujiang_database::fence::FenceState;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
 use dujiang_database::series::BackupSet;
 use dujiang_service::lock;
+use dujiang_tasks::TaskError;
+use jiff::Timestamp;
 
+use crate::content::{Content, contains};
 use crate::next_build::NEXT_BUILD;
 
 /// The installed releases of PostgreSQL. The first is the default.
 pub const VERSIONS: [&str; 3] = ["17.1", "17.2", "18.1"];
 /// The process ID of the one client session that every database has.
 pub const SESSION_PID: i32 = 7;
+
+pub(crate) fn require(condition: bool, cause: &str) -> Result<(), TaskError> {
+    if condition { Ok(()) } else { Err(cause.into()) }
+}
+
+/// The time source of all hosts.
+#[derive(Clone)]
+struct Clock(Arc<dyn Fn() -> Timestamp + Send + Sync>);
+
+impl Default for Clock {
+    fn default() -> Self {
+        Self(Arc::new(Timestamp::now))
+    }
+}
+
+impl fmt::Debug for Clock {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Clock")
+    }
+}
 
 /// A handle of the shared state.
 #[derive(Debug, Clone, Default)]
@@ -52,9 +80,74 @@ pub struct WorldState {
     pub canaries: BTreeMap<AppId, CanarySample>,
     /// Every task that a host has started, in order.
     pub executed: Vec<(HostId, Work)>,
+    /// Whether the hosts lack the space for another copy of a database.
+    pub is_disk_full: bool,
+    /// Whether the repository accepts no backup and no WAL.
+    pub is_repository_full: bool,
+    /// The databases of which only the backups remain.
+    pub(crate) retired: Vec<Database>,
+    clock: Clock,
 }
 
 impl WorldState {
+    /// Replaces the system clock.
+    pub fn set_clock(&mut self, now: impl Fn() -> Timestamp + Send + Sync + 'static) {
+        self.clock = Clock(Arc::new(now));
+    }
+
+    /// The hosts' time.
+    pub fn now(&self) -> Timestamp {
+        (self.clock.0)()
+    }
+
+    /// Takes the repository into a world with empty hosts.
+    #[must_use]
+    pub fn rebuild(&mut self) -> Self {
+        let mut retired = take(&mut self.retired);
+        retired.extend(take(&mut self.databases).into_values());
+
+        Self {
+            retired,
+            clock: self.clock.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// A unit's database, which is created empty.
+    pub fn database(&mut self, id: &UnitId) -> &mut Database {
+        let number = self.retired.len();
+        self.databases
+            .entry(id.clone())
+            .or_insert_with(|| Database {
+                directory: principal_id(id.as_str()),
+                series: format!("{id}-{number}"),
+                ..Database::default()
+            })
+    }
+
+    /// Writes the state of a unit's database to its WAL.
+    pub(crate) fn commit(&mut self, id: &UnitId) {
+        let at = self.now();
+        let database = self.database(id);
+        database.wal.push(Snapshot {
+            at,
+            content: database.content.clone(),
+            schema: database.schema.clone(),
+            major_version: database.major_version,
+        });
+    }
+
+    pub(crate) fn check_disk(&self) -> Result<(), TaskError> {
+        require(!self.is_disk_full, "no space is left on the disk")
+    }
+
+    pub(crate) fn check_repository(&self) -> Result<(), TaskError> {
+        require(
+            !self.is_repository_full,
+            "no space is left in the repository",
+        )
+    }
+
     /// The version of Dujiang that a host runs.
     pub fn version_of(&self, host: &HostId) -> String {
         self.selected_versions
@@ -72,8 +165,8 @@ impl WorldState {
         next.into_iter().chain([Build::RELEASE.info()]).collect()
     }
 
-    /// Records a unit that a host has received, and carries out an exchange that is new in it.
-    pub(crate) fn receive(&mut self, id: &UnitId, unit: &Arc<Unit>) {
+    /// Records a unit that a host has received, and makes its database follow the record.
+    pub fn receive(&mut self, id: &UnitId, unit: &Arc<Unit>) {
         let known = self.units.get(id);
         if known.is_some_and(|known| known.metadata.revision >= unit.metadata.revision) {
             return;
@@ -93,14 +186,67 @@ impl WorldState {
         }
 
         self.units.insert(id.clone(), Arc::clone(unit));
+        self.activate(id, unit);
+
+        let database = self.database(id);
+        database.apply_slots(unit);
+        if database.major_version.is_none() {
+            database.major_version = major_version(unit.version().unwrap_or(VERSIONS[0])).ok();
+        }
+
+        // Logical replication ends with either primary.
+        if let Some(link) = unit.status.link()
+            && link.epoch != Some(unit.status.epoch)
+        {
+            self.database(id).is_subscribed = false;
+            self.database(&link.peer).is_subscribed = false;
+        }
     }
+
+    /// Replaces a unit's database by the copy that its record names, unless that has happened.
+    fn activate(&mut self, id: &UnitId, unit: &Unit) {
+        let Some(activation) = &unit.status.activation else {
+            return;
+        };
+        let Some(snapshot) = self.database(id).restored.remove(&activation.copy) else {
+            return;
+        };
+
+        let mut replaced = self.databases.remove(id).unwrap_or_default();
+        let mut copies = take(&mut replaced.copies);
+        copies.retain(|_, copy| copy.name != activation.copy);
+        self.retired.push(replaced);
+
+        let database = self.database(id);
+        database.copies = copies;
+        database.content = snapshot.content;
+        database.schema = snapshot.schema;
+        database.major_version = snapshot.major_version;
+
+        let version = unit.version().unwrap_or(VERSIONS[0]);
+        for placement in unit.status.placement.values() {
+            database
+                .versions
+                .insert(placement.host.clone(), version.to_owned());
+        }
+    }
+}
+
+/// The data of a database after a commit.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    pub(crate) at: Timestamp,
+    pub(crate) content: Content,
+    /// Its schema.
+    pub schema: SchemaState,
+    major_version: Option<u64>,
 }
 
 /// One unit's database.
 #[derive(Debug, Default)]
 pub struct Database {
-    /// The name of its series, once it has one.
-    pub series: Option<String>,
+    /// The name of its series.
+    pub series: String,
     /// The backups in its repository, oldest first.
     pub backups: Vec<BackupSet>,
     /// Its schema.
@@ -113,4 +259,45 @@ pub struct Database {
     pub is_published: bool,
     /// The generation of the fence under which it was last sealed.
     pub sealed: Option<u64>,
+    /// Whether it follows another database.
+    pub is_subscribed: bool,
+    /// The application's data.
+    pub content: Content,
+    /// The major version that has written its files.
+    pub major_version: Option<u64>,
+    /// Its fence, from the first transfer or restore on.
+    pub fence: Option<FenceState>,
+    /// The repository's directory that has its series.
+    pub(crate) directory: String,
+    /// Its commits, oldest first.
+    pub(crate) wal: Vec<Snapshot>,
+    /// The time up to which the repository has them.
+    pub(crate) archived_until: Option<Timestamp>,
+    /// The data of its copies, by name.
+    pub(crate) restored: BTreeMap<String, Snapshot>,
+}
+
+impl Database {
+    /// Makes the fence admit the slots of a record, unless it has seen a later one.
+    fn apply_slots(&mut self, unit: &Unit) {
+        let Some((generation, admitted)) = unit.fenced_slots() else {
+            return;
+        };
+        let fence = self.fence.get_or_insert_default();
+        if fence.generation >= generation {
+            return;
+        }
+
+        fence.generation = generation;
+        fence.admitted = admitted.to_vec();
+
+        // A shadow has no slots, but keeps all its data.
+        let slots = &unit.spec.slots;
+        if !slots.is_empty() {
+            let is_kept =
+                |range: &SlotRange| contains(slots, range.first) && contains(slots, range.last);
+            fence.needs_cleanup |= !fence.owned.iter().all(is_kept);
+            fence.owned.clone_from(slots);
+        }
+    }
 }

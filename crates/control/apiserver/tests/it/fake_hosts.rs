@@ -48,8 +48,16 @@ pub(crate) fn identity(host: &Host, role: &str) -> String {
 
 /// Starts the hosts, and waits until the server has their reports.
 pub(crate) async fn start(server: &TestServer) -> FakeHosts {
+    start_in(server, World::default()).await
+}
+
+/// Like [`start`], in a world that may have backups.
+pub(crate) async fn start_in(server: &TestServer, world: World) -> FakeHosts {
+    let clock = server.clock.clone();
+    world.state().set_clock(move || clock.now());
+
     let mut hosts = FakeHosts {
-        world: World::default(),
+        world,
         running: BTreeMap::new(),
         dir: tempfile::tempdir().unwrap(),
     };
