@@ -5,6 +5,7 @@
 mod faults;
 mod partition;
 mod router;
+mod sequences;
 
 use std::env;
 use std::future::Future;

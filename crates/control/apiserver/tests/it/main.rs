@@ -51,6 +51,7 @@ mod records;
 mod releases;
 mod resources;
 mod restores;
+mod sequences;
 mod server;
 mod sessions;
 mod settings;

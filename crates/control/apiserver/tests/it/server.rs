@@ -166,7 +166,7 @@ impl TestServer {
         self.control.as_mut().unwrap().follow_settings(true);
     }
 
-    async fn make_platform_with(&self, timing: TimingProfile) {
+    pub(crate) async fn make_platform_with(&self, timing: TimingProfile) {
         self.change_settings(|settings| settings.timing = timing)
             .await;
         for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
