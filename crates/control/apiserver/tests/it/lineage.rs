@@ -6,6 +6,7 @@ use dujiang_api::unit::{LINEAGE_RECORDED, Phase, RESTORED, Unit};
 use dujiang_api::validation::join;
 use dujiang_cache::ResourceCache;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
+use dujiang_fleet::VERSIONS;
 use dujiang_pki::{KeyName, RootKeys};
 use serde_json::json;
 
@@ -169,4 +170,50 @@ async fn deleted_application_is_recovered_only_on_request() {
         assert_eq!(awaiting_slots(&new).len(), count);
         assert_eq!(new.app().cache().list::<DatabaseSpec>().count(), count);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replaced_database_outlives_an_outdated_store_until_it_expires() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    let schedule = json!({"retention": 1, "full_hours": 1});
+    let repository = json!({"spec": {"path": server.files, "schedule": schedule}});
+    server
+        .put("/v1/backuprepositories/default", &repository)
+        .await;
+
+    let upgrade = json!({"database": UNIT, "version": VERSIONS[2]});
+    hosts.run(&server, "upgrade-database", upgrade).await;
+    for kind in ["finalize-upgrade", "backup"] {
+        hosts.run(&server, kind, json!({"database": UNIT})).await;
+    }
+
+    let find = |cache: &ResourceCache, is_child: bool| {
+        let mut all = cache.list::<DatabaseSpec>();
+        all.find(|database| database.spec.parent.is_some() == is_child)
+            .unwrap()
+            .clone()
+    };
+
+    // The store forgets when the upgrade took place.
+    let mut child = find(&server.app().cache(), true);
+    let periods = child.status.periods.clone();
+    child.status.periods[0].from -= Duration::from_nanos(1);
+    server.app().save(child).await.unwrap();
+    hosts
+        .until(&server, "caught up", &|cache| {
+            find(cache, true).status.periods == periods
+        })
+        .await;
+    assert!(find(&server.app().cache(), false).status.series.is_some());
+
+    server.advance(Duration::from_secs(3601)).await;
+    hosts
+        .until(&server, "expired", &|cache| {
+            // Its hourly check fell into the jump of the clock, when no report was fresh.
+            server.app().events.trigger("backup-expiry", "shop");
+            find(cache, false).status.series.is_none()
+        })
+        .await;
+    assert!(find(&server.app().cache(), true).status.series.is_some());
 }
