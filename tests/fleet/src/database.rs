@@ -9,7 +9,7 @@ use dujiang_database::command::{
 use dujiang_database::import::ImportCommand;
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
-use dujiang_database::report::{BackupStatus, DatabaseCopy, DatabaseReport};
+use dujiang_database::report::{BackupStatus, DatabaseReport};
 use dujiang_database::series::Series;
 use dujiang_tasks::TaskError;
 use serde_json::{Value, json};

@@ -394,7 +394,7 @@ impl Simulation {
         };
         for id in self.owners() {
             self.update(&id, &|unit| {
-                closure::close(&mut unit.status, closed.clone())
+                closure::close(&mut unit.status, closed.clone());
             });
         }
         self.reconcile(&recovery);

@@ -16,6 +16,7 @@ use crate::jobs::Outcome;
 use crate::kind::{FallBack, WavePhase, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
+use crate::restores::require_no_restore;
 use crate::session::{
     APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_wave, run_job,
     set_phase, start_pause,
@@ -93,6 +94,7 @@ impl Workflow for FallbackWorkflow {
         .await?
         .spec;
         require_no_other(ctx)?;
+        require_no_restore(ctx, &spec.application)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
 
         if spec.mapping.fallback.is_none() {
@@ -123,6 +125,7 @@ impl Workflow for FallbackWorkflow {
                 &[WavePhase::Migrated],
             )
             .await?;
+            require_no_restore(ctx, &wave.spec.application)?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }

@@ -8,6 +8,7 @@ mod jobs;
 mod kind;
 mod legacy;
 mod migrate;
+mod restores;
 mod session;
 
 use dujiang_apiserver::Extensions;
@@ -20,5 +21,6 @@ pub fn register(extensions: &mut Extensions) {
     extensions
         .workflows
         .register::<fallback::FallbackWorkflow>();
+    extensions.admission.push(Box::new(restores::KeepCutovers));
     extensions.state(jobs::Jobs::default());
 }

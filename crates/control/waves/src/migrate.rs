@@ -13,6 +13,7 @@ use dujiang_workflow::{Progress, Step};
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
+use crate::restores::require_no_restore;
 use crate::session::{
     APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_wave, run_job, set_phase,
     start_pause,
@@ -78,6 +79,7 @@ impl Workflow for MigrateWorkflow {
         .await?
         .spec;
         require_no_other(ctx)?;
+        require_no_restore(ctx, &spec.application)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
 
         let accepted = spec.mapping.explained.iter().map(|explanation| {
@@ -117,6 +119,7 @@ impl Workflow for MigrateWorkflow {
             let mut wave =
                 require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
             wave.status.import = import;
+            require_no_restore(ctx, &wave.spec.application)?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }

@@ -166,7 +166,7 @@ impl Replica {
             match subscription_state(session).await? {
                 Some(state) if state.is_working() => return Ok(()),
                 Some(ReplicationState::Disconnected) if Instant::now() < deadline => {
-                    sleep(POLL_MAX).await
+                    sleep(POLL_MAX).await;
                 }
                 _ => break,
             }

@@ -404,7 +404,7 @@ fn notes(status: &Status) -> Vec<Cell> {
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
                 FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED => {
-                    add(Tone::Bad, format!("{unit}: {reason}"))
+                    add(Tone::Bad, format!("{unit}: {reason}"));
                 }
                 _ => {}
             }

@@ -50,6 +50,30 @@ fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Checks that the restore of `unit-1` is reported as incomplete, and that its replaced data can be queried.
+async fn assert_discarded_data_is_shown(cluster: &Cluster) {
+    let losses = cluster
+        .dujiang(&["unit", "losses", "unit-1"])
+        .await
+        .unwrap();
+    let status = cluster.dujiang(&["status"]).await.unwrap();
+    assert!(
+        losses.contains("restored unit-1 to") && losses.contains("incomplete"),
+        "{losses}"
+    );
+    assert!(status.contains("unit-1: discrepancies"), "{status}");
+
+    let epoch = &json_of(cluster, "get unit unit-1").await["status"]["activation"]["epoch"];
+    let replaced = format!("unit-1 --copy replaced-{epoch}");
+    let message = "SELECT count(*) FROM dujiang_inbox WHERE key = 'lost-message'";
+    assert_eq!(query(cluster, &replaced, message).await, "1");
+    assert_eq!(query(cluster, "unit-1", message).await, "0");
+    assert_eq!(
+        query(cluster, &replaced, "SELECT to_regclass('entries') IS NULL").await,
+        "t"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn recovers_dropped_table_across_move_and_failover() {
@@ -130,26 +154,7 @@ async fn recovers_dropped_table_across_move_and_failover() {
         entries
     );
 
-    let losses = cluster
-        .dujiang(&["unit", "losses", "unit-1"])
-        .await
-        .unwrap();
-    let status = cluster.dujiang(&["status"]).await.unwrap();
-    assert!(
-        losses.contains("restored unit-1 to") && losses.contains("incomplete"),
-        "{losses}"
-    );
-    assert!(status.contains("unit-1: discrepancies"), "{status}");
-
-    let epoch = &json_of(&cluster, "get unit unit-1").await["status"]["activation"]["epoch"];
-    let replaced = format!("unit-1 --copy replaced-{epoch}");
-    let message = "SELECT count(*) FROM dujiang_inbox WHERE key = 'lost-message'";
-    assert_eq!(query(&cluster, &replaced, message).await, "1");
-    assert_eq!(query(&cluster, "unit-1", message).await, "0");
-    assert_eq!(
-        query(&cluster, &replaced, "SELECT to_regclass('entries') IS NULL").await,
-        "t"
-    );
+    assert_discarded_data_is_shown(&cluster).await;
     cluster.wait_healthy().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 4).await.unwrap();
     until_acknowledged(&load, 20).await;

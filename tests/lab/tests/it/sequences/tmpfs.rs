@@ -9,7 +9,7 @@ pub(super) struct Tmpfs(PathBuf);
 impl Tmpfs {
     pub(super) fn mount(dir: PathBuf) -> Self {
         let tmpfs = Self(dir);
-        assert!(tmpfs.run(r#"mv "$0" "$0~"; mkdir "$0"; mount -t tmpfs -o size=4g none "$0"; cp -a "$0~/." "$0"; rm -r "$0~""#));
+        assert!(tmpfs.run(r#"mv "$0" "$0~"; mkdir "$0"; mount -t tmpfs -o size=4g,mode=755 none "$0"; cp -a "$0~/." "$0"; rm -r "$0~""#));
         tmpfs
     }
 

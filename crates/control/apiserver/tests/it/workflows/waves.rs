@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use dujiang_api::operation::Operation;
+use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -10,7 +11,8 @@ use super::harness::{Case, cases};
 use crate::approvals::approve_as_another;
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fake_migration::{FakeMigration, mapping};
-use crate::server::{TestServer, application, data_center};
+use crate::fleet::UNIT;
+use crate::server::{TIME_STEP, TestServer, application, data_center, problem};
 
 const WAVE: &str = "/v1/waves/first";
 
@@ -62,6 +64,7 @@ async fn setup(kind: &str) -> WaveCase {
         json!({"wave": "first", "uid": metadata["uid"], "generation": metadata["generation"]});
 
     if kind == "fall-back" {
+        server.pass(TIME_STEP).await;
         let request = server
             .request(Method::POST, "/v1/operations")
             .json(&json!({"type": "migrate-wave", "params": params}));
@@ -100,4 +103,42 @@ impl Case for WaveCase {
         let is_migrated = self.effect().await == Some(json!("migrated"));
         assert_eq!(self.fake.systems().check(), is_migrated, "{operation:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restores_and_cutovers_exclude_each_other() {
+    let case = Box::pin(setup("fall-back")).await;
+    let server = &case.server;
+    case.hosts
+        .run(server, "backup", json!({"database": UNIT}))
+        .await;
+    case.hosts.tick(server).await;
+
+    let submit = async |kind: &str, params: Value| {
+        let request = server.request(Method::POST, "/v1/operations");
+        request
+            .json(&json!({"type": kind, "params": params}))
+            .send()
+            .await
+            .unwrap()
+    };
+    let restore = |time: Timestamp| {
+        submit(
+            "restore-application",
+            json!({"application": "shop", "time": time}),
+        )
+    };
+
+    let switched_at = server.get(WAVE).await["status"]["switched_at"].take();
+    let switched_at: Timestamp = serde_json::from_value(switched_at).unwrap();
+    let detail = problem(restore(switched_at - SignedDuration::from_nanos(1)).await)
+        .await
+        .detail;
+    assert!(detail.contains("undo the cutover"), "{detail}");
+
+    assert!(restore(switched_at).await.status().is_success());
+    let detail = problem(submit("fall-back", case.params.clone()).await)
+        .await
+        .detail;
+    assert!(detail.contains("is unfinished"), "{detail}");
 }
