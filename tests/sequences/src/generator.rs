@@ -16,6 +16,7 @@ pub(crate) struct Generator {
     random: ChaCha8Rng,
     writes: u32,
     migrations: u16,
+    previous: Step,
 }
 
 /// Favors the steps that change the lineage, and those that are rarely permitted.
@@ -30,12 +31,23 @@ fn weight(step: Step) -> u32 {
     }
 }
 
+/// Favors a recovery after a change of the units, and the reverse, because each has to cope with what the other has left.
+fn affinity(previous: Step, step: Step) -> u32 {
+    match (previous, step) {
+        (Step::Split(_) | Step::Finalize(_), Step::Restore(_) | Step::Rebuild(_))
+        | (Step::Rebuild(_), Step::Split(_))
+        | (Step::Restore(_) | Step::RestoreUnit(..), Step::Upgrade(_)) => 3,
+        _ => 1,
+    }
+}
+
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             random: ChaCha8Rng::seed_from_u64(seed),
             writes: 0,
             migrations: 0,
+            previous: Step::Backup,
         }
     }
 
@@ -90,11 +102,14 @@ impl Generator {
         }
 
         let step = *steps
-            .choose_weighted(&mut self.random, |step| weight(*step))
+            .choose_weighted(&mut self.random, |step| {
+                weight(*step) * affinity(self.previous, *step)
+            })
             .unwrap();
         if let Step::Migrate(number) = step {
             self.migrations = number;
         }
+        self.previous = step;
         step
     }
 

@@ -234,6 +234,8 @@ pub enum Kind {
     Transfer,
     /// A customer's payment to an account of another bank.
     Payment,
+    /// A transfer or payment that a restore has booked again. It has no fee, and counts against no limit.
+    Replayed,
     /// Transaction fee.
     Fee,
     /// Currency exchange.

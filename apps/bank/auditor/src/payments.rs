@@ -23,7 +23,7 @@ impl<'b> PaymentTotals<'b> {
         let minor = i128::from(entry.credit_minor);
         if entry.code == interbank.in_transit {
             self.in_transit += minor;
-            self.sent += if entry.kind == Kind::Payment {
+            self.sent += if matches!(entry.kind, Kind::Payment | Kind::Replayed) {
                 minor
             } else {
                 0

@@ -18,7 +18,7 @@ macro_rules! entries {
     ($which:literal) => {
         concat!(
             "SELECT entry, posting::text AS posting, postings.account AS ordered_for, entries.account,
-                coalesce(CASE WHEN kind IN ('transfer_out', 'payment_out') AND balance_after IS NOT NULL AND details ? 'replayed_by'
+                coalesce(CASE WHEN kind IN ('transfer_out', 'payment_out') AND details ? 'replayed_by'
                     THEN 'replayed' WHEN kind = 'reversal' THEN (
                     SELECT kind || '_reversed' FROM postings AS original WHERE original.posting = postings.reverses
                 ) END, kind) AS kind,
@@ -261,6 +261,7 @@ pub(super) fn kind(name: &str) -> Kind {
         "withdrawal" => Kind::Withdrawal,
         "transfer" | "transfer_out" => Kind::Transfer,
         "payment_out" => Kind::Payment,
+        "replayed" => Kind::Replayed,
         "fee" => Kind::Fee,
         "exchange" => Kind::Exchange,
         "year_end" => Kind::YearEnd,

@@ -41,6 +41,13 @@ async fn column(world: &World, sql: &str) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
+async fn close_day_and_audit(world: &World) {
+    cut_off(world, date(2026, 1, 5)).await;
+    await_closed(world, date(2026, 1, 5)).await;
+    let (code, findings) = world.units[0].bank.audit().await;
+    assert_eq!(code, Some(0), "{findings}");
+}
+
 /// The serial part of an account number.
 fn serial(account: &str) -> &str {
     &account[5..17]
@@ -106,10 +113,7 @@ async fn one_unit_books_again_what_the_other_has_acted_on() {
     }
 
     // End of day crosses the gap in the entry numbers, and the auditor accepts the replayed postings.
-    cut_off(&world, date(2026, 1, 5)).await;
-    await_closed(&world, date(2026, 1, 5)).await;
-    let (code, findings) = world.units[0].bank.audit().await;
-    assert_eq!(code, Some(0), "{findings}");
+    close_day_and_audit(&world).await;
 }
 
 #[tokio::test]
@@ -160,6 +164,7 @@ async fn discrepancies_block_only_their_accounts_until_corrected() {
     send(&world, "released", &payer, &bystander, 400).await;
     let audit = invariants::audit(&world).await;
     assert_eq!((audit.unreconciled, audit.customers), (0, 1_100));
+    close_day_and_audit(&world).await;
 }
 
 #[tokio::test]
@@ -265,6 +270,7 @@ async fn interbank_payments_are_neither_lost_nor_repeated() {
     let before = column(&world, records).await;
     world.restore(&[0], time, Replaced::Kept).await;
     assert_eq!(column(&world, records).await, before);
+    close_day_and_audit(&world).await;
 
     // Without any record, a retry has the `TxId` by which the clearing system recognizes it.
     world.restore(&[0], time, Replaced::Lost).await;

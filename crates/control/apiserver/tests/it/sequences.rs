@@ -26,7 +26,7 @@ use crate::server::{TIME_STEP, TestServer, application, unit};
 /// Resources get their creation time from the system clock, which must not overtake the paused one.
 const CLOCK_LEAD: Duration = Duration::from_secs(600);
 /// Enough to draw every step, and to find each injected bug.
-const SAMPLE_SEEDS: Range<u64> = 0..100;
+const SAMPLE_SEEDS: Range<u64> = 0..300;
 
 struct FakeDeployment {
     hosts: FakeHosts,
@@ -38,7 +38,10 @@ struct FakeDeployment {
 /// Declares the application with two units on a new server, and starts the hosts.
 async fn install(server: &TestServer, repository: &TempDir, world: World) -> FakeHosts {
     server.make_platform_with(TimingProfile::Fast).await;
-    fake_hosts::add_repository(server, repository.path()).await;
+    let document = json!({"spec": {"path": repository.path()}});
+    server
+        .put("/v1/backuprepositories/default", &document)
+        .await;
 
     let mut shop = application();
     shop["spec"]["hooks"] = json!({
@@ -156,7 +159,7 @@ fn workflows_keep_acknowledged_writes() {
 
 #[test]
 fn simulation_keeps_acknowledged_writes() {
-    run_seeds("0-1999", &|_| Box::new(Simulation::new(None)));
+    run_seeds("0-2999", &|_| Box::new(Simulation::new(None)));
 }
 
 fn simulate(seed: u64, bug: Option<InjectedBug>) -> Coverage {
