@@ -30,8 +30,6 @@ use crate::{operations, proxy};
 
 /// How often an event stream checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Any server relays a dump, because a client with a token knows only one.
-const DUMP_ROUTE: &str = "/v1/units/{name}/dumps/{id}/content";
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
 const FOLLOWER_ACTIONS: &[Action] = &[
     Action::ArtifactsReplicate,
@@ -177,7 +175,6 @@ async fn handle(
     let mut request = Request::from_parts(parts, body);
     if (!request.method().is_safe() || action == Action::ControllersRead)
         && !FOLLOWER_ACTIONS.contains(&action)
-        && route.as_str() != DUMP_ROUTE
         && app.leader.term().is_none()
     {
         // A client certificate cannot be forwarded, and a request is forwarded at most once.

@@ -68,6 +68,11 @@ pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String
     let mut owners = String::new();
 
     while let Some(statement) = reader.statement().await? {
+        // A dump has a transaction of its own around its large objects.
+        if matches!(statement.as_str(), "BEGIN;" | "COMMIT;") {
+            continue;
+        }
+
         let line = reader.line;
         let failed = |error: tokio_postgres::Error| statement_error(line, error);
         let Some(statement) = filter.adapt(statement) else {

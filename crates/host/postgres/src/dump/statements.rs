@@ -8,10 +8,8 @@ use crate::error::PostgresError;
 use crate::options::declared_roles_sql;
 use crate::sql::Session;
 
-/// What belongs to the server or to the platform, and what would end the transaction of a load.
-const OMITTED: [&str; 15] = [
-    "BEGIN;",
-    "COMMIT;",
+/// What belongs to the server or to the platform.
+const OMITTED: [&str; 13] = [
     "SET transaction_timeout ",
     "SET default_tablespace ",
     "SET default_with_oids ",
@@ -159,7 +157,7 @@ mod tests {
             ("GRANT ALL ON TABLE t TO dujiang_readonly;", false),
             ("REVOKE ALL ON TABLE \"A TO B\" FROM PUBLIC;", true),
             ("REVOKE ALL ON FUNCTION pg_catalog.f() FROM PUBLIC;", false),
-            ("COMMIT;", false),
+            ("CREATE SCHEMA public;", false),
         ] {
             assert_eq!(
                 filter.adapt(statement.to_owned()).as_deref(),

@@ -68,6 +68,16 @@ async fn import_params(server: &TestServer, address: &str) -> Value {
     json!({"database": UNIT, "server": source})
 }
 
+/// The built-in environment is protected.
+async fn approve_all(server: &TestServer) {
+    let cache = server.app().cache();
+    for name in cache.operations.keys() {
+        let request = server.request(Method::POST, &format!("/v1/operations/{name}/approve"));
+        request.send().await.unwrap().error_for_status().unwrap();
+    }
+    server.settle().await;
+}
+
 fn unit(server: &TestServer) -> Unit {
     server.app().cache().get::<UnitSpec>(UNIT).unwrap().clone()
 }
@@ -163,7 +173,7 @@ async fn tenant_imports_only_from_listed_addresses_and_leaves_no_password() {
     for (listed_for, address, expected) in [
         ("other", SOURCE, 403),
         (tenant.as_str(), host.as_str(), 403),
-        (tenant.as_str(), SOURCE, 201),
+        (tenant.as_str(), SOURCE, 202),
     ] {
         let sources = [(listed_for.to_owned(), vec!["0.0.0.0/0".parse().unwrap()])];
         server
@@ -175,6 +185,7 @@ async fn tenant_imports_only_from_listed_addresses_and_leaves_no_password() {
         let (status, body) = send(&member, Method::POST, "/v1/operations", &request).await;
         assert_eq!(status, expected, "{body}");
     }
+    approve_all(&server).await;
     hosts.until_replicated(&server).await;
     assert!(unit(&server).status.import().is_some());
 
@@ -212,7 +223,11 @@ async fn only_the_requester_receives_or_cancels_an_export() {
     let request = json!({"type": "export-database", "params": {"database": UNIT}});
     let (_, body) = send(&requester, Method::POST, "/v1/operations", &request).await;
     let operation: Operation = serde_json::from_str(&body).unwrap();
-    server.settle().await;
+    let path = format!("/v1/units/{UNIT}/dumps/{}/content", operation.name());
+    let (status, _) = send(&requester, Method::GET, &path, &Value::Null).await;
+    assert_eq!(status, 409, "it awaits approval");
+
+    approve_all(&server).await;
     let cache = server.app().cache();
     let mut tasks = cache
         .records(TASKS_PREFIX)
@@ -221,7 +236,6 @@ async fn only_the_requester_receives_or_cancels_an_export() {
         .find(|task| matches!(task.work, Work::Dump(_)))
         .unwrap();
 
-    let path = format!("/v1/units/{UNIT}/dumps/{}/content", operation.name());
     assert_eq!(
         send(&colleague, Method::GET, &path, &Value::Null).await.0,
         403
