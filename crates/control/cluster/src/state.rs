@@ -1,8 +1,9 @@
 //! [`Cluster`]: the context of every controller.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
 use dujiang_api::ids::check_name;
@@ -30,6 +31,9 @@ use crate::metrics::Metrics;
 use crate::observed::Observed;
 use crate::routing::{routing_table, update_table};
 
+/// How long a gateway that watches another server can appear to have outdated routes.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Wraps the fenced store, for example to audit its writes.
 type Layer<'a> = &'a (dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Sync);
 
@@ -53,6 +57,8 @@ pub struct Cluster {
     /// Leader election.
     pub leader: Arc<Leader>,
     table: watch::Sender<Arc<RoutingTable>>,
+    /// The table's version at its last change, without later bookmarks.
+    routes_changed: Mutex<Revision>,
     started: Instant,
     observed: Mutex<Observed>,
     units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
@@ -95,6 +101,7 @@ impl Cluster {
         Ok(Arc::new(Self {
             resources: Resources::new(Arc::new(store)),
             table: watch::Sender::new(Arc::new(routing_table(&cache.snapshot()))),
+            routes_changed: Mutex::new(cache.snapshot().revision),
             events: Events::default(),
             metrics: Metrics::default(),
             observed: Mutex::default(),
@@ -112,10 +119,38 @@ impl Cluster {
     /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
     pub async fn follow_store(self: Arc<Self>) -> dujiang_store::Error {
         let update_routes = |old: &ResourceCache, new: &ResourceCache| {
-            self.table
-                .send_if_modified(|table| update_table(table, old, new));
+            self.table.send_if_modified(|table| {
+                let is_changed = update_table(table, old, new);
+                if is_changed {
+                    *lock(&self.routes_changed) = table.version;
+                }
+                is_changed
+            });
         };
-        self.cache.follow(&update_routes).await
+
+        tokio::select! {
+            error = self.cache.follow(&update_routes) => error,
+            never = self.send_bookmarks(), if self.store().is_shared() => match never {},
+        }
+    }
+
+    /// Advances the version of an unchanged table to the cache's revision, like the bookmark of a Kubernetes watch.
+    ///
+    /// Servers start at different revisions and apply changes in different batches, so they give the same routes different
+    /// versions. Without bookmarks, a gateway that watches one server might never reach the version that another waits for.
+    async fn send_bookmarks(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(BOOKMARK_INTERVAL).await;
+
+            let revision = self.cache.snapshot().revision;
+            self.table.send_if_modified(|table| {
+                let is_behind = table.version < revision;
+                if is_behind {
+                    Arc::make_mut(table).version = revision;
+                }
+                is_behind
+            });
+        }
     }
 
     /// A value added with `Extensions::state`. Panics if there is none.
@@ -266,9 +301,9 @@ impl Cluster {
         self.table.subscribe()
     }
 
-    /// The version of the current routing table, which is at least as new as [`Self::cache`].
+    /// A gateway with this table version or a later one has the routes of [`Self::cache`].
     pub fn routing_version(&self) -> Revision {
-        self.table.borrow().version
+        *lock(&self.routes_changed)
     }
 
     /// Drops the state of deleted units.

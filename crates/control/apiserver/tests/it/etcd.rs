@@ -258,6 +258,23 @@ async fn follower_takes_over_from_dead_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn routing_table_reaches_version_of_later_server() {
+    let etcd = Etcd::start().await;
+    let first = etcd.server().await;
+    let unrelated = json!({"spec": {"production": true}});
+    first.put("/v1/settings/test", &unrelated).await;
+
+    let later = first.another("b").await;
+    let required = later.app().routing_version();
+    assert!(first.app().routing_version() < required);
+
+    let mut tables = first.app().routing_tables();
+    let reached = tables.wait_for(|table| table.version >= required);
+    let reached = tokio::time::timeout(DEADLINE, reached).await;
+    assert!(reached.is_ok_and(|table| table.is_ok()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn settings_reach_every_server() {
     let etcd = Etcd::start().await;
     let leader = etcd.server().await;
