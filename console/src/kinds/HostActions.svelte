@@ -14,6 +14,6 @@
   <WorkflowButton {type} params={{ host }} subject={host} permission="hosts.drain" />
 {/each}
 {#if member && member.state !== 'voting'}
-  <WorkflowButton type="repair-member" params={{ host }} subject={host} permission="hosts.drain" />
+  <WorkflowButton type="repair-member" params={{ host }} subject={host} permission="store.repair" />
 {/if}
 <WorkflowButton type="revoke-host-key" params={{ host }} subject={host} permission="keys.rotate" />

@@ -263,6 +263,9 @@ INSERT INTO dujiang_transaction_counter VALUES ('entries', 'entry', 2);
 -- The columns that the platform extracts from diverged WAL for loss reports.
 INSERT INTO dujiang_loss_columns (relation, column_name)
 SELECT 'postings', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency', 'idempotency_key', 'kind', 'to_account', 'created_at'])
-UNION ALL SELECT 'entries', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency']);
+UNION ALL SELECT 'entries', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency'])
+UNION ALL SELECT 'holds', unnest(ARRAY['hold', 'account', 'amount_minor', 'currency', 'idempotency_key', 'state', 'created_at', 'expires_at'])
+-- Every other idempotent write stores its response.
+UNION ALL SELECT 'dujiang_idempotency', unnest(ARRAY['key', 'status', 'created_at']);
 
 INSERT INTO business_day (day) VALUES ((now() AT TIME ZONE 'Asia/Shanghai')::date);

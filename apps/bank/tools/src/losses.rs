@@ -1,4 +1,4 @@
-//! Decodes the `postings` and `entries` rows of loss manifests into lost postings and their corrections.
+//! Decodes the rows of loss manifests into lost postings, holds and other requests, with their corrections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,86 @@ const COLUMNS: [&str; 6] = [
     "currency",
 ];
 const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
-    UNION SELECT idempotency_key FROM postings WHERE idempotency_key = ANY ($1))";
+    UNION SELECT idempotency_key FROM postings WHERE idempotency_key = ANY ($1) \
+    UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
+    UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
+    UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
+
+/// The writes of a manifest, none marked as present: postings, holds, and then all other successful requests.
+pub fn records(manifest: &LossManifest) -> Vec<LostRecord> {
+    let rows = |table: &str| manifest.rows.get(table).into_iter().flatten();
+    let mut records = postings(manifest);
+    for row in rows("holds") {
+        let hold = value(row, "hold");
+        let state = value(row, "state");
+        let key = row.get("idempotency_key").cloned();
+        let correction = format!(
+            "place the hold until {}; it was last {state}",
+            value(row, "expires_at")
+        );
+        records.push(record_of(row, "hold", hold.clone(), key, correction));
+
+        if state != "open" {
+            let correction = format!("end the hold as {state}");
+            records.push(record_of(
+                row,
+                "hold_end",
+                format!("{hold}/{state}"),
+                None,
+                correction,
+            ));
+        }
+    }
+
+    let listed: BTreeSet<_> = records
+        .iter()
+        .filter_map(|record| record.key.clone())
+        .collect();
+    for row in rows("dujiang_idempotency") {
+        let key = value(row, "key");
+        if value(row, "status").starts_with('2') && !listed.contains(&key) {
+            let correction = "have the client repeat the request".to_owned();
+            records.push(record_of(
+                row,
+                "request",
+                key.clone(),
+                Some(key),
+                correction,
+            ));
+        }
+    }
+
+    records
+}
+
+fn value(row: &Row, column: &str) -> String {
+    row.get(column).cloned().unwrap_or_default()
+}
+
+/// The record of a row that has no `kind` column.
+fn record_of(
+    row: &Row,
+    kind: &str,
+    id: String,
+    key: Option<String>,
+    correction: String,
+) -> LostRecord {
+    let values = COLUMNS.map(|column| match column {
+        "kind" => kind.to_owned(),
+        _ => value(row, column),
+    });
+    LostRecord {
+        id,
+        key,
+        values: values.into(),
+        present: false,
+        correction,
+    }
+}
 
 /// The postings of a manifest in time order, none marked as present. The correction lists each entry's account and amount.
-pub fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
+fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
     let rows = |table: &str| manifest.rows.get(table).into_iter().flatten();
-    let value = |row: &Row, column: &str| row.get(column).cloned().unwrap_or_default();
     let mut entries = BTreeMap::<String, Vec<String>>::new();
     for row in rows("entries") {
         let entry = ["account", "amount_minor", "currency"]
@@ -50,9 +124,9 @@ pub fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
     records
 }
 
-/// Decodes the manifests and looks each posting up on the current primary, by ID and by idempotency key.
+/// Decodes the manifests and looks each record up on the current primary, by ID and by idempotency key.
 pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
-    let mut records: Vec<_> = request.manifests.iter().flat_map(postings).collect();
+    let mut records: Vec<_> = request.manifests.iter().flat_map(records).collect();
     let mut sources = UnitSource::all(&request.environment);
     sources.retain(|source| source.unit == request.unit && !records.is_empty());
     for primary in primaries(&sources).await?.0 {
@@ -87,6 +161,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn lists_holds_and_other_successful_requests() {
+        let responses = [("place", "201"), ("release", "201"), ("rejected", "422")]
+            .map(|(key, status)| json!({"key": key, "status": status}));
+        let hold = json!({"hold": "h", "idempotency_key": "place", "state": "released"});
+        let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 3, "rows": {"holds": [hold], "dujiang_idempotency": responses}});
+
+        let lost = records(&serde_json::from_value(manifest).unwrap());
+        let ids: Vec<_> = lost.iter().map(|record| record.id.as_str()).collect();
+        assert_eq!(ids, ["h", "h/released", "release"]);
+    }
 
     #[test]
     fn joins_postings_with_entries() {

@@ -103,7 +103,7 @@ struct VerifyArgs {
     /// The journal covers the platform's entire history, so any other posting is a violation
     #[arg(long)]
     complete_history: bool,
-    /// After a forced promotion: count postings in loss manifests as lost instead of as violations
+    /// After a forced promotion: count writes in loss manifests as lost instead of as violations
     #[arg(long)]
     accept_losses: bool,
     /// How long to wait for messages in flight once their number stops falling
@@ -170,7 +170,7 @@ impl Cli {
             .map_err(|error| Failure::because("cannot read the loss manifests", &error))?;
         let records = manifests
             .iter()
-            .flat_map(|(_, manifest)| losses::postings(manifest));
+            .flat_map(|(_, manifest)| losses::records(manifest));
 
         Ok(records.filter_map(|record| record.key).collect())
     }

@@ -73,7 +73,7 @@ actions! {
     UnitsRebuild = "units.rebuild", Change;
     /// Read the reports that an application declares.
     ReportsRead = "reports.read", Denied;
-    /// List the versions, sizes, backups and copies of databases.
+    /// List the versions, sizes, backups, copies and lost transactions of databases.
     DatabasesList = "databases.list", Denied;
     /// Obtain read-only database credentials, or read sessions and loss manifests.
     DatabasesRead = "databases.read", Start;
@@ -123,6 +123,8 @@ actions! {
     HostsDiagnose = "hosts.diagnose", Denied;
     /// Compact the control store.
     StoreCompact = "store.compact", Start;
+    /// Replace a host's etcd member.
+    StoreRepair = "store.repair", Change;
     /// List join tokens.
     TokensRead = "tokens.read", Denied;
     /// Create or revoke a join token.

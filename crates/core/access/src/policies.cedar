@@ -287,7 +287,8 @@ permit (
         Action::"alerts.silence",
         Action::"preflight-checks.create",
         Action::"evidence.create",
-        Action::"store.compact"
+        Action::"store.compact",
+        Action::"store.repair"
     ],
     resource
 );

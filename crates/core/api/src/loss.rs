@@ -1,6 +1,6 @@
 //! Records from which data loss is reconstructed: the manifest of a diverged replica and the gateways' response journal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,11 +33,27 @@ pub struct LossManifest {
     pub end: Position,
     /// Transactions committed between `fork` and `end`.
     pub transactions: u64,
+    /// Those transactions in commit order, except the ones known to have changed none of the application's data.
+    #[serde(default)]
+    pub commits: Vec<LostCommit>,
     /// The rows they wrote, for each table that the application lists in `dujiang_loss_columns`.
     pub rows: BTreeMap<String, Vec<Row>>,
     /// Why the manifest is incomplete, in which case the preserved WAL needs manual analysis.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
+}
+
+/// A transaction in diverged WAL.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostCommit {
+    /// The transaction ID on the abandoned timeline.
+    pub xid: u32,
+    /// The commit time with its time zone, as `pg_waldump` prints it.
+    pub committed_at: String,
+    /// The tables it changed, as `SCHEMA.NAME`, or by filenode if dropped or rewritten since. Partial in very long WAL.
+    pub tables: BTreeSet<String>,
+    /// Whether the manifest has a row that it wrote.
+    pub has_rows: bool,
 }
 
 /// Response of `GET /v1/units/{name}/losses`.

@@ -49,6 +49,18 @@ pub struct ReplicationLag {
     pub transactions: Option<u64>,
 }
 
+impl ReplicationLag {
+    /// The transactions as a suffix for a summary. The application's counter may cover only some kinds of writes, so
+    /// zero is not stated while WAL is missing.
+    pub fn transactions_suffix(self) -> String {
+        match self.transactions {
+            None => String::new(),
+            Some(0) if self.bytes > 0 => ", transactions unknown".to_owned(),
+            Some(count) => format!(", {count} counted transactions"),
+        }
+    }
+}
+
 /// The data that a forced promotion may lose.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PotentialDataLoss {

@@ -22,8 +22,8 @@ pub struct Detached {
 /// Why no promotion can be proven.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "commits of epoch {epoch} may be missing: needs {primary}, or {shortfall} more of {}",
-    names(absent)
+    "commits of epoch {epoch} may be missing: needs {primary}{}",
+    alternative(*shortfall, absent)
 )]
 pub struct Unproven {
     /// The claim's epoch.
@@ -36,11 +36,14 @@ pub struct Unproven {
     pub absent: BTreeSet<DcId>,
 }
 
-fn names(set: &BTreeSet<DcId>) -> String {
-    if set.is_empty() {
-        return "no members".to_owned();
+/// The members that can stand in for the primary, if there are enough of them.
+fn alternative(shortfall: usize, absent: &BTreeSet<DcId>) -> String {
+    if absent.len() < shortfall {
+        return String::new();
     }
-    set.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ")
+
+    let names: Vec<_> = absent.iter().map(DcId::as_str).collect();
+    format!(", or {shortfall} more of {}", names.join(", "))
 }
 
 /// The read quorum: the number of members among which one holds every commit of the claim.

@@ -2,16 +2,19 @@
 //!
 //! The replica runs as a detached standby that has replayed all its WAL. `pg_waldump` lists the commits past the fork,
 //! and their rows are selected by `xmin` from the columns that the application lists in `dujiang_loss_columns`.
+//! Each commit is also listed with the tables it changed, because deletions and undeclared tables leave no such row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_api::loss::{LossManifest, Row};
+use dujiang_api::loss::{LossManifest, LostCommit, Row};
 use dujiang_api::{Lsn, Position};
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
-use crate::sql::{IS_PLAIN, NO_EXCLUSION, STATEMENT_TIMEOUT, Session, field, identifier, literal};
+use crate::sql::{
+    IS_PLAIN, NO_EXCLUSION, STATEMENT_TIMEOUT, Session, field, flag, identifier, literal,
+};
 use crate::wal;
 
 /// Reading the diverged WAL takes seconds unless the disk stalls.
@@ -23,6 +26,13 @@ const COMMITS_MAX: usize = 500_000;
 const COLUMNS_MAX: usize = 256;
 const IS_DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_loss_columns' AND relkind = 'r' \
      AND relnamespace = 'public'::regnamespace";
+/// Each table's filenode and name, and whether changes to it are only bookkeeping. TOAST changes with its main table.
+const TABLES: &str = "SELECT pg_catalog.pg_relation_filenode(r.oid), nspname, relname, \
+     nspname IN ('dujiang', 'pg_toast') OR (nspname = 'pg_catalog' AND relname = 'pg_statistic') \
+     FROM pg_catalog.pg_class AS r JOIN pg_catalog.pg_namespace AS n ON n.oid = relnamespace \
+     WHERE relkind IN ('r', 'm', 't')";
+/// The heap records that change rows, as opposed to locking or pruning them.
+const ROW_CHANGES: [&str; 5] = ["INSERT", "MULTI_INSERT", "UPDATE", "HOT_UPDATE", "DELETE"];
 
 /// The manifest's `incomplete` without a declaration table. Only the WAL is archived then, to save disk space.
 pub(crate) const UNDECLARED: &str = "the application has no table dujiang_loss_columns";
@@ -39,6 +49,7 @@ impl Replica {
             fork,
             end,
             transactions: 0,
+            commits: Vec::new(),
             rows: BTreeMap::new(),
             incomplete: None,
         }
@@ -58,15 +69,25 @@ impl Replica {
 
     async fn decode(&self, losses: &mut LossManifest) -> Result<(), PostgresError> {
         let commits = self.commits(losses.fork, losses.end).await?;
-        losses.transactions = commits.transactions;
+        losses.transactions = commits.times.len() as u64;
 
         let session = self.new_session().await?;
         session
             .rows("disable constraint exclusion", NO_EXCLUSION)
             .await?;
+        losses.commits = commits.describe(&table_names(&session).await?);
+
+        let mut writers = BTreeSet::<u32>::new();
         for (table, columns) in declared_columns(&session).await? {
-            let rows = written_rows(&session, &table, &columns, &commits.ids).await?;
-            losses.rows.insert(table, rows);
+            let written = written_rows(&session, &table, &columns, &commits.ids).await?;
+            let rows = losses.rows.entry(table).or_default();
+            for (xmin, row) in written {
+                writers.extend(commits.ids.get(&xmin).copied());
+                rows.push(row);
+            }
+        }
+        for commit in &mut losses.commits {
+            commit.has_rows = writers.contains(&commit.xid);
         }
 
         if commits.truncated {
@@ -91,8 +112,10 @@ impl Replica {
             .chain([(end.timeline, end.flushed)])
         {
             if until > from {
-                let text = self.dump(timeline, from, until).await?;
-                commits.parse(&text);
+                commits.parse(&self.dump("Transaction", timeline, from, until).await?);
+                for manager in ["Heap", "Heap2"] {
+                    commits.parse_changes(&self.dump(manager, timeline, from, until).await?);
+                }
                 from = until;
             }
         }
@@ -100,25 +123,21 @@ impl Replica {
         Ok(commits)
     }
 
-    async fn dump(&self, timeline: u32, from: Lsn, until: Lsn) -> Result<String, PostgresError> {
+    /// The WAL records of one resource manager.
+    async fn dump(
+        &self,
+        manager: &str,
+        timeline: u32,
+        from: Lsn,
+        until: Lsn,
+    ) -> Result<String, PostgresError> {
         let pg_wal = self.pg_wal().display().to_string();
         let timeline = timeline.to_string();
         let from = from.to_string();
         let until = until.to_string();
         let max = COMMITS_MAX.to_string();
         let args = [
-            "-p",
-            &pg_wal,
-            "-t",
-            &timeline,
-            "-s",
-            &from,
-            "-e",
-            &until,
-            "-r",
-            "Transaction",
-            "-n",
-            &max,
+            "-p", &pg_wal, "-t", &timeline, "-s", &from, "-e", &until, "-r", manager, "-n", &max,
         ];
 
         self.run_tool("pg_waldump", &args, String::new(), DECODE_TIMEOUT)
@@ -129,10 +148,14 @@ impl Replica {
 /// Transactions that were committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Commits {
-    transactions: u64,
-    /// Transaction and subtransaction IDs, as they appear in `xmin`.
-    ids: BTreeSet<u32>,
+    /// Each transaction's ID and commit time, in commit order.
+    times: Vec<(u32, String)>,
+    /// Transaction and subtransaction IDs, as they appear in `xmin`, each with its top-level transaction.
+    ids: BTreeMap<u32, u32>,
+    /// The filenodes that each top-level transaction changed after the fork.
+    changes: BTreeMap<u32, BTreeSet<u32>>,
     truncated: bool,
+    changes_truncated: bool,
 }
 
 impl Commits {
@@ -145,11 +168,10 @@ impl Commits {
                 continue;
             };
 
-            let id: Option<u32> = head
-                .split_once("tx:")
-                .and_then(|(_, rest)| rest.split(',').next()?.trim().parse().ok());
-            self.transactions += 1;
-            self.ids.extend(id);
+            let xid = transaction_id(head).unwrap_or_default();
+            let time = description.split(';').next().unwrap_or_default();
+            self.times.push((xid, time.trim().to_owned()));
+            self.ids.insert(xid, xid);
 
             let subtransactions = description
                 .split(';')
@@ -158,12 +180,82 @@ impl Commits {
                 subtransactions
                     .unwrap_or_default()
                     .split_ascii_whitespace()
-                    .filter_map(|id| id.parse::<u32>().ok()),
+                    .filter_map(|id| Some((id.parse::<u32>().ok()?, xid))),
             );
         }
 
         self.truncated |= lines >= COMMITS_MAX;
     }
+
+    /// Reads the heap records of known commits: `... tx: 745, ..., desc: INSERT ..., blkref #0: rel 1663/5/16384 blk 0`
+    fn parse_changes(&mut self, text: &str) {
+        for (id, filenode) in text.lines().filter_map(row_change) {
+            if let Some(xid) = self.ids.get(&id) {
+                self.changes.entry(*xid).or_default().insert(filenode);
+            }
+        }
+
+        self.changes_truncated |= text.lines().count() >= COMMITS_MAX;
+    }
+
+    /// The commits, except those that changed only bookkeeping tables. One without known changes is kept, because it
+    /// may have made them before the fork.
+    fn describe(&self, names: &TableNames) -> Vec<LostCommit> {
+        let name = |filenode: &u32| {
+            names
+                .get(filenode)
+                .cloned()
+                .unwrap_or_else(|| Some(format!("filenode {filenode}")))
+        };
+
+        let mut commits = Vec::new();
+        for (xid, time) in &self.times {
+            let changes = self.changes.get(xid);
+            let tables: BTreeSet<String> = changes.into_iter().flatten().filter_map(name).collect();
+            if !tables.is_empty() || changes.is_none() || self.changes_truncated {
+                commits.push(LostCommit {
+                    xid: *xid,
+                    committed_at: time.clone(),
+                    tables,
+                    has_rows: false,
+                });
+            }
+        }
+
+        commits
+    }
+}
+
+fn transaction_id(record: &str) -> Option<u32> {
+    let (_, rest) = record.split_once("tx:")?;
+    rest.split(',').next()?.trim().parse().ok()
+}
+
+/// The transaction ID and the filenode of a record that changes rows.
+fn row_change(record: &str) -> Option<(u32, u32)> {
+    let (head, description) = record.split_once(", desc: ")?;
+    if !ROW_CHANGES.iter().any(|name| description.starts_with(name)) {
+        return None;
+    }
+
+    let (_, block) = description.split_once("blkref #0: rel ")?;
+    let filenode = block.split(['/', ' ']).nth(2)?.parse().ok()?;
+    Some((transaction_id(head)?, filenode))
+}
+
+/// Qualified table names by filenode; `None` for a bookkeeping table.
+type TableNames = BTreeMap<u32, Option<String>>;
+
+async fn table_names(session: &Session) -> Result<TableNames, PostgresError> {
+    let rows = session.rows("list the tables", TABLES).await?;
+    let names = rows.iter().filter_map(|row| {
+        let schema: String = field(row, 1)?;
+        let table: String = field(row, 2)?;
+        let name = (!flag(row, 3)).then(|| format!("{schema}.{table}"));
+        Some((field::<u32>(row, 0)?, name))
+    });
+
+    Ok(names.collect())
 }
 
 /// The declared columns, by table.
@@ -202,13 +294,14 @@ async fn declared_columns(
     Ok(tables)
 }
 
-/// The rows written by the transactions `ids`. Accepts only columns of built-in types in plain or partitioned tables.
+/// The rows written by the transactions `ids`, each with its `xmin`.
+/// Accepts only columns of built-in types in plain or partitioned tables.
 async fn written_rows(
     session: &Session,
     table: &str,
     columns: &[String],
-    ids: &BTreeSet<u32>,
-) -> Result<Vec<Row>, PostgresError> {
+    ids: &BTreeMap<u32, u32>,
+) -> Result<Vec<(u32, Row)>, PostgresError> {
     let list = |quote: fn(&str) -> String| {
         columns
             .iter()
@@ -234,22 +327,30 @@ async fn written_rows(
         return Ok(Vec::new());
     }
 
-    let ids = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let ids = ids.keys().map(u32::to_string).collect::<Vec<_>>().join(",");
     let select = list(identifier);
     let table = identifier(table);
     let query =
-        format!("SELECT {select} FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
+        format!("SELECT {select}, xmin FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
     let rows = session
-        .application_rows(READ_TIMEOUT, "read the lost rows", columns.len(), &query)
+        .application_rows(
+            READ_TIMEOUT,
+            "read the lost rows",
+            columns.len() + 1,
+            &query,
+        )
         .await?;
-    let to_map = |row| {
+    let to_map = |row| -> Row {
         (0..)
             .zip(columns)
             .filter_map(|(index, name)| Some((name.clone(), field(row, index)?)))
             .collect()
     };
 
-    Ok(rows.iter().map(to_map).collect())
+    Ok(rows
+        .iter()
+        .map(|row| (field(row, columns.len()).unwrap_or_default(), to_map(row)))
+        .collect())
 }
 
 #[cfg(test)]
@@ -266,12 +367,32 @@ rmgr: Transaction len (rec/tot):     34/    34, tx:        752, lsn: 0/01A2B5C8,
         let mut commits = Commits::default();
         commits.parse(text);
         assert_eq!(
-            commits,
-            Commits {
-                transactions: 2,
-                ids: [745, 748, 749, 751].into(),
-                truncated: false
-            }
+            commits.ids,
+            BTreeMap::from([(745, 745), (748, 748), (749, 748), (751, 748)])
         );
+        assert!(!commits.truncated);
+
+        let names = TableNames::from([(1, None), (2, Some("public.t".to_owned()))]);
+        assert_eq!(
+            commits.describe(&names).len(),
+            2,
+            "their changes may precede the fork"
+        );
+
+        commits.parse_changes(
+            "\
+tx: 745, desc: HOT_UPDATE off 1, blkref #0: rel 1663/5/1 blk 0
+tx: 745, desc: LOCK off 1, blkref #0: rel 1663/5/2 blk 0
+tx: 749, desc: DELETE off 1, blkref #0: rel 1663/5/2 blk 0
+tx: 748, desc: INSERT+INIT off 1, blkref #0: rel 1663/5/3 blk 0
+tx: 752, desc: INSERT off 2, blkref #0: rel 1663/5/2 blk 0",
+        );
+        let expected = LostCommit {
+            xid: 748,
+            committed_at: "2026-01-01 10:00:01.000000 UTC".to_owned(),
+            tables: ["filenode 3", "public.t"].map(str::to_owned).into(),
+            has_rows: false,
+        };
+        assert_eq!(commits.describe(&names), [expected]);
     }
 }

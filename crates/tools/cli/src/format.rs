@@ -43,12 +43,9 @@ pub fn age(now: Timestamp, since: Timestamp) -> String {
     }
 }
 
-/// Formats replication lag: `12 KiB, 0.4 s, 31 transactions`.
+/// Formats replication lag: `12 KiB, 0.4 s, 31 counted transactions`.
 pub fn lag(lag: ReplicationLag) -> String {
-    let transactions = lag
-        .transactions
-        .map(|count| format!(", {count} transactions"))
-        .unwrap_or_default();
+    let transactions = lag.transactions_suffix();
     format!(
         "{}, {}{transactions}",
         bytes(lag.bytes),
@@ -72,7 +69,14 @@ mod tests {
             lag_ms: 1_450,
             transactions: Some(31),
         };
-        assert_eq!(lag(value), "2 KiB, 1.4 s, 31 transactions");
+        assert_eq!(lag(value), "2 KiB, 1.4 s, 31 counted transactions");
+        assert_eq!(
+            lag(ReplicationLag {
+                transactions: Some(0),
+                ..value
+            }),
+            "2 KiB, 1.4 s, transactions unknown"
+        );
         assert_eq!(
             lag(ReplicationLag {
                 transactions: None,

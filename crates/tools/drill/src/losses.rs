@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
-use dujiang_api::loss::{ID_PREFIX, LossManifest, ResponseRecord, UnitLosses};
+use dujiang_api::loss::{ID_PREFIX, LossManifest, LostCommit, ResponseRecord, UnitLosses};
 use dujiang_api::protocol::client_key;
 use dujiang_api::unit::UnverifiedInterval;
 use dujiang_client::{Client, Method};
@@ -65,6 +65,8 @@ pub struct LossReport {
     pub columns: Vec<String>,
     /// The lost records.
     pub lost: Vec<LostWrite>,
+    /// The lost transactions that no record explains.
+    pub transactions: Vec<LostCommit>,
     /// Reasons why the list may be incomplete.
     pub unknown: Vec<String>,
 }
@@ -81,40 +83,18 @@ impl LossReport {
         let request = client
             .request(Method::GET, &format!("/v1/units/{unit}/losses"))
             .timeout(READ_TIMEOUT);
-        let UnitLosses {
-            manifests,
-            unreachable,
-        } = request.json().await?;
-        let (files, manifests): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
-
-        let uncovered = unverified.iter().filter(|interval| {
-            !manifests.iter().any(|manifest| {
-                manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch)
-            })
-        });
-        let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
-        unknown.extend(
-            unreachable
-                .iter()
-                .map(|(host, cause)| format!("{host} may have loss manifests: {cause}")),
-        );
-
-        for (file, manifest) in files.iter().zip(&manifests) {
-            if let Some(reason) = &manifest.incomplete {
-                unknown.push(format!("{file} is incomplete: {reason}"));
-            } else if decoder.is_empty() && manifest.transactions > 0 {
-                unknown.push(format!(
-                    "{file} cannot be decoded: the application declares no hooks.loss_decoder"
-                ));
-            }
-        }
+        let losses: UnitLosses = request.json().await?;
+        let undecoded = decoder
+            .is_empty()
+            .then_some("the application declares no hooks.loss_decoder");
+        let mut report = Self::without_records(&losses, unverified, undecoded);
 
         let mut result = DecodedLosses::default();
         if !decoder.is_empty() {
             let request = DecodeRequest {
                 environment: environment.clone(),
                 unit: unit.clone(),
-                manifests,
+                manifests: losses.manifests.into_values().collect(),
             };
             result = Hook::start(environment, "loss_decoder", decoder)?
                 .call(&request)
@@ -126,7 +106,7 @@ impl LossReport {
             let hosts = client.resources::<HostSpec>().list(None).await?;
             for host in hosts.iter().filter(|host| !host.spec.witness) {
                 if let Err(failure) = responses.download(client, host.name(), unit).await {
-                    unknown.push(format!(
+                    report.unknown.push(format!(
                         "the responses of {} are missing: {}",
                         host.name(),
                         failure.message()
@@ -136,16 +116,81 @@ impl LossReport {
             }
         }
 
-        let lost = responses.assess(result.records);
-        Ok(Self {
-            manifests: files,
-            columns: result.columns,
-            lost,
-            unknown,
-        })
+        report.columns = result.columns;
+        report.lost = responses.assess(result.records);
+        Ok(report)
     }
 
-    /// A header row followed by one row per record.
+    /// Lists only the lost transactions, for a caller who cannot read the database because of `cause`.
+    pub async fn read_transactions(
+        client: &Client,
+        unit: &UnitId,
+        unverified: &[UnverifiedInterval],
+        cause: &str,
+    ) -> Result<Self, Failure> {
+        let request = client
+            .request(Method::GET, &format!("/v1/units/{unit}/lost-transactions"))
+            .timeout(READ_TIMEOUT);
+        let losses: UnitLosses = request.json().await?;
+        Ok(Self::without_records(&losses, unverified, Some(cause)))
+    }
+
+    /// Everything but the decoded records. `undecoded` is the reason why there will be none.
+    fn without_records(
+        losses: &UnitLosses,
+        unverified: &[UnverifiedInterval],
+        undecoded: Option<&str>,
+    ) -> Self {
+        let uncovered = unverified.iter().filter(|interval| {
+            !losses.manifests.values().any(|manifest| {
+                manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch)
+            })
+        });
+        let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
+        for (host, cause) in &losses.unreachable {
+            unknown.push(format!("{host} may have loss manifests: {cause}"));
+        }
+
+        // Several replicas may hold the same commit.
+        let mut transactions = BTreeMap::new();
+        for (file, manifest) in &losses.manifests {
+            let count = manifest.commits.len();
+            if let Some(reason) = &manifest.incomplete {
+                unknown.push(format!(
+                    "{file} lists {count} transactions and is incomplete: {reason}"
+                ));
+            } else if let Some(reason) = undecoded
+                && count > 0
+            {
+                unknown.push(format!(
+                    "{file} lists {count} transactions and cannot be decoded: {reason}"
+                ));
+            }
+
+            for commit in &manifest.commits {
+                if !commit.has_rows || undecoded.is_some() {
+                    transactions.insert((&commit.committed_at, commit.xid), commit);
+                }
+            }
+        }
+
+        Self {
+            manifests: losses.manifests.keys().cloned().collect(),
+            transactions: transactions.into_values().cloned().collect(),
+            unknown,
+            ..Self::default()
+        }
+    }
+
+    /// A row that has no record and needs an investigation.
+    fn investigation_row(&self, id: String, description: &str) -> Vec<String> {
+        let mut row = vec![id, String::new()];
+        row.resize(row.len() + self.columns.len(), String::new());
+        row.extend(["unknown", "unknown", "investigate", description].map(str::to_owned));
+        row
+    }
+
+    /// A header row followed by one row per record and per unexplained transaction.
     pub fn rows(&self) -> Vec<Vec<String>> {
         let row = |head: [&str; 2], values: &[String], tail: [&str; 4]| {
             head.into_iter()
@@ -181,13 +226,28 @@ impl LossReport {
             ));
         }
 
+        for commit in &self.transactions {
+            let tables: Vec<_> = commit.tables.iter().map(String::as_str).collect();
+            let description = format!(
+                "committed at {}; known to have changed [{}]",
+                commit.committed_at,
+                tables.join(", ")
+            );
+            rows.push(self.investigation_row(format!("xid {}", commit.xid), &description));
+        }
+
         rows
     }
 
     /// [`Self::rows`] as CSV, with client-supplied text escaped against spreadsheet formula injection.
+    /// Each reason why the list may be incomplete is a further row, so that the file cannot pass for a complete one.
     pub fn to_csv(&self) -> io::Result<Vec<u8>> {
         let mut writer = csv::Writer::from_writer(Vec::new());
-        for row in self.rows() {
+        let gaps = self
+            .unknown
+            .iter()
+            .map(|reason| self.investigation_row("incomplete".to_owned(), reason));
+        for row in self.rows().into_iter().chain(gaps) {
             writer.write_record(row.into_iter().map(|cell| {
                 if cell.starts_with(['=', '+', '@']) {
                     format!("'{cell}")
@@ -334,6 +394,34 @@ mod tests {
             present: key == "retried",
             correction: "fix".into(),
         }
+    }
+
+    #[test]
+    fn lists_each_unexplained_transaction_once() {
+        let commit = |xid: u32| LostCommit {
+            xid,
+            has_rows: xid == 1,
+            ..LostCommit::default()
+        };
+        let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 2, "commits": [commit(1), commit(2)], "rows": {}});
+        let losses = json!({"manifests": {"a": manifest, "b": manifest}, "unreachable": {}});
+        let losses: UnitLosses = serde_json::from_value(losses).unwrap();
+        let ids = |undecoded: Option<&str>| -> Vec<String> {
+            let csv = LossReport::without_records(&losses, &[], undecoded)
+                .to_csv()
+                .unwrap();
+            let text = String::from_utf8(csv).unwrap();
+            text.lines()
+                .map(|line| line.split(',').next().unwrap().to_owned())
+                .collect()
+        };
+
+        assert_eq!(ids(None), ["id", "xid 2"]);
+        assert_eq!(
+            ids(Some("no decoder")),
+            ["id", "xid 1", "xid 2", "incomplete", "incomplete"]
+        );
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Checks holds against account totals, capture postings and the journal.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use dujiang_api::protocol::client_key;
 use dujiang_drill::journal::Outcome;
 use uuid::Uuid;
 
@@ -77,13 +78,15 @@ fn has_valid_capture(ledger: &Ledger, hold: &Hold) -> bool {
 /// A hold with its ledger and ID.
 type LocatedHold<'a> = (&'a Ledger, Uuid, &'a Hold);
 
-/// Reconciles journaled hold operations with the ledgers.
+/// Reconciles journaled hold operations with the ledgers. Those with a key in `lost` may be missing.
 pub(super) fn reconcile(
     all: &[Ledger],
     journal: &Journal,
+    lost: &BTreeSet<String>,
     complete_history: bool,
     violations: &mut Violations,
 ) {
+    let lost: BTreeSet<&str> = lost.iter().map(|key| client_key(key)).collect();
     let mut keys = HashMap::<&str, Vec<LocatedHold<'_>>>::new();
     for ledger in all {
         for (id, hold) in &ledger.holds {
@@ -96,6 +99,7 @@ pub(super) fn reconcile(
 
     for (key, operation) in &journal.operations {
         let outcome = operation.outcome();
+        let is_lost = lost.contains(key.as_str());
         let violated = match &operation.request {
             Request::Hold {
                 account, amount, ..
@@ -107,8 +111,9 @@ pub(super) fn reconcile(
                             == (amount.minor, amount.currency.code())
                 };
                 check_placement(&outcome, matches, matches_request)
+                    .filter(|_| !(is_lost && matches.is_empty()))
             }
-            Request::Capture { hold, .. } | Request::Release { hold, .. } => {
+            Request::Capture { hold, .. } | Request::Release { hold, .. } if !is_lost => {
                 check_completion(all, hold, &outcome)
             }
             _ => None,

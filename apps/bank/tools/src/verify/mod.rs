@@ -126,7 +126,7 @@ fn check(
     reconciliation::check_keys(all, violations);
     imports::check(all, violations);
     journal.map(|journal| {
-        holds::reconcile(all, journal, complete_history, violations);
+        holds::reconcile(all, journal, lost, complete_history, violations);
         reconciliation::check(all, journal, lost, complete_history, violations)
     })
 }

@@ -106,7 +106,7 @@ pub(super) fn check(
         }
     }
 
-    check_accounts(all, journal, complete_history, violations);
+    check_accounts(all, journal, &lost, complete_history, violations);
     if complete_history {
         check_unexplained(all, journal, violations);
     }
@@ -303,6 +303,7 @@ fn owner(all: &[Ledger], account: &str) -> Option<usize> {
 fn check_accounts(
     all: &[Ledger],
     journal: &Journal,
+    lost: &BTreeSet<&str>,
     complete_history: bool,
     violations: &mut Violations,
 ) {
@@ -311,19 +312,22 @@ fn check_accounts(
     let mut openings = BTreeMap::<&str, usize>::new();
     for (key, operation) in &journal.operations {
         let outcome = operation.outcome();
+        let is_lost = lost.contains(key.as_str());
         let rejected = matches!(outcome, Outcome::Rejected { .. });
         match &operation.request {
             Request::OpenCustomer { customer, .. } if !rejected => {
                 customers.insert(customer);
                 let exists = all.iter().any(|ledger| ledger.customers.contains(customer));
-                if matches!(outcome, Outcome::Acknowledged(_)) && !exists {
+                if matches!(outcome, Outcome::Acknowledged(_)) && !exists && !is_lost {
                     let message = format!("{key}: customer {customer} was acknowledged");
                     violations.add(Rule::AcknowledgedMissing, Some(&operation.unit), message);
                 }
             }
             Request::OpenAccount { customer, .. } if !rejected => {
                 *openings.entry(customer).or_default() += 1;
-                if let Outcome::Acknowledged(receipt) = outcome {
+                if let Outcome::Acknowledged(receipt) = outcome
+                    && !is_lost
+                {
                     check_account(all, key, operation, &receipt, violations);
                 }
             }

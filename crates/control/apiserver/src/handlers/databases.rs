@@ -118,6 +118,25 @@ pub(super) async fn losses(
     Ok(axum::Json(losses))
 }
 
+/// Collects the unit's loss manifests without their rows: the time of each lost transaction and the tables it changed.
+#[utoipa::path(get, path = "/v1/units/{name}/lost-transactions", tag = "platform", params(("name" = String, Path,)),
+    responses((status = 200, body = Object)))]
+pub(super) async fn lost_transactions(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<axum::Json<UnitLosses>> {
+    let axum::Json(mut found) = losses(State(app), Path(name)).await?;
+    for manifest in found.manifests.values_mut() {
+        manifest.rows.clear();
+    }
+    // The causes contain the addresses of hosts.
+    for cause in found.unreachable.values_mut() {
+        "it cannot be searched".clone_into(cause);
+    }
+
+    Ok(axum::Json(found))
+}
+
 /// Streams the response journal of the host's gateway, as JSON lines.
 #[utoipa::path(get, path = "/v1/hosts/{name}/responses", tag = "platform", params(("name" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/jsonl")))]

@@ -96,6 +96,7 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::AppTokensIssue, routes!(app_tokens::issue_app_token));
     all.add(Action::DatabasesRead, routes!(databases::credentials));
     all.add(Action::DatabasesRead, routes!(databases::losses));
+    all.add(Action::DatabasesList, routes!(databases::lost_transactions));
     all.add(Action::LogsRead, routes!(databases::responses));
     all.add(Action::HostsDiagnose, routes!(diagnosis::diagnose_host));
     all.add(Action::ReportsRead, routes!(app_reports::get));

@@ -103,21 +103,14 @@ pub(super) fn assess(
             .and_then(|restored| restored.lag.get(id)?.get(to).copied());
     }
 
-    let Some(ReplicationLag {
-        bytes,
-        lag_ms,
-        transactions,
-    }) = loss.lag
-    else {
+    let Some(ReplicationLag { bytes, lag_ms, .. }) = loss.lag else {
         return Ok(waiver(
             format!("what may be missing in {to} is unknown: {reason}"),
             loss,
         ));
     };
 
-    let transactions = transactions
-        .map(|count| format!(", {count} transactions"))
-        .unwrap_or_default();
+    let transactions = loss.lag.unwrap_or_default().transactions_suffix();
     let summary = format!(
         "may be missing in {to}: {bytes} bytes, {lag_ms} ms{transactions} by the last known positions, and any \
          commits in the {} ms after the primary's last report; {reason}",

@@ -23,7 +23,7 @@ impl Workflow for RepairMemberWorkflow {
 
     const STEPS: &'static [Step<()>] = &[Step::new((), STEP).timeout_s(600).point_of_no_return()];
     const EXECUTION: Execution = Execution::Background;
-    const ACTION: Option<Action> = Some(Action::HostsDrain);
+    const ACTION: Option<Action> = Some(Action::StoreRepair);
     const EVIDENCE: bool = false;
 
     async fn admit(

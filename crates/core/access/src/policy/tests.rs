@@ -103,6 +103,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::PreflightChecksCreate
         | Action::EvidenceCreate
         | Action::ReleasesEmergency
+        | Action::StoreRepair
         | Action::StoreCompact => role == Role::Operator,
         Action::ControllersRead | Action::HostsDiagnose | Action::KeysRead => {
             matches!(role, Role::Administrator | Role::Operator | Role::Auditor)

@@ -185,6 +185,15 @@ async fn rewind_archives_diverged_wal() {
         "items": [{"id": "o1", "quantity": "-2"}, {"id": "o1", "quantity": "5"}],
     });
     assert_eq!(serde_json::json!(losses.rows), expected);
+    let commit = losses
+        .commits
+        .iter()
+        .find(|commit| i64::from(commit.xid) == lost)
+        .unwrap();
+    assert!(
+        commit.has_rows && commit.tables.contains("public.t"),
+        "{commit:?}"
+    );
     assert!(
         !dirs[0].join("pgdata").exists(),
         "a complete manifest needs no copy of the data"

@@ -216,7 +216,10 @@ fn failover_outcome(UnitView { unit, rpo, .. }: &UnitView) -> Cell {
         (true, None) => Cell::new(format!("{failover}, data loss unknown"), Tone::Bad),
         (true, _) => Cell::new(format!("{failover}, may lose {at_risk}"), Tone::Warning),
         (false, _) => Cell::new(
-            format!("manual failover, may lose {at_risk}: {}", rpo.reason),
+            format!(
+                "manual failover, may lose {at_risk}: {}",
+                rpo.reason.trim_start_matches("nothing-lost: ")
+            ),
             Tone::Bad,
         ),
     }
@@ -550,8 +553,9 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
             add(
                 Tone::Bad,
                 format!(
-                    "data loss in {name} is unknown: {interval}; run `dujiang unit losses {}`",
-                    view.unit.id()
+                    "{name} may have lost data: {interval}; for the loss report, run `dujiang unit losses {} --scope {}`",
+                    view.unit.name(),
+                    view.unit.scope()
                 ),
             );
         }

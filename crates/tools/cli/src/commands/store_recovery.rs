@@ -289,6 +289,10 @@ fn print_request(
         output::line("the last replication lag is unknown")?;
     }
     for (unit, replicas) in &request.lag {
+        let unit = request
+            .paths
+            .get(unit)
+            .map_or(unit.as_str(), String::as_str);
         let lag = replicas
             .get(dc)
             .map_or_else(|| "unknown".to_owned(), |lag| format::lag(*lag));

@@ -42,6 +42,9 @@ pub struct Request {
     pub lost: BTreeSet<HostId>,
     /// The last known replication lag of each unit's replicas.
     pub lag: BTreeMap<UnitId, BTreeMap<DcId, ReplicationLag>>,
+    /// The scope and name of each of those units.
+    #[serde(default)]
+    pub paths: BTreeMap<UnitId, String>,
     /// The generation of the store to recover.
     generation: Revision,
     operation: Operation,
@@ -136,6 +139,10 @@ pub async fn request(
             Some(APPROVAL_TTL),
             Timestamp::now(),
         ),
+        paths: units
+            .clone()
+            .map(|(name, view)| (name.clone(), view.unit.path()))
+            .collect(),
         lag: units
             .map(|(name, view)| (name.clone(), lag(view)))
             .collect(),

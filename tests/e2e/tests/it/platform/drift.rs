@@ -107,7 +107,7 @@ async fn reports_sync_override_without_losing_payments() {
     )
     .await;
     assert!(!losses.contains("no data loss"), "{losses}");
-    let status = wait_for_output(&cluster, &["status"], "data loss in unit-1 is unknown").await;
+    let status = wait_for_output(&cluster, &["status"], "unit-1 may have lost data").await;
     assert_eq!(status.matches("configuration drift").count(), 1, "{status}");
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 1);

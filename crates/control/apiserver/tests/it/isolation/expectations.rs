@@ -225,6 +225,7 @@ pub(super) const DENIED: &[&str] = &[
     "PUT /v1/units/{name}/dumps/{id}/content",
     "POST /v1/units/{name}/import-source",
     "GET /v1/units/{name}/losses",
+    "GET /v1/units/{name}/lost-transactions",
     "GET /v1/units/{name}/sessions",
     "POST /v1/units/{name}/write-credentials",
     "GET /v1/users",

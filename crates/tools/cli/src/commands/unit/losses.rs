@@ -97,15 +97,22 @@ pub(super) fn run(
     }
 
     let report = context.block_on(async {
-        let environment = Environment::fetch_for(&client, context.data(), id).await?;
         let resource = client.resources::<UnitSpec>().get(id.as_str()).await?;
-        LossReport::read(&client, &environment, id, &resource.status.unverified).await
+        let unverified = &resource.status.unverified;
+        match Environment::fetch_for(&client, context.data(), id).await {
+            Ok(environment) => LossReport::read(&client, &environment, id, unverified).await,
+            // A tenant's users get no database credentials.
+            Err(failure) => {
+                LossReport::read_transactions(&client, id, unverified, failure.message()).await
+            }
+        }
     })?;
 
     for reason in &report.unknown {
         note(format!("unknown: {reason}"))?;
     }
 
+    let is_empty = report.lost.is_empty() && report.transactions.is_empty();
     match format {
         Format::Json => output::json(&Losses { report, restores }),
         Format::Csv => output::bytes(
@@ -113,12 +120,10 @@ pub(super) fn run(
                 .to_csv()
                 .map_err(|error| Failure::because("cannot encode CSV", &error))?,
         ),
-        Format::Table
-            if report.lost.is_empty() && report.unknown.is_empty() && restores.is_empty() =>
-        {
+        Format::Table if is_empty && report.unknown.is_empty() && restores.is_empty() => {
             output::line(format_args!("no data loss in {unit}"))
         }
-        Format::Table if report.lost.is_empty() => Ok(()),
+        Format::Table if is_empty => Ok(()),
         Format::Table => {
             let mut rows = report.rows();
             let headings: Vec<_> = rows
