@@ -44,7 +44,7 @@ mod tasks;
 mod user_changes;
 pub mod visibility;
 
-pub use audit_history::resume_audit_log;
+pub use audit_history::{carry_audit_log, resume_audit_log};
 pub use error::Error;
 pub use extensions::Extensions;
 pub use handlers::{issue_application_token, restrict_query};

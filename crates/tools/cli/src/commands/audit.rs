@@ -252,6 +252,17 @@ fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
             .hint("earlier entries are intact; compare with a previous export")
     })?;
 
+    // In a verified chain, only a restore skips numbers.
+    for (last, restore) in entries.iter().zip(entries.iter().skip(1)) {
+        if restore.seq != last.seq + 1 {
+            eprintln!(
+                "note: the store was replaced at {:.0}, where the numbers skip from {} to {}; \
+                 the chain cannot show whether the old store had entries after {:.0}",
+                restore.at, last.seq, restore.seq, last.at
+            );
+        }
+    }
+
     let first = entries.first().map(|entry| entry.seq);
     match (format, first) {
         (Format::Json, _) => output::json(

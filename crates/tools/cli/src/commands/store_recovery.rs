@@ -142,6 +142,11 @@ pub(super) fn restore(
     output::line(format_args!(
         "users, roles and settings are as of {taken_at:.0}: disable again whoever has left since then"
     ))?;
+    output::line(if result.keeps_audit_log {
+        "the audit log continues; later operations and evidence are listed only if they were archived"
+    } else {
+        "the old store has no usable audit log: later entries, operations and evidence are listed only if they were archived"
+    })?;
     output::line(if is_local_platform(context.data()) {
         "next: dujiang up"
     } else {
@@ -302,7 +307,8 @@ fn print_request(
     }
 
     output::line(format_args!(
-        "another operator must approve it on this host: dujiang store recover --approve {}",
+        "once the unreachable hosts are powered off or disconnected from all clients, another operator must approve it on this host: \
+         dujiang store recover --confirm-fenced --approve {}",
         request.id
     ))
 }

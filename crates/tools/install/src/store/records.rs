@@ -22,6 +22,8 @@ pub struct Replacement {
     pub entries: usize,
     /// The new store's first revision.
     pub generation: Revision,
+    /// Whether it has the audit log of this host's old store.
+    pub keeps_audit_log: bool,
 }
 
 /// The keys and values of the new store, sorted by key, and their summary.
@@ -36,6 +38,7 @@ pub(super) fn convert(
         operation: plan.operation.name().to_owned(),
         entries: entries.len(),
         generation: plan.restored.generation(),
+        keeps_audit_log: true,
     };
 
     Ok((entries, replacement))

@@ -13,10 +13,12 @@ use dujiang_api::operation::{OperationSpec, RestoreStore};
 use dujiang_api::protocol::Secret;
 use dujiang_api::status::Restored;
 use dujiang_api::{HostId, Kind as _, Revision, UnitId};
+use dujiang_apiserver::carry_audit_log;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_pki::KeyStore;
 use dujiang_service::{control_servers, files};
-use dujiang_store::{Backup, RedbStore};
+use dujiang_store::backup::Snapshot;
+use dujiang_store::{Backup, RedbStore, Store as _};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -85,8 +87,9 @@ pub async fn restore(
         )));
     }
 
-    let (mut entries, replacement) = records::convert(&backup.entries, &plan(backup, options))?;
     if !is_installed_host(data.path()) {
+        let replaced = read_redb(&data.join(REDB_FILE)).await;
+        let (entries, replacement) = convert(backup, replaced, options)?;
         Box::pin(replace_redb(data, replacement.generation, entries)).await?;
         return Ok(replacement);
     }
@@ -113,11 +116,46 @@ pub async fn restore(
     );
     check_stopped(&members, options).await?;
 
+    let replaced = if host.member.has_data() {
+        host.read().await.ok()
+    } else {
+        None
+    };
+    let (mut entries, replacement) = convert(backup, replaced, options)?;
     unpin_host_key(&mut entries, name)
         .map_err(|error| Failure::because("cannot read the host's record", &error))?;
     let staged = host.stage(replacement.generation, &entries).await?;
     host.commit(&staged, replacement.generation)?;
     Ok(replacement)
+}
+
+/// The new store. `replaced` is the old one, if it is still readable.
+fn convert(
+    backup: &Backup,
+    replaced: Option<Snapshot>,
+    options: &RestoreOptions,
+) -> Result<(Vec<(String, Bytes)>, Replacement), Failure> {
+    let mut restored = backup.entries.clone();
+    let keeps_audit_log = replaced.is_some_and(|old| carry_audit_log(&mut restored, &old.entries));
+
+    let (entries, replacement) = records::convert(&restored, &plan(backup, options))?;
+    Ok((
+        entries,
+        Replacement {
+            keeps_audit_log,
+            ..replacement
+        },
+    ))
+}
+
+/// `None` if the file is missing, damaged or in use.
+async fn read_redb(file: &Path) -> Option<Snapshot> {
+    if !file.exists() {
+        return None;
+    }
+
+    let store = RedbStore::open(file).await.ok()?;
+    Snapshot::of(&store.list("").await.ok()?).ok()
 }
 
 /// A stopped member asks this host before it starts. One that runs behind a partition would go on serving the old store.
@@ -218,7 +256,7 @@ mod tests {
     use std::net::TcpListener;
 
     use dujiang_pki::IssuancePolicy;
-    use dujiang_store::backup::{BackupEntry, Snapshot};
+    use dujiang_store::backup::BackupEntry;
     use serde_json::json;
 
     use super::*;

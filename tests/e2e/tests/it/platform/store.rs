@@ -311,4 +311,8 @@ async fn restore_takes_effect_on_every_member() {
         assert_eq!(status.hosts.len(), DATA_CENTERS.len());
         assert_eq!(member(&cluster, number).replaced().unwrap().len(), 1);
     }
+
+    let audited = operators.run("laptop$ dujiang audit list").await.unwrap();
+    assert!(audited.contains("hosts/later"), "{audited}");
+    operators.run("laptop$ dujiang audit verify").await.unwrap();
 }
