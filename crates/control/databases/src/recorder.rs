@@ -75,7 +75,7 @@ impl Controller for Recorder {
         let awaits_restore = cache
             .referring::<UnitSpec>(&key)
             .all(|unit| unit.status.awaits_restore);
-        if !has_series || awaits_restore {
+        if !has_series || awaits_restore && !own.is_deleted {
             return Ok(Action::Done);
         }
 

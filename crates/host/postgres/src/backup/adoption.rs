@@ -15,13 +15,17 @@ use crate::sql::{identifier, literal};
 /// The application owns the schema `public`, and an error must not quote a password.
 const SESSION: &str = "SET search_path = pg_catalog; SET log_min_error_statement = panic;\n\n";
 
+/// SQL condition: an online import has replaced the schema, and has not cut over.
+const IS_IMPORTING: &str = "EXISTS (SELECT FROM dujiang.slots, dujiang.markers AS started WHERE isempty(admitted)
+    AND token ~ '^dujiang_' AND NOT EXISTS (SELECT FROM dujiang.markers WHERE token = 'cutover ' || started.token))";
+
 /// SQL that fails unless the database was serving `slots`, a quoted multirange.
 ///
 /// The lineage has the times of the control plane's clock, and the repository may have missed its last change.
 fn check_sql(slots: &str) -> String {
     format!(
         "DO $$ BEGIN
-            IF EXISTS (SELECT FROM pg_subscription WHERE subenabled)
+            IF EXISTS (SELECT FROM pg_subscription WHERE subenabled) OR {IS_IMPORTING}
                 OR EXISTS (SELECT FROM dujiang.slots WHERE released && {slots}::int4multirange) THEN
                 RAISE EXCEPTION 'another database served some of the slots % at that time', {slots}
                     USING HINT = 'Choose a time before or after the split, upgrade or import.';
