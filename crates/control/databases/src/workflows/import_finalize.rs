@@ -12,11 +12,12 @@ use dujiang_database::import::{FinalizeImport, ImportCommand};
 use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 
-use super::import_steps::{import_step, require_import, set_import};
+use super::import_steps::{import_job, import_step, require_import, set_import, set_stage};
 use super::steps::{EXCLUSIVE, check_exclusive, retry_on_primary};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FinalizeImportStep {
+    Recover,
     Release,
     Discard,
     Forget,
@@ -30,6 +31,7 @@ impl Workflow for FinalizeImportWorkflow {
     type Step = FinalizeImportStep;
 
     const STEPS: &'static [Step<FinalizeImportStep>] = &[
+        Step::new(FinalizeImportStep::Recover, "recover").timeout_s(300),
         Step::new(FinalizeImportStep::Release, "release").timeout_s(300),
         Step::new(FinalizeImportStep::Discard, "discard").timeout_s(300),
         Step::new(FinalizeImportStep::Forget, "forget").timeout_s(60),
@@ -52,6 +54,9 @@ impl Workflow for FinalizeImportWorkflow {
             DatabaseImportStage::Switched => {
                 format!("keep {name}, and end the possibility to return to {source}")
             }
+            DatabaseImportStage::Copying => format!(
+                "keep {name} if its interrupted import had taken over, and otherwise {source}"
+            ),
             _ => format!("keep {source}, and drop its copy in {name}"),
         }))
     }
@@ -74,6 +79,24 @@ impl Workflow for FinalizeImportWorkflow {
         let is_switched = import.stage == DatabaseImportStage::Switched;
 
         match step {
+            // A restore of the control store ends operations without an undo. Only the database knows how far this one got.
+            FinalizeImportStep::Recover if import.stage == DatabaseImportStage::Copying => {
+                let Some(stage) = import_job::<DatabaseImportStage>(
+                    app,
+                    operation,
+                    &unit,
+                    ImportCommand::Discard,
+                )
+                .await?
+                else {
+                    return Ok(Progress::Waiting);
+                };
+
+                set_stage(&mut unit, stage);
+                closure::reopen(&mut unit.status);
+                ctx.txn.save(&unit)?;
+                Ok(Progress::Done)
+            }
             FinalizeImportStep::Release if !params.without_source => {
                 import_step(app, operation, &unit, ImportCommand::Release).await
             }

@@ -104,6 +104,9 @@ impl Maintenance {
             (ImportCommand::Discard, RolledBack | Abandoned) => {
                 json!(Box::pin(replica.discard_import(import)).await?)
             }
+            (ImportCommand::Discard, Copying) => {
+                json!(Box::pin(replica.recover_import(import)).await?)
+            }
             _ => return Err(ended()),
         })
     }

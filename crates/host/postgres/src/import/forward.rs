@@ -1,6 +1,6 @@
 //! The steps of an import up to its cutover. They are those of an upgrade, without the comparison of privileges.
 
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource};
+use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
 use dujiang_api::validation::join;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_service::files;
@@ -32,6 +32,10 @@ const SETTINGS_SHOWN: usize = 20;
 const SCHEMA_FILE: &str = "import-schema.sql";
 const COPY_IS_COMPLETE: &str =
     "SELECT WHERE NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')";
+
+fn cutover_token(import: &DatabaseImport) -> String {
+    format!("cutover {}", import.id)
+}
 
 /// Statements that give the current role the source's defaults, and a warning about the settings that they omit.
 async fn source_settings(remote: &Session) -> Result<(String, Option<String>), PostgresError> {
@@ -268,12 +272,26 @@ impl Replica {
             tokio::try_join!(self.source_session(import), self.maintenance_session())?;
         seal(&remote, &import.id).await?;
 
-        let token = format!("cutover {}", import.id);
+        let token = cutover_token(import);
         Box::pin(self.take_over_from(&remote, Privileges::Ignored, &token, None)).await?;
 
         // The source may have no outbox, so this follows the last comparison.
         let outbox = format!("{}; {}", self.as_application_sql(), self.outbox_sql());
         local.commit_replicated("create the outbox", &outbox).await
+    }
+
+    /// Discards an import of which the control store has lost track, unless it has taken over and so may have commits of its
+    /// own. Returns the stage that it is in.
+    pub async fn recover_import(
+        &self,
+        import: &DatabaseImport,
+    ) -> Result<DatabaseImportStage, PostgresError> {
+        if self.has_loaded_dump(&cutover_token(import)).await? {
+            return Ok(DatabaseImportStage::Switched);
+        }
+
+        self.discard_import(import).await?;
+        Ok(DatabaseImportStage::Abandoned)
     }
 
     /// Ends replication, and leaves an empty database if this import has filled it.

@@ -208,7 +208,8 @@ async fn online_import_and_its_rollback_keep_every_write() {
         copied = Box::pin(replica.copy_import(&import, false)) => drop(copied.unwrap()),
         () = wait_until(&admin, "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'i')") => {}
     }
-    Box::pin(replica.discard_import(&import)).await.unwrap();
+    let stage = Box::pin(replica.recover_import(&import)).await.unwrap();
+    assert_eq!(stage, DatabaseImportStage::Abandoned);
     Box::pin(replica.release_source(&import)).await.unwrap();
     assert_holds(&source, IS_RELEASED).await;
 
@@ -220,7 +221,8 @@ async fn online_import_and_its_rollback_keep_every_write() {
         .unwrap();
     run(&keeper, &["SELECT record_write(2)"]).await;
     Box::pin(replica.take_over_import(&import)).await.unwrap();
-    import.stage = DatabaseImportStage::Switched;
+    import.stage = Box::pin(replica.recover_import(&import)).await.unwrap();
+    assert_eq!(import.stage, DatabaseImportStage::Switched);
 
     assert!(keeper.batch_execute("SELECT").await.is_err());
     assert!(server.connect("keeper", "shop").await.is_err());
