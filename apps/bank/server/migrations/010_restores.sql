@@ -266,6 +266,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     UNION ALL SELECT 'closed_day', day::text, to_jsonb(closed_days) FROM closed_days WHERE closed_at >= since
     UNION ALL SELECT 'action', number::text, to_jsonb(journal) FROM journal WHERE number >= (SELECT min(number) FROM journal WHERE at >= since)
     UNION ALL SELECT 'block', account, to_jsonb(account_blocks) FROM account_blocks WHERE placed_at >= since AND lifted_at IS NULL
+        AND NOT EXISTS (SELECT FROM discrepancies WHERE account = account_blocks.account AND block = account_blocks.block)
     UNION ALL SELECT 'discrepancy', discrepancy::text, to_jsonb(discrepancies) FROM discrepancies
         WHERE created_at >= since AND kind <> 'unreconciled' AND resolution IS DISTINCT FROM 'dismiss'
 $$;
@@ -678,9 +679,9 @@ BEGIN
     WHERE fact.kind = 'discrepancy' AND NOT EXISTS (SELECT FROM postings WHERE posting = discrepancy)
     ON CONFLICT DO NOTHING;
 
-    -- The orders of courts and customers stay in force.
+    -- Blocks stay in force: they may answer the very incident that is being undone.
     INSERT INTO account_blocks SELECT placed.* FROM restore_facts, jsonb_populate_record(NULL::account_blocks, body) AS placed
-    WHERE kind = 'block' AND reason <> 'bank' AND EXISTS (SELECT FROM accounts WHERE account = key)
+    WHERE kind = 'block' AND EXISTS (SELECT FROM accounts WHERE account = key)
     ON CONFLICT DO NOTHING;
 
     FOR owed IN

@@ -283,7 +283,7 @@ async fn interbank_payments_are_neither_lost_nor_repeated() {
 }
 
 #[tokio::test]
-async fn shared_data_court_orders_and_the_journal_survive() {
+async fn shared_data_blocks_and_the_journal_survive() {
     let mut world = World::new(2).await;
     let account = world.account(0, 100, 0).await;
     world.account(1, 0, 0).await;
@@ -311,13 +311,13 @@ async fn shared_data_court_orders_and_the_journal_survive() {
     world.units[0].bank.journal(&["verify"]).await.unwrap();
 
     let kept = "
-        SELECT reason FROM account_blocks
+        SELECT string_agg(reason, ' ' ORDER BY block) FROM account_blocks
         UNION ALL SELECT rate FROM announced_rates WHERE first_day = '2026-02-01'
         UNION ALL SELECT name FROM members WHERE member = '0002'
         UNION ALL SELECT (next_number(1) > 2)::text";
     assert_eq!(
         column(&world, kept).await,
-        ["authority", "0.1%", "Renamed", "true"]
+        ["authority bank", "0.1%", "Renamed", "true"]
     );
 
     let slot = dujiang_routing::slot_of("汇款-1".as_bytes())

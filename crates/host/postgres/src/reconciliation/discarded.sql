@@ -17,7 +17,10 @@ BEGIN
     IF to_regclass('outbox.messages') IS NOT NULL AND to_regclass('outbox.jobs') IS NOT NULL THEN
         INSERT INTO pg_temp.restore_report
         SELECT 'discarded', 'message', count(key) FROM pg_temp.restore_facts
-        WHERE kind = 'dujiang.undelivered' AND NOT EXISTS (SELECT FROM outbox.messages WHERE id::text = key);
+        WHERE kind = 'dujiang.undelivered' AND NOT EXISTS (SELECT FROM outbox.messages WHERE id::text = key)
+        UNION ALL
+        SELECT 'discarded', 'withheld delivery', count(*) FROM outbox.messages
+        WHERE last_error = 'withheld by ' || (current_setting('dujiang.restore')::jsonb ->> 'operation');
     END IF;
 END
 $$;

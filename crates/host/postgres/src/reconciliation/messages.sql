@@ -59,9 +59,11 @@ BEGIN
         UPDATE outbox.jobs SET scheduled_at = greatest(scheduled_at, now());
     END IF;
 
-    -- These were delivered, possibly longer ago than their receiver remembers keys.
-    DELETE FROM outbox.messages
-    WHERE EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered')
+    -- Most likely these were delivered, and perhaps longer ago than their receiver remembers keys. Those to the application
+    -- itself are delivered again, because their effect is discarded.
+    UPDATE outbox.messages SET next_attempt_at = NULL, last_error = 'withheld by ' || (request ->> 'operation')
+    WHERE next_attempt_at IS NOT NULL AND NOT is_job AND service NOT IN (request ->> 'application', current_user::text)
+        AND EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered')
         AND NOT EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered' AND key = id::text);
 
     UPDATE outbox.jobs SET scheduled_at = greatest(scheduled_at, (body #>> '{}')::timestamptz)

@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use dujiang_api::hooks::ReconcileHooks;
 use dujiang_api::ownership::multirange;
+use dujiang_api::scope::name_of;
 use dujiang_database::reconciliation::{
     Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
 };
@@ -44,6 +45,7 @@ enum Stage {
 /// The argument of the hooks, as `docs/reference/hooks.md` describes it. Slots are `int4multirange` literals.
 #[derive(Debug, Serialize)]
 struct Request<'a> {
+    application: &'a str,
     operation: &'a str,
     stage: Stage,
     purpose: Purpose,
@@ -171,6 +173,7 @@ impl Reconciler<'_> {
             .collect();
         let own_slots = peer.map_or(&reconciliation.slots, |peer| &peer.slots);
         let request = Request {
+            application: name_of(self.role),
             operation: &reconciliation.operation,
             stage,
             purpose: reconciliation.purpose,
@@ -189,9 +192,10 @@ impl Reconciler<'_> {
         let request = serde_json::to_string(&request)
             .map_err(|error| PostgresError::State(error.to_string()))?;
 
+        // A policy that would hide rows raises an error, so that no check passes on what it has not seen.
         let sql = format!(
             "SET ROLE {}; SET search_path = public; SET client_min_messages = error; SET idle_in_transaction_session_timeout = 0;
-             SET default_transaction_read_only = {}; SET dujiang.restore = {}",
+             SET row_security = off; SET default_transaction_read_only = {}; SET dujiang.restore = {}",
             identifier(self.role),
             peer.is_some(),
             literal(&request)

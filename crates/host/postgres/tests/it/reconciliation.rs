@@ -16,12 +16,13 @@ const AT_BACKUP: &str = concat!(
     r#"CREATE SEQUENCE "it's 100%"; CREATE SEQUENCE descending INCREMENT -5; CREATE SEQUENCE restarted;
     CREATE SEQUENCE narrow MAXVALUE 100; CREATE SEQUENCE cyclic MAXVALUE 10 CYCLE;
     SELECT setval('restarted', 500), setval('cyclic', 9);
-    INSERT INTO outbox.messages (id, service, path) SELECT md5(path)::uuid, 'mail', path FROM unnest('{/delivered,/pending}'::text[]) AS path;"#
+    INSERT INTO outbox.messages (id, service, path) SELECT md5(path)::uuid, 'mail', path FROM unnest('{/delivered,/pending}'::text[]) AS path;
+    INSERT INTO outbox.messages (service, path) VALUES ('app', '/own');"#
 );
 const SINCE_BACKUP: &str = r#"
     SELECT setval('"it''s 100%"', 70), setval('descending', -21), setval('cyclic', 2);
     ALTER SEQUENCE restarted RESTART;
-    DELETE FROM outbox.messages WHERE path = '/delivered';
+    DELETE FROM outbox.messages WHERE path <> '/pending';
     INSERT INTO outbox.messages (service, path) VALUES ('mail', '/discarded');
     INSERT INTO dujiang_idempotency VALUES ('executed', 'hash', 201, '{}'), ('rejected', 'hash', 422, '{}')"#;
 const HOOKS: &str = "
@@ -114,7 +115,8 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         .await
         .unwrap()
         .to_string();
-    let expected = "discarded: message 1, request 1; replayed: order 1; unresolved: 3;";
+    let expected =
+        "discarded: message 1, request 1, withheld delivery 1; replayed: order 1; unresolved: 3;";
     assert!(report.starts_with(expected), "{report}");
     assert_eq!(
         replica
@@ -125,10 +127,11 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
 
     let state = r#"
         SELECT concat_ws(' ', nextval('"it''s 100%"'), nextval('descending'), nextval('restarted') > 1500, nextval('narrow'),
-            nextval('cyclic'), ARRAY(SELECT path FROM outbox.messages), ARRAY(SELECT status FROM dujiang_idempotency ORDER BY key))"#;
+            nextval('cyclic'), ARRAY(SELECT path FROM outbox.messages WHERE next_attempt_at IS NOT NULL ORDER BY path),
+            ARRAY(SELECT status FROM dujiang_idempotency ORDER BY key))"#;
     assert_eq!(
         text(&client, state).await,
-        "71 -26 t 1 3 {/pending} {409,422}"
+        "71 -26 t 1 3 {/own,/pending} {409,422}"
     );
 
     let error = replica
