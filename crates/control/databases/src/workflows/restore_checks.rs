@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationState, Params as _, Target};
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::publication::SubscriptionSpec;
 use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{AppId, Kind as _, Scope, UnitId};
@@ -13,6 +14,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::{approval, authz};
+use dujiang_cache::ResourceCache;
 use dujiang_database::lineage::Lineage;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_database::reconciliation::Purpose;
@@ -74,6 +76,29 @@ pub(super) async fn authorize_source(
     .await
 }
 
+/// Whether any application of an environment may call something outside it. A neighbor could pass on a copy's calls.
+fn reaches_outside(cache: &ResourceCache, environment: &Scope) -> bool {
+    let has_flow = cache.applications.values().any(|application| {
+        let flows = &application.status.flows;
+        if application.scope() == environment {
+            !flows.egress.is_empty()
+        } else {
+            flows
+                .callers
+                .iter()
+                .any(|caller| environment.has_id(caller))
+        }
+    });
+
+    has_flow
+        || cache
+            .list_in::<SubscriptionSpec>(environment)
+            .any(|subscription| {
+                subscription.spec.application.is_some()
+                    && !environment.has_id(&subscription.api_id())
+            })
+}
+
 /// The application whose backups are restored. Fails unless its data may enter the one that is overwritten.
 pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<AppId> {
     let Some(reference) = &params.source else {
@@ -96,8 +121,8 @@ pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<
         "they are in different zones, and nothing is masked; use an environment in the same zone"
     } else if origin.spec.sdk != target.spec.sdk {
         "only one of them uses the SDK; deploy the same program"
-    } else if !target.status.flows.egress.is_empty() {
-        "the copy could reach external systems; delete those flow rules first"
+    } else if reaches_outside(&app.cache(), target.scope()) {
+        "the copy could have effects outside its environment; first delete the flow rules and subscriptions that lead out of it"
     } else if params.only.is_some() {
         "one unit would not agree with the others; restore all units"
     } else {

@@ -318,4 +318,15 @@ async fn restored_data_stays_within_its_tenant_and_zone() {
         .json(&restore("emeishan/web/dev/web"));
     let text = by_staff.send().await.unwrap().text().await.unwrap();
     assert!(text.contains("different tenants"), "{text}");
+
+    let subscription =
+        json!({"api": "emeishan/web/dev/web", "application": "web", "requests_per_second": 1});
+    server
+        .put(
+            "/v1/subscriptions/other?scope=emei/web/dev",
+            &json!({"spec": subscription}),
+        )
+        .await;
+    let (_, text) = send(&li, Method::POST, path, &restore("emei/web/test/web")).await;
+    assert!(text.contains("outside its environment"), "{text}");
 }
