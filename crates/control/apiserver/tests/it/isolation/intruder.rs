@@ -129,9 +129,15 @@ async fn populate(server: &TestServer, operation: &Value) -> BTreeMap<String, St
             Readers::Owner(spec) => {
                 let scope = victim.truncate(kind.info.level);
                 let input = json!({"metadata": {"scope": scope}, "spec": spec});
-                let document = kind
+                let mut document = kind
                     .decode(&scope.id_of(NAME), &input, None, Timestamp::now())
                     .unwrap_or_else(|error| panic!("{plural}: {error}"));
+
+                // The catalog removes the backups of a database without a series.
+                if plural == "databases" {
+                    document.status["series"] = json!("a");
+                }
+
                 txn = txn.put(
                     kind.key(document.id()),
                     resources::encode(&document).unwrap(),
