@@ -123,7 +123,7 @@ impl Operator {
     }
 
     /// Adds a migration to the application's set, and applies the set to all units.
-    pub fn migrate(&mut self, migration: Migration) -> Result<(), Refusal> {
+    fn migrate(&mut self, migration: Migration) -> Result<(), Refusal> {
         self.migrations.migrations.push(migration);
         let plan = MigrationPlan {
             application: self.application.clone(),

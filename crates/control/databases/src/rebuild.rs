@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::ownership::expand;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::scope::name_of;
+use dujiang_api::scope::{SCOPE_KINDS, name_of};
 use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
-use dujiang_api::{Kind as _, SlotRange, UnitId};
+use dujiang_api::{Kind as _, Scope, SlotRange, UnitId};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep, new_object};
 use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -28,11 +28,14 @@ use crate::agents::rejected;
 use crate::lineage_objects::LineageObjects;
 use crate::{conditions, lineage};
 
-/// A unit's label. `true` also recovers a deleted application, on any platform, and `false` starts with an empty database.
-/// Tenants cannot write units, so the backups of a name's former owner stay out of their reach.
+/// A label of units and tenants, which only the platform's administrators can write. `false` starts with empty databases.
+///
+/// On a tenant, `true` confirms that it is the former owner of its name. On a unit, it does that for one application, and
+/// also recovers a deleted one, on any platform.
 const RECOVER_LABEL: &str = "dujiang/recover";
 /// A manifest's units are created one by one. The missing ones are left to it for this long.
 const DECLARATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
+const TENANTS: &str = SCOPE_KINDS[0].1;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn recovery_choice(unit: &Unit) -> Option<bool> {
@@ -74,7 +77,7 @@ impl Controller for Rebuild {
             }
         };
 
-        if event.affects(&[BackupRepositorySpec::PLURAL]) {
+        if event.affects(&[BackupRepositorySpec::PLURAL, TENANTS]) {
             cluster.cache().units.values().for_each(&mut add);
         }
         event.versions::<UnitSpec>().for_each(add);
@@ -109,7 +112,7 @@ impl Controller for Rebuild {
             return Ok(Action::Done);
         }
 
-        let recorded = match self.find(cluster, id, &units).await {
+        let recorded = match self.find(cluster, application, &units).await {
             Ok(Some(recorded)) => recorded,
             Ok(None) => {
                 for unit in units {
@@ -145,9 +148,10 @@ impl Rebuild {
     async fn find(
         &self,
         cluster: &Cluster,
-        id: &str,
+        application: &Application,
         units: &[Unit],
     ) -> ApiResult<Option<Lineage>> {
+        let id = application.id();
         let cache = cluster.cache();
         let resources: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
 
@@ -176,6 +180,13 @@ impl Rebuild {
             .into_iter()
             .max_by_key(|recorded| (recorded.changed_at(), recorded.is_deleted))
             .filter(|recorded| !recorded.is_deleted || requested.is_some());
+        if latest.is_some()
+            && requested.is_none()
+            && !is_former_owner(cluster, application.scope())?
+        {
+            return Ok(None);
+        }
+
         for unit in latest.iter().flat_map(|recorded| recorded.units.keys()) {
             let is_taken = match cache.units.get(unit) {
                 Some(existing) => existing.spec.application.as_str() != id,
@@ -191,6 +202,24 @@ impl Rebuild {
 
         Ok(latest)
     }
+}
+
+/// Whether a scope's tenant is the one that had its name on the earlier platform. Fails until an administrator has said so.
+fn is_former_owner(cluster: &Cluster, scope: &Scope) -> ApiResult<bool> {
+    // The built-in tenant is whoever runs the platform.
+    if scope.tenant() == Scope::built_in().tenant() {
+        return Ok(true);
+    }
+
+    let name = scope.tenant().unwrap_or_default();
+    let cache = cluster.cache();
+    let label = cache
+        .document(TENANTS, name)
+        .and_then(|tenant| tenant.metadata.labels.get(RECOVER_LABEL));
+
+    label.and_then(|value| value.parse().ok()).ok_or_else(|| {
+        rejected(format!("if {name} is the tenant that had this name before, an administrator must label it {RECOVER_LABEL}=true"))
+    })
 }
 
 /// Whether an operator has waived the restore, or the unit has found its data on its hosts.

@@ -10,10 +10,11 @@ use dujiang_fleet::VERSIONS;
 use dujiang_pki::{KeyName, RootKeys};
 use serde_json::json;
 
-use crate::deletion::delete;
+use crate::deletion::{WEB, delete, web};
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::UNIT;
 use crate::server::{TestServer, application, unit};
+use crate::tenants::make_cloud;
 
 fn labels(cache: &ResourceCache) -> Vec<String> {
     cache
@@ -99,12 +100,17 @@ async fn split_platform() -> (TestServer, FakeHosts) {
     (server, hosts)
 }
 
-/// A platform with the secret and the repository of `old`, and with the unit as it was first declared.
-async fn rebuild(old: &TestServer, labels: serde_json::Value) -> TestServer {
+async fn with_secret_of(old: &TestServer) -> TestServer {
     let server = TestServer::paused().await;
     let mut keys = RootKeys::clone(&server.ca.keys().current());
     keys.adopt(KeyName::PlatformSecret, &old.ca.keys().current());
     server.ca.keys().install(keys).unwrap();
+    server
+}
+
+/// A platform with the secret and the repository of `old`, and with the unit as it was first declared.
+async fn rebuild(old: &TestServer, labels: serde_json::Value) -> TestServer {
+    let server = with_secret_of(old).await;
 
     let mut declared = unit("0-16383", 5401, "synchronous");
     declared["metadata"] = json!({"labels": labels});
@@ -216,4 +222,38 @@ async fn replaced_database_outlives_an_outdated_store_until_it_expires() {
         })
         .await;
     assert!(find(&server.app().cache(), true).status.series.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_inherits_backups_only_after_confirmation() {
+    let old = TestServer::paused().await;
+    make_cloud(&old).await;
+    fake_hosts::add_repository(&old, &old.files).await;
+    let hosts = fake_hosts::start(&old).await;
+    old.put(WEB, &web("web.localhost")).await;
+    hosts
+        .until(&old, "recorded", &|_| old.files.join("_lineage").exists())
+        .await;
+
+    for (choice, count) in [("false", 0), ("true", 1)] {
+        let new = with_secret_of(&old).await;
+        make_cloud(&new).await;
+        let repository = json!({"spec": {"path": old.files}});
+        new.put("/v1/backuprepositories/default", &repository).await;
+        new.put(WEB, &web("web.localhost")).await;
+
+        let awaiting_and_inherited = async || {
+            for _ in 0..3 {
+                new.advance(Duration::from_secs(60)).await;
+            }
+            let inherited = new.app().cache().list::<DatabaseSpec>().count();
+            (awaiting_slots(&new).len(), inherited)
+        };
+        assert_eq!(awaiting_and_inherited().await, (1, 0));
+
+        let spec = new.get("/v1/tenants/emei").await["spec"].take();
+        let tenant = json!({"metadata": {"labels": {"dujiang/recover": choice}}, "spec": spec});
+        new.put("/v1/tenants/emei", &tenant).await;
+        assert_eq!(awaiting_and_inherited().await, (count, count), "{choice}");
+    }
 }

@@ -61,15 +61,18 @@ pub(super) fn prepare() -> Cluster {
     })
     .unwrap();
 
+    // A document must follow those that it refers to.
     let documents = cluster.manifest_documents().unwrap();
-    cluster.remove_from_manifest("DataCenter").unwrap();
-    for name in REPLICAS {
-        let document = documents
-            .iter()
-            .find(|document| document["metadata"]["name"] == name);
-        cluster
-            .edit_manifest("DataCenter", name, document.unwrap()["spec"].clone())
-            .unwrap();
+    for kind in ["DataCenter", "Application"] {
+        cluster.remove_from_manifest(kind).unwrap();
+        for document in documents.iter().filter(|document| document["kind"] == kind) {
+            let name = document["metadata"]["name"].as_str().unwrap();
+            if name != DATA_CENTERS[2] {
+                cluster
+                    .edit_manifest(kind, name, document["spec"].clone())
+                    .unwrap();
+            }
+        }
     }
 
     let repository =

@@ -30,9 +30,11 @@ fn start(seed: u64) -> Box<dyn Platform> {
     let cluster = objects::replace_application(cluster);
     deployment::declare(&cluster, objects::NAME, &["0-16383"]);
     let deployment = RealDeployment::start(cluster, |data| Box::new(objects::Objects::open(data)));
-    let mut operator = Operator::new(Box::new(deployment), objects::NAME, NEXT_VERSION);
-    operator.migrate(objects::schema()).unwrap();
-    Box::new(operator)
+    Box::new(Operator::new(
+        Box::new(deployment),
+        objects::NAME,
+        NEXT_VERSION,
+    ))
 }
 
 #[test]

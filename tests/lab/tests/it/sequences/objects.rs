@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_api::Slot;
-use dujiang_api::migration::Migration;
 use dujiang_api::ownership::multirange;
 use dujiang_e2e::cluster::Cluster;
 use dujiang_sequences::{SLOTS, UnitData, Workload, Write};
 use serde_json::json;
 
-use super::deployment::wait_until;
 use super::primaries::{Primary, environment};
 
 pub(super) const NAME: &str = "lists";
@@ -27,13 +25,6 @@ pub(super) fn replace_application(cluster: Cluster) -> Cluster {
     let patch = json!({"hooks": {"split": {"prepare": "public.prepare_split", "cleanup": "public.clean_up_split"}}});
     cluster.edit_manifest("Application", NAME, patch).unwrap();
     cluster
-}
-
-pub(super) fn schema() -> Migration {
-    Migration {
-        version: 100,
-        sql: [SCHEMA, include_str!("objects.sql")].concat(),
-    }
 }
 
 pub(super) struct Objects {
@@ -58,11 +49,10 @@ impl Objects {
             data: data.to_owned(),
         };
 
-        // The application creates its own tables only in an empty database.
+        // The standards would reject it as a migration, if only for its tables without a key.
         let primary = objects.primaries().remove(0);
-        wait_until("the application has its tables", &|| {
-            primary.has_rows("SELECT FROM pg_tables WHERE tablename = 'lists'")
-        });
+        primary.execute("SET search_path = public; SET statement_timeout = 0");
+        primary.execute(&[SCHEMA, include_str!("objects.sql")].concat());
         objects
     }
 
