@@ -59,7 +59,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 128);
+    assert_eq!(operations, 129);
 }
 
 #[tokio::test]
