@@ -39,6 +39,16 @@ async fn promote_async(node: &Node, epoch: u64) -> Renewal {
 
 /// Shuts a primary down cleanly and detaches the standbys once they have all its WAL.
 async fn seal(from: &Node, standbys: &[&Node]) {
+    // A WAL receiver shows `streaming` before it has sent START_REPLICATION, which a stopping primary rejects.
+    for standby in standbys {
+        let member = &standby.replica.settings().member;
+        from.wait_for(
+            "the standby's first reply",
+            |process| matches!(process, Process::Primary { standbys, .. } if standbys.contains_key(member)),
+        )
+        .await;
+    }
+
     from.replica.stop_gracefully(TIMEOUT).await.unwrap();
     let Process::Stopped {
         sealed: Some(sealed),
