@@ -1,5 +1,4 @@
 /** The server's resource kinds and workflows, and the user's permissions on them. */
-import { type JsonSchema, targetParameter } from '../model/schema';
 import type { Discovery, KindInfo, WorkflowInfo } from './generated';
 import { get } from './http';
 import { Query } from './request.svelte';
@@ -15,7 +14,6 @@ const getPatiently = <T>(path: string) => get<T>(path, TIMEOUT_MS).catch(() => g
 
 class DiscoveryStore {
   readonly resources = new Query<Discovery>();
-  readonly workflows = new Query<WorkflowInfo[]>();
 
   get kinds(): KindInfo[] {
     return this.resources.value?.kinds ?? [];
@@ -31,20 +29,13 @@ class DiscoveryStore {
     return discovered.allowed_actions?.[plural]?.includes(action) ?? false;
   }
 
-  /** The workflows that users can start, optionally only those that target `kind`. */
-  requestable(kind?: string): WorkflowInfo[] {
-    const all = this.workflows.value ?? [];
-    return all.filter(({ requestable, schema }) => requestable && (!kind || targetParameter(schema as JsonSchema, kind)));
-  }
-
   /** Polls until the returned function is called. */
   start(): () => void {
-    const stops = [
-      this.resources.poll(REFRESH_MS, () => getPatiently('/v1/api-resources')),
-      this.workflows.poll(REFRESH_MS, () => getPatiently('/v1/workflows')),
-    ];
-    return () => stops.forEach((stop) => stop());
+    return this.resources.poll(REFRESH_MS, () => getPatiently('/v1/api-resources'));
   }
 }
 
 export const discovery = new DiscoveryStore();
+
+/** Polls until the returned function is called. Their schemas are large, so only pages that start operations load them. */
+export const pollWorkflows = (query: Query<WorkflowInfo[]>) => query.poll(REFRESH_MS, () => getPatiently('/v1/workflows'));

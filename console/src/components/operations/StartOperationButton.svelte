@@ -1,14 +1,21 @@
 <!-- Offers the discovered workflows that the user may start, optionally for one resource. -->
 <script lang="ts">
-  import { discovery } from '../../api/discovery.svelte';
+  import { pollWorkflows } from '../../api/discovery.svelte';
+  import type { WorkflowInfo } from '../../api/generated';
+  import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
   import { t } from '../../i18n/index.svelte';
+  import { type JsonSchema, targetParameter } from '../../model/schema';
   import ActionButton from '../ui/ActionButton.svelte';
   import StartOperationDialog from './StartOperationDialog.svelte';
 
   let { target }: { target?: { kind: string; name: string } } = $props();
 
-  const all = $derived(discovery.requestable(target?.kind));
+  const discovered = new Query<WorkflowInfo[]>();
+  $effect(() => pollWorkflows(discovered));
+
+  const fitsTarget = ({ schema }: WorkflowInfo) => !target || targetParameter(schema as JsonSchema, target.kind);
+  const all = $derived((discovered.value ?? []).filter((workflow) => workflow.requestable && fitsTarget(workflow)));
   const workflows = $derived(all.filter(({ action }) => session.can(action ?? '')));
 </script>
 
