@@ -181,6 +181,7 @@ groups:
           runbook_url: docs/runbooks/BackupNotVerified.md
       - alert: RestoreUnresolved
         expr: max by (unit) (dujiang_agent_restore_unresolved) > 0
+        for: 0s
         labels: { severity: warning }
         annotations:
           summary: "A restore has left discrepancies in unit {{ $labels.unit }} that need a correction"
