@@ -211,6 +211,7 @@ CREATE TABLE payment_claims (
     slot integer NOT NULL,
     -- The digest of the only payment that may use the reference.
     content uuid NOT NULL,
+    created_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (reference, namespace)
 );
 CREATE TRIGGER payment_claims_no_delete BEFORE DELETE OR TRUNCATE ON payment_claims

@@ -57,8 +57,6 @@ CREATE TRIGGER discrepancies_resolve_once BEFORE UPDATE ON discrepancies
 CREATE TRIGGER discrepancies_no_delete BEFORE DELETE OR TRUNCATE ON discrepancies
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('resolve the discrepancy');
 
-ALTER TABLE payment_claims ADD created_at timestamptz NOT NULL DEFAULT now();
-
 CREATE FUNCTION open_discrepancies() RETURNS bigint LANGUAGE sql STABLE AS $$
     SELECT count(*) FROM public.discrepancies WHERE resolution IS NULL
 $$;
