@@ -39,18 +39,6 @@ async fn promote_async(node: &Node, epoch: u64) -> Renewal {
 
 /// Shuts a primary down cleanly and detaches the standbys once they have all its WAL.
 async fn seal(from: &Node, standbys: &[&Node]) {
-    // A standby reports streaming before its WAL sender has started to, and a shutdown does not wait for such a sender.
-    for standby in standbys {
-        let dc = &standby.replica.settings().dc;
-        from.wait_for("the WAL sender", |process| match process {
-            Process::Primary { standbys, .. } => {
-                standbys.get(dc).is_some_and(|sender| sender.streaming)
-            }
-            _ => false,
-        })
-        .await;
-    }
-
     // A WAL receiver shows `streaming` before it has sent START_REPLICATION, which a stopping primary rejects.
     for standby in standbys {
         let member = &standby.replica.settings().member;
