@@ -16,6 +16,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::environment::remove_libpq_variables;
 use crate::error::{PostgresError, file_error};
 use crate::guard::UserIds;
 
@@ -278,6 +279,7 @@ impl Installation {
             source,
         };
         let mut command = Command::new(self.path(invocation.program));
+        remove_libpq_variables(command.as_std_mut());
         command
             .args(&invocation.args)
             .envs(&invocation.env)

@@ -12,6 +12,7 @@ mod drain;
 mod drift;
 pub mod dump;
 mod enforce;
+mod environment;
 mod error;
 pub mod exchange;
 pub mod guard;

@@ -12,6 +12,7 @@ use nix::unistd::{Gid, Pid, Uid, getppid, setgid, setgroups, setuid};
 use rustix::process::nice;
 
 use super::protocol::{GuardError, Spec, system};
+use crate::environment::remove_libpq_variables;
 
 /// Replaces this process with PostgreSQL; returns only on failure.
 ///
@@ -39,6 +40,9 @@ pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
     // PostgreSQL must not starve the guard of CPU time.
     nice(Priority::Serving as i32).map_err(system("lower the priority"))?;
 
-    let error = Command::new(&spec.program).args(&spec.args).exec();
+    let mut command = Command::new(&spec.program);
+    remove_libpq_variables(&mut command);
+
+    let error = command.args(&spec.args).exec();
     Err(system("start PostgreSQL")(error))
 }

@@ -1,0 +1,19 @@
+//! Keeps the connection settings of whoever has started the agent away from PostgreSQL's programs.
+
+use std::env;
+use std::process::Command;
+
+/// Removes libpq's inherited variables. `PGPASSWORD` would override every password file, and be sent to an import's source.
+///
+/// Call it before setting the command's own variables.
+pub(crate) fn remove_libpq_variables(command: &mut Command) {
+    for (name, _) in env::vars_os() {
+        if name.to_str().is_some_and(is_libpq_variable) {
+            command.env_remove(name);
+        }
+    }
+}
+
+fn is_libpq_variable(name: &str) -> bool {
+    name.starts_with("PG") && !name.starts_with("PG_") && !name.starts_with("PGBACKREST_")
+}
