@@ -6,6 +6,7 @@ use std::pin::pin;
 
 use futures_util::SinkExt as _;
 use tokio_postgres::error::SqlState;
+use uuid::Uuid;
 
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::statements::{StatementFilter, new_owner};
@@ -93,12 +94,11 @@ pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String
             rows.finish().await.map_err(failed)?;
         } else if new_owner(&statement).is_some() && owners.len() < DEFERRED_BYTES_MAX {
             // A new owner needs privileges on the schema, which a dump grants last.
-            owners.push_str(&statement);
+            owners.push_str(&atomic_sql(&statement));
         } else {
-            // It discards any rows, of which a statement could return more than fit into memory.
             session
                 .client()
-                .batch_execute(&statement)
+                .batch_execute(&atomic_sql(&statement))
                 .await
                 .map_err(failed)?;
         }
@@ -112,6 +112,13 @@ pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String
         )
         .await?;
     Ok(filter.warnings())
+}
+
+/// Wraps a statement so that PostgreSQL itself rejects it if it would end the transaction. Unlike a string literal, a dollar
+/// quote does not depend on settings that the dump can change.
+fn atomic_sql(statement: &str) -> String {
+    let tag = Uuid::new_v4().simple();
+    format!("DO $a{tag}$ BEGIN EXECUTE $b{tag}${statement}\n$b{tag}$; END $a{tag}$;")
 }
 
 /// Omits the server's details, which can contain rows and paths of the host.

@@ -34,6 +34,10 @@ pub enum DumpError {
         "the statement in line {line} of the dump exceeds 16 MiB; use pg_dump without --inserts"
     )]
     TooLong { line: u64 },
+    #[error(
+        "line {line} of the dump has several statements or a block comment; import it as pg_dump has written it"
+    )]
+    Edited { line: u64 },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -50,6 +54,8 @@ struct Scanner {
     quote: Option<String>,
     parentheses: usize,
     is_in_atomic_body: bool,
+    /// Whether it has met syntax that `pg_dump` does not write, and that could hide a statement in another.
+    is_edited: bool,
 }
 
 impl Scanner {
@@ -71,9 +77,12 @@ impl Scanner {
                 self.quote = None;
             }
 
+            let has_ended = last == ';' && self.parentheses == 0 && !self.is_in_atomic_body;
             let Some(next) = rest.chars().next().filter(|_| !rest.starts_with("--")) else {
-                return last == ';' && self.parentheses == 0 && !self.is_in_atomic_body;
+                return has_ended;
             };
+            self.is_edited |= has_ended && !next.is_whitespace() || rest.starts_with("/*");
+
             match next {
                 '\'' | '"' => self.quote = Some(next.to_string()),
                 '$' => self.quote = dollar_quote(rest).map(str::to_owned),
@@ -176,7 +185,11 @@ impl DumpReader {
             }
 
             statement.push_str(&text);
-            if scanner.ends_statement(&text) {
+            let has_ended = scanner.ends_statement(&text);
+            if scanner.is_edited {
+                return Err(DumpError::Edited { line });
+            }
+            if has_ended {
                 let statement = statement.trim();
                 self.is_in_data = is_copy(statement);
                 return Ok(Some(statement.to_owned()));

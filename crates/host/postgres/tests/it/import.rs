@@ -307,6 +307,9 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
     for (text, expected) in [
         (dump.split_once("\nCREATE TRIGGER").unwrap().0, "truncated"),
         ("\\! id\n", "psql command"),
+        ("commit and chain;\n", "transaction commands"),
+        ("ROLLBACK;\n", "transaction commands"),
+        ("CREATE SCHEMA public; SELECT 1;\n", "several statements"),
         ("CREATE EXTENSION absent;\n", "trusted extensions"),
         (
             "RESET ROLE;\nSELECT pg_read_file('PG_VERSION');\n",
