@@ -265,6 +265,8 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     UNION ALL SELECT 'action', number::text, to_jsonb(journal) FROM journal WHERE number >= (SELECT min(number) FROM journal WHERE at >= since)
     UNION ALL SELECT 'block', account, to_jsonb(account_blocks) FROM account_blocks WHERE placed_at >= since AND lifted_at IS NULL
         AND NOT EXISTS (SELECT FROM discrepancies WHERE account = account_blocks.account AND block = account_blocks.block)
+    UNION ALL SELECT 'restores', NULL, to_jsonb(restores) FROM restores WHERE at >= since
+    UNION ALL SELECT 'discarded_records', NULL, to_jsonb(discarded_records) FROM discarded_records JOIN restores USING (restore) WHERE at >= since
     UNION ALL SELECT 'discrepancy', discrepancy::text, to_jsonb(discrepancies) FROM discrepancies
         WHERE created_at >= since AND kind <> 'unreconciled' AND resolution IS DISTINCT FROM 'dismiss'
 $$;
@@ -352,10 +354,10 @@ BEGIN
     WHERE kind = of_kind;
 
     FOREACH relation IN ARRAY ARRAY['product_versions', 'product_launches', 'products_with_conditions', 'announced_rates',
-        'announced_tables', 'exchange_rates', 'identity_claims', 'payment_claims', 'payment_outcomes']
+        'announced_tables', 'exchange_rates', 'identity_claims', 'payment_claims', 'payment_outcomes', 'restores', 'discarded_records']
     LOOP
         EXECUTE format('INSERT INTO %1$I SELECT merged.* FROM restore_facts, jsonb_populate_record(NULL::%1$I, body) AS merged
-            WHERE kind = %1$L ORDER BY is_own DESC ON CONFLICT DO NOTHING', relation);
+            WHERE restore_facts.kind = %1$L ORDER BY is_own DESC ON CONFLICT DO NOTHING', relation);
     END LOOP;
 
     INSERT INTO members SELECT DISTINCT ON (member) merged.* FROM restore_facts, jsonb_populate_record(NULL::members, body) AS merged
@@ -702,8 +704,10 @@ DECLARE
     slots CONSTANT int4multirange := request ->> 'slots';
     last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
 BEGIN
+    -- On a discarded branch, `to` is the time of the fork. The platform's probe has that of the last commit.
     INSERT INTO restores (restore, restored_to, is_complete)
-    VALUES (operation, (request ->> 'to')::timestamptz, (request ->> 'is_complete')::boolean) ON CONFLICT DO NOTHING;
+    VALUES (operation, greatest((request ->> 'to')::timestamptz, (SELECT written_at FROM dujiang.probe)), (request ->> 'is_complete')::boolean)
+    ON CONFLICT DO NOTHING;
 
     IF FOUND THEN
         PERFORM require_reconcilable(request);
