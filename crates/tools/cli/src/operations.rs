@@ -25,7 +25,7 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartOptions {
-    /// Only check whether the request would be accepted; preflight checks on the hosts are not run
+    /// Only check the request; an upgrade, split, migration or online import also runs its preflight checks
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Return as soon as the request is accepted

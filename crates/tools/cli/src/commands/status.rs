@@ -536,11 +536,12 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
         && now.duration_since(activation.at) < UNVERIFIED_RETENTION
     {
         let age = format::age(now, activation.at);
-        let id = view.unit.id();
         add(
             Tone::Warning,
             format!(
-                "{name} was restored {age} ago; `dujiang unit losses {id}` shows what that discarded"
+                "{name} was restored {age} ago; `dujiang unit losses {} --scope {}` shows what that discarded",
+                view.unit.name(),
+                view.unit.scope()
             ),
         );
     }

@@ -270,7 +270,11 @@ impl Attempt<'_> {
         for ((id, restored), outcome) in self.recovery.units.iter_mut().zip(outcomes) {
             restored.report = decode(outcome)?;
             if !is_test {
-                let reason = format!("{}: {}", name_of(id.as_str()), restored.report);
+                let reason = format!(
+                    "{}: all later commits are lost unless replayed, and only tracked records are counted; {}",
+                    name_of(id.as_str()),
+                    restored.report
+                );
                 self.operation.status.log("reconciled", reason, now);
             }
         }

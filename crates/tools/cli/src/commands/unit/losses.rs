@@ -91,7 +91,7 @@ pub(super) fn run(
     let restores = list_restores(id, context)?;
     for restore in &restores {
         note(format!(
-            "{} restored {unit} to {:.0} at {:.0}; {}",
+            "{} restored {unit} to {:.0} at {:.0}: all later commits are lost unless replayed, and only tracked records are counted; {}",
             restore.operation, restore.time, restore.switched_at, restore.report
         ))?;
     }
