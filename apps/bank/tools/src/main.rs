@@ -103,7 +103,7 @@ struct VerifyArgs {
     /// The journal covers the platform's entire history, so any other posting is a violation
     #[arg(long)]
     complete_history: bool,
-    /// After a forced promotion: count writes in loss manifests as lost instead of as violations
+    /// After a forced promotion: do not report the writes in loss manifests as violations
     #[arg(long)]
     accept_losses: bool,
     /// How long to wait for messages in flight once their number stops falling
@@ -326,7 +326,8 @@ fn describe(report: &Report) -> String {
     {
         lines.push(format!(
             "journal: {acknowledged} acknowledged and posted ({returned} returned), {rejected} rejected and absent, \
-             {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, {lost} lost according to loss manifests"
+             {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, \
+             {lost} lost postings (for other lost writes, see `dujiang unit losses`)"
         ));
     }
 
