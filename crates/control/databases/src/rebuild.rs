@@ -206,7 +206,7 @@ impl Rebuild {
 
 /// Whether a scope's tenant is the one that had its name on the earlier platform. Fails until an administrator has said so.
 fn is_former_owner(cluster: &Cluster, scope: &Scope) -> ApiResult<bool> {
-    // The built-in tenant is whoever runs the platform.
+    // The built-in tenant is the platform operator.
     if scope.tenant() == Scope::built_in().tenant() {
         return Ok(true);
     }

@@ -69,7 +69,7 @@ impl ExternalDatabase {
         }
     }
 
-    /// The associated data of its encrypted password. Whoever reads the ciphertext cannot have it sent to another server.
+    /// The associated data of its encrypted password. It binds the ciphertext to this server.
     pub fn password_context(&self) -> String {
         match &self.tls {
             Some(tls) => format!("{self}\n{}\n{}", tls.hostname, tls.ca_certificate),

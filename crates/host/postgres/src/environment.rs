@@ -1,4 +1,4 @@
-//! Keeps the connection settings of whoever has started the agent away from PostgreSQL's programs.
+//! Keeps PostgreSQL's programs from inheriting the agent's libpq environment variables.
 
 use std::env;
 use std::process::Command;

@@ -59,7 +59,7 @@ fn grantee(statement: &str) -> Option<&str> {
     roles.min_by_key(|role| role.len())
 }
 
-/// Keeps the ownership and privileges of the application's declared roles. Whoever restores takes the place of all others.
+/// Keeps the ownership and privileges of the application's declared roles. The restoring role replaces all others.
 #[derive(Default)]
 pub(super) struct StatementFilter {
     /// Quoted as `pg_dump` does.
