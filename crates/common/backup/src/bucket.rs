@@ -14,6 +14,7 @@ use dujiang_s3_protocol::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
 };
 use dujiang_s3_protocol::xml;
+use dujiang_service::files::SYSTEM_ROOTS;
 use dujiang_store::backup::BACKUP_BYTES_MAX;
 use jiff::Timestamp;
 use reqwest::header::{self, HeaderMap, HeaderValue};
@@ -23,7 +24,6 @@ use tokio::sync::OnceCell;
 
 use crate::error::Error;
 
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough to transfer the backup of a full store at 1 MiB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);

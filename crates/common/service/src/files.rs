@@ -12,6 +12,9 @@ use serde::de::DeserializeOwned;
 /// The largest state file, the agent's resource cache, has a few kilobytes per unit.
 const JSON_BYTES_MAX: u64 = 16 << 20;
 
+/// The PEM file of the CAs that the host trusts.
+pub const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
 /// Mode of a world-readable file.
 pub const MODE_PUBLIC: u32 = 0o644;
 /// Mode of a file that only its owner can read.

@@ -20,6 +20,7 @@ use dujiang_pki::{anonymous_http_client, plain_http_client};
 use dujiang_release::build::Repository;
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSecretSpec, PipelineSpec};
+use dujiang_service::files::SYSTEM_ROOTS;
 use dujiang_store::Txn;
 use serde_json::json;
 
@@ -27,8 +28,6 @@ use crate::support::{has_isolation, pipeline_key, rejected};
 
 const QUEUED_RUNS_MAX: usize = 10;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The CAs that the control host trusts.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Lets a controller contact Git servers, without access to the key that protects their tokens.
 pub(crate) struct GitServers(App);

@@ -16,7 +16,7 @@ use dujiang_s3_protocol::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
 };
 use dujiang_s3_protocol::xml;
-use dujiang_service::files;
+use dujiang_service::files::{self, SYSTEM_ROOTS};
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::request::{COPY_SOURCE, S3Request};
 
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shorter than the idle timeouts of the servers, so that a request never races with a close.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -5,9 +5,7 @@ use std::path::Path;
 
 use dujiang_release::mirror::{NPM, PYPI, PackageMirrorSpec};
 use dujiang_release::project::{BUILD_STEP, BuildStep, NODE_DIR, PYTHON_DIR, Project};
-
-/// The CAs that the build host trusts. pip and Node.js would use their own lists.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+use dujiang_service::files::SYSTEM_ROOTS;
 
 struct PackageManager {
     name: &'static str,
@@ -68,6 +66,7 @@ pub(crate) fn variables(
     for manager in MANAGERS {
         if let Some(mirror) = mirrors.get(manager.mirror) {
             variables.push((manager.mirror_variable, mirror.url.as_str()));
+            // pip and Node.js would use their own lists of CAs.
             variables.push((manager.roots_variable, SYSTEM_ROOTS));
         }
     }
