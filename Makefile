@@ -10,7 +10,7 @@ ARGS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
 RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
 
-.PHONY: help up down build release package test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
+.PHONY: help up down build release package test test-engines test-full guide reference drill chaos bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -94,7 +94,11 @@ ifneq ($(ARGS),build)
 endif
 	bench/run $(ARGS)
 
-bench-ledger: release ## transfers per second against pgbench's TPC-B
+bench-shipped: release ## the example's topology at real distances, against pgbench and Patroni
+	@scripts/install-deps bench
+	TARGET=$(TARGET) bench/shipped.py $(ARGS)
+
+bench-ledger: release ## one unit's transfers per second against pgbench's TPC-B
 	TARGET=$(TARGET) bench/ledger/run.py $(ARGS)
 
 bench-ledger-large: ## the same load on up to ten million accounts: an hour, and 60 GB of disk

@@ -16,8 +16,11 @@ import uuid
 import zlib
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-RELEASE = ROOT / (os.environ.get("TARGET") or os.environ.get("CARGO_TARGET_DIR") or "target") / "release"
-EXAMPLE = ROOT / "examples" / "two-regions.yaml"
+# The built source tree that is measured; see `build-commit`.
+TREE = pathlib.Path(os.environ.get("DUJIANG_BENCH_TREE", ROOT)).resolve()
+TARGET = os.environ.get("TARGET") or os.environ.get("CARGO_TARGET_DIR") or "target"
+RELEASE = TREE / (TARGET if TREE == ROOT else "target") / "release"
+EXAMPLE = TREE / "examples" / "two-regions.yaml"
 # Distinct from the example's 127.0.x, so that a running platform does not interfere.
 NET = "127.92"
 READY_S = 120
@@ -66,6 +69,11 @@ class Dujiang:
     def down(self):
         """Stops everything and removes the data."""
         self.run("down", "--purge", "--yes")
+
+    def directories(self):
+        """The data center of each directory, for `Network.place_all`. The control server is in the first."""
+        hosts = sorted(self.data.glob("dc/*"))
+        return {**{host: host.name for host in hosts}, self.data: hosts[0].name}
 
     def drill(self, *args):
         """Runs a drill at 300 operations per second and returns its report, even if the drill failed."""

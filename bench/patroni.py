@@ -1,27 +1,31 @@
 """The failover baseline: three Patroni nodes with etcd on loopback, in synchronous mode with the lowest accepted timeouts."""
 
+import contextlib
 import glob
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import subprocess
 import tempfile
+import threading
 import time
 import urllib.error
 import urllib.request
 
 import psycopg2
 
+from distance import DATA_CENTERS, OCTETS
 from probe import PostgresWriter
 
-NET = "127.91.0"
-HOSTS = [f"{NET}.1", f"{NET}.2", f"{NET}.3"]
+NET = "127.91"
+HOSTS = [f"{NET}.{OCTETS[dc][0]}.1" for dc in DATA_CENTERS]
 POSTGRES_PORT = 5432
 REST_PORT = 8008
-ETCD = f"{NET}.10:2379"
-ETCD_PEER = f"{NET}.10:2380"
+ETCD = f"{NET}.1.1:2379"
+ETCD_PEER = f"{NET}.1.1:2380"
 PASSWORD = "bench"
 SYSTEM_USER = "postgres"
 # The lowest values it accepts.
@@ -30,12 +34,17 @@ LOOP_WAIT_S = 1
 RETRY_TIMEOUT_S = 3
 # For a cluster to form, or a node to rejoin, on two busy cores.
 READY_S = 120
+TPCB_SCALE, TPCB_CLIENTS = 8, 16
+# Patroni's default `maximum_lag_on_failover`.
+LAG_BYTES_MAX = 1 << 20
 
 
 class Patroni:
     """A cluster that is stopped and removed when the context exits."""
 
-    def __init__(self):
+    def __init__(self, remote_is_synchronous=True):
+        """Without `remote_is_synchronous`, the node in the other region is never the synchronous standby."""
+        self._remote_is_synchronous = remote_is_synchronous
         versions = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))
         self._bin = versions[-1]
         self._directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-patroni-"))
@@ -87,6 +96,7 @@ class Patroni:
             "scope": "bench",
             "name": f"node-{number + 1}",
             "restapi": {"listen": f"{host}:{REST_PORT}", "connect_address": f"{host}:{REST_PORT}"},
+            "tags": {"nosync": host == HOSTS[-1] and not self._remote_is_synchronous},
             "etcd3": {"hosts": [ETCD]},
             "bootstrap": {
                 "dcs": {
@@ -195,7 +205,7 @@ class Patroni:
             try:
                 members = self._cluster()["members"]
                 roles = sorted(m["role"] for m in members)
-                fit = all(m["state"] in ("running", "streaming") and m.get("lag", 0) == 0 for m in members)
+                fit = all(m["state"] in ("running", "streaming") and m.get("lag") != "unknown" and m.get("lag", 0) <= LAG_BYTES_MAX for m in members)
                 if roles == ["leader", "replica", "sync_standby"] and fit:
                     return
                 stats = members
@@ -204,6 +214,43 @@ class Patroni:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"Patroni is not healthy after {READY_S} s: {stats}")
             time.sleep(0.2)
+
+    def directories(self):
+        """The data center of each directory, for `Network.place_all`."""
+        return {self._directory / f"node-{number + 1}": dc for number, dc in enumerate(DATA_CENTERS)}
+
+    def _pgbench(self, *options):
+        target = f"host={','.join(HOSTS)} port={POSTGRES_PORT} user=postgres password={PASSWORD} target_session_attrs=read-write"
+        return [f"{self._bin}/pgbench", *options, target]
+
+    def _tpcb(self, *options):
+        return self._pgbench("--protocol=prepared", "--no-vacuum", f"--client={TPCB_CLIENTS}", *options)
+
+    def tpcb_peak(self, seconds):
+        """Creates pgbench's tables, and returns the transactions per second of TPC-B."""
+        subprocess.run(self._pgbench("--initialize", f"--scale={TPCB_SCALE}"), check=True, capture_output=True)
+        self.wait_healthy()
+        return float(re.search(r"tps = ([\d.]+)", subprocess.check_output(self._tpcb(f"--time={seconds}"), text=True))[1])
+
+    @contextlib.contextmanager
+    def background_load(self, rate):
+        """Runs TPC-B at `rate` per second. pgbench ends at each switchover, and is started again."""
+        stop = threading.Event()
+
+        def run():
+            while not stop.is_set():
+                with subprocess.Popen(self._tpcb(f"--rate={rate}", f"--time={READY_S}"), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as client:
+                    while client.poll() is None and not stop.wait(0.2):
+                        pass
+                    client.kill()
+
+        thread = threading.Thread(target=run)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
 
     def writer(self, _number):
         """A probe's client."""

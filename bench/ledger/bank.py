@@ -1,32 +1,39 @@
 """Platforms that run the bank, with seeded accounts and load generators."""
 
+import collections
+import contextlib
 import json
+import os
 import pathlib
 import re
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from dujiang import Dujiang
+import distance
+from distance import DATA_CENTERS
+from dujiang import READY_S, TREE, Dujiang
 from ledger.cpu import CpuTimer
 
 # Required time without an autovacuum worker after seeding; the launcher wakes once a minute.
 SETTLED_S, SETTLING_S_MAX = 70, 900
-WARMING_S, IDLE_S = 10, 30
+WARMING_S, REWARMING_S = 10, 3
+MEMORY_INTERVAL_S = 5
+BACKGROUND_S_MAX = 1800
 # Excluded from latencies: all clients connect at once.
-CONNECTING_S = 5
+CONNECTING_S = 3
 # Settings copied from the unit's primary to the baseline.
 SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
             "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
             "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
 BUFFERS_MB = 1024
-DATA_CENTERS, SLOTS = ("chengdu-1", "chengdu-2", "guiyang-1"), 16384
+SLOTS = 16384
 # Above the capacity of two cores.
 MIX_RATE, MIX_ACCOUNTS, MIX_CONCURRENCY = 6000, 3000, 64
-# The credits of an interval, and their latency if the text of a transfer is the time of its request.
-CREDITS = """
-    SELECT count(*), coalesce(percentile_cont(0.99) WITHIN GROUP (
-        ORDER BY extract(epoch FROM created_at) * 1e3 - substring(text FROM '^\\d{{16}}$')::bigint / 1e3), 0)
-    FROM postings WHERE kind IN ('transfer', 'transfer_in') AND created_at BETWEEN to_timestamp({}) AND to_timestamp({})"""
+# Queries that depend on the schema come from the measured tree.
+QUERIES = TREE / "bench/ledger/sql"
+# More than this many WAL segments waiting to be archived are a backlog.
+UNARCHIVED_MAX = 16
 
 
 class Bank(Dujiang):
@@ -57,22 +64,28 @@ class Bank(Dujiang):
         self.settings = {name: found[name] for name in SETTINGS}
 
     def seed(self, accounts, settle=True):
+        """Opens accounts and warms up."""
+        self.open_accounts(accounts)
+        if settle:
+            self._settle()
+        # Warm up past the full-page writes that follow a checkpoint.
+        self.load("bulk", 8, WARMING_S)
+
+    def open_accounts(self, accounts):
         """Seeds up to `accounts` accounts and stores their numbers by unit."""
-        numbers = []
-        for home in set(self._homes.values()):
+        def seed(home):
             directory = self.data / "dc" / home
             command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", directory / "keyring.json",
                        "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
-            numbers += subprocess.check_output(command, text=True).splitlines(keepends=True)
+            return subprocess.check_output(command, text=True)
+
+        with ThreadPoolExecutor() as pool:
+            numbers = "".join(pool.map(seed, set(self._homes.values()))).splitlines(keepends=True)
         units = self.units()
         for unit in self._homes:
             first, last = map(int, units[unit]["unit"]["spec"]["slots"][0].split("-"))
             with open(self._numbers(unit), "a") as file:
                 file.writelines(number for number in numbers if first <= int(number[:5]) <= last)
-        if settle:
-            self._settle()
-        # Warm up past the full-page writes that follow a checkpoint.
-        self.load("bulk", 8, WARMING_S)
 
     def _settle(self):
         """Waits for autovacuum to finish with the seeded rows."""
@@ -115,30 +128,103 @@ class ShippedBank(Bank):
             documents.append(json.dumps({"kind": "Unit", "metadata": {"name": name}, "spec": spec}))
         self._manifest.write_text("\n---\n".join(documents))
 
-    def _query(self, sql):
-        """The single row of each unit, as numbers."""
-        rows = (subprocess.check_output([self.program, "db", "psql", unit, "--data", self.data, "--", "-Atc", sql], text=True, stderr=subprocess.DEVNULL)
-                for unit in self._homes)
-        return [[float(value) for value in row.split("|")] for row in rows]
+    def _start(self):
+        super()._start()
+        # Otherwise the first scheduled backups would run during a measurement.
+        self.run("db", "backup", "--all")
+
+    def _query(self, sql, **variables):
+        """The rows of all units, as the superuser at each unit's original home."""
+        def query(unit):
+            host = self.data / "dc" / self._homes[unit]
+            lock_file = (host / "units" / unit / "pgdata/postmaster.pid").read_text().splitlines()
+            identity = str(host / "identity/agent.pem")
+            password = json.loads((host / "keyring.json").read_text())["passwords"][unit]["dujiang"][0]["value"]
+            environment = {**os.environ, "PGHOST": lock_file[5], "PGPORT": lock_file[3], "PGUSER": "dujiang", "PGDATABASE": "bank",
+                           "PGPASSWORD": password, "PGSSLCERT": identity, "PGSSLKEY": identity,
+                           "PGOPTIONS": "-c search_path=public -c statement_timeout=0 -c jit=off"}
+            command = ["psql", "-XAtq", "--set=ON_ERROR_STOP=1", *(f"--set={name}={value}" for name, value in variables.items())]
+            return subprocess.check_output(command, input=sql, env=environment, text=True)
+
+        with ThreadPoolExecutor() as pool:
+            return [line.split("|") for line in "".join(pool.map(query, self._homes)).splitlines()]
+
+    def _unarchived(self):
+        return sum(len(list(self.data.glob(f"dc/{home}/units/{unit}/pgdata/pg_wal/archive_status/*.ready"))) for unit, home in self._homes.items())
 
     def _drain(self):
-        while any(pending for [pending] in self._query("SELECT count(*) FROM dujiang_outbox WHERE state = 'pending'")):
-            time.sleep(0.5)
+        deadline = time.monotonic() + READY_S
+        while any(int(count) for [count] in self._query((QUERIES / "undelivered.sql").read_text())):
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"messages are undelivered after {READY_S} s")
+            time.sleep(0.3)
+
+    def settle(self):
+        """Finishes the vacuuming and archiving that earlier writes have left, and warms up."""
+        self._query("VACUUM ANALYZE")
+        deadline = time.monotonic() + SETTLING_S_MAX
+        while self._unarchived() > UNARCHIVED_MAX * len(self._homes) and time.monotonic() < deadline:
+            time.sleep(0.3)
+        self.load("transfers", 255, REWARMING_S)
+
+    def add_history(self, days, daily_postings):
+        """Adds closed business days to every unit."""
+        self._query((QUERIES / "history.sql").read_text(), days=days, postings=daily_postings)
+
+    def table_bytes(self):
+        """The size of each table with its indexes, summed over the primaries."""
+        sizes = collections.Counter()
+        for table, size in self._query("SELECT relname, pg_total_relation_size(relid) FROM pg_stat_user_tables"):
+            sizes[table] += int(size)
+        return sizes
+
+    def _bytes(self):
+        """Running totals: the primaries' storage and WAL, and the IP traffic of all processes."""
+        rows = self._query("SELECT pg_database_size(current_database()), pg_current_wal_lsn() - '0/0'")
+        traffic = re.search(r"\blo:\s*(\d+)", pathlib.Path("/proc/thread-self/net/dev").read_text())[1]
+        return collections.Counter(storage=sum(int(size) for size, _ in rows), wal=sum(int(wal) for _, wal in rows), all_traffic=int(traffic))
 
     def transfers(self, kind, connections, seconds, *pace):
-        """Sends transfers between random accounts, and counts the payees that are credited meanwhile."""
+        """Sends transfers between random accounts. `per_second` counts the payees that are credited meanwhile."""
         self._drain()
+        bytes_before = self._bytes()
+        links_before = distance.connections()
+        unarchived = self._unarchived()
+
         peak_memory_mib = 0
         with CpuTimer(self.data) as timer:
-            start, client = time.time(), self._saturate(kind, connections, seconds, *pace)
-            while pace and time.time() < start + seconds - 5:
-                time.sleep(5)
-                peak_memory_mib = max(peak_memory_mib, self.memory_mib())
-            stats, end = result(client), time.time()
+            start = time.time()
+            client = self._saturate(kind, connections, seconds, *pace)
+            while pace and time.time() < start + seconds - MEMORY_INTERVAL_S:
+                time.sleep(MEMORY_INTERVAL_S)
+                peak_memory_mib = max(peak_memory_mib, sum(self.memory_mib().values()))
+            stats = result(client)
+            end = time.time()
+        stats["unarchived_segments"] = [unarchived, self._unarchived()]
+
         self._drain()
-        credits = sum(count for count, _ in self._query(CREDITS.format(start, end)))
-        p99_ms = max(p99 for _, p99 in self._query(CREDITS.format(start + CONNECTING_S, time.time()))) if pace else None
-        return {**stats, "credits_per_second": credits / (end - start), "credit_p99_ms": p99_ms, "peak_memory_mib": peak_memory_mib, "cpu": timer.each(credits)}
+        written = self._bytes() - bytes_before
+        for link, (nominal_ms, size) in distance.connections().items():
+            written[f"traffic_over_{nominal_ms}_ms"] += size - links_before.get(link, (0, 0))[1]
+
+        rows = self._query((QUERIES / "credits.sql").read_text(), start=start, steady=start + CONNECTING_S, end=end)
+        credits = sum(int(count) for count, _ in rows)
+        if pace:
+            stats.update(credit_p99_ms=round(max(float(p99) for _, p99 in rows)), peak_memory_mib=peak_memory_mib)
+        return {"per_second": round(credits / (end - start)), **stats, "cpu": timer.each(credits), "cores": timer.cores(),
+                "bytes": {name: round(size / max(stats["done"], 1)) for name, size in written.items()}}
+
+    @contextlib.contextmanager
+    def background_load(self, connections, rate):
+        """Sends `rate` transfers per second within the context."""
+        with self._saturate("transfers", connections, BACKGROUND_S_MAX, rate) as client:
+            try:
+                time.sleep(CONNECTING_S)
+                yield
+                if client.poll() is not None:
+                    raise RuntimeError("the load generator ended early")
+            finally:
+                client.kill()
 
     def default_mix(self, seconds):
         """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""
@@ -153,7 +239,7 @@ class ShippedBank(Bank):
             summary = result(client)
         journal.unlink()
         done = summary["total"]["acknowledged"] + summary["total"]["rejected"]
-        return done / summary["seconds"], timer.each(done - earlier)
+        return {"per_second": round(done / summary["seconds"]), "seconds": summary["seconds"], "cpu": timer.each(done - earlier), "cores": timer.cores()}
 
     def data_center_loss(self, rate):
         """Kills the first data center under the default mix. Requests in flight at its gateway are not counted as failed."""
@@ -165,20 +251,13 @@ class ShippedBank(Bank):
         return {"rate": round(rate), "failed": failed, "violations": report["verification"]["violation_count"], "failures": report.get("failures", []),
                 "units": report["load"]["units"]}
 
-    def idle_cores(self):
-        """CPU use by component without any request, after the first backups."""
-        time.sleep(IDLE_S)
-        with CpuTimer(self.data) as timer:
-            time.sleep(IDLE_S)
-        return {part: round(seconds / IDLE_S, 3) for part, seconds in timer.seconds.items()}
-
     def epochs(self):
         """The sum of all units' epochs, which each failover raises."""
         return sum(view["unit"]["status"]["epoch"] for view in self.units().values())
 
     def memory_mib(self):
-        """Proportional set size of the processes other than PostgreSQL and Prometheus."""
-        return sum(kib for _, kib in self.memory().values()) / 1024
+        """Proportional set size by kind of process, without PostgreSQL and Prometheus."""
+        return {kind: round(kib / 1024) for kind, (_, kib) in self.memory().items()}
 
 
 def result(client):

@@ -1,57 +1,110 @@
 """Measures CPU time per operation for each component, which is nearly independent of other load on the host."""
 
+import collections
+import contextlib
+import dataclasses
 import os
 import pathlib
 import resource
+import signal
+import subprocess
+import tempfile
+import time
 
 TICKS = os.sysconf("SC_CLK_TCK")
-PARTS = ("client", "gateway", "bank", "primary", "standby", "platform")
+PARTS = ("client", "gateway", "bank", "primary", "standby", "platform", "delay")
+
+
+@dataclasses.dataclass
+class Process:
+    """A process's CPU time, which includes that of its reaped children."""
+
+    kind: str
+    parent: int
+    seconds: float
 
 
 class CpuTimer:
-    """Accumulates CPU seconds by component for the processes of a data directory."""
+    """Accumulates CPU seconds by kind of process for the processes of a data directory."""
 
     def __init__(self, data):
         self._data = str(data)
-        self.seconds = {}
+        self.seconds = collections.Counter()
 
     def __enter__(self):
         self._before = self._read()
+        self._started_at = time.monotonic()
+        self._unused_s = -_unused_seconds()
         return self
 
     def __exit__(self, *_):
+        self._elapsed_s = time.monotonic() - self._started_at
+        self._unused_s += _unused_seconds()
         after = self._read()
-        for key, (part, seconds) in after.items():
-            spent = seconds - self._before.get(key, (part, 0))[1]
-            self.seconds[part] = self.seconds.get(part, 0) + spent
+        for process in after.values():
+            self.seconds[process.kind] += process.seconds
+
+        for pid, process in self._before.items():
+            # The whole time of a process that has exited is now its parent's.
+            while pid not in after and pid in self._before:
+                pid = self._before[pid].parent
+            if pid in after:
+                self.seconds[after[pid].kind] -= process.seconds
 
     def each(self, done):
         """CPU microseconds per operation, by component."""
-        return {part: round(self.seconds.get(part, 0) * 1e6 / max(done, 1), 1) for part in PARTS}
+        seconds = collections.Counter()
+        for kind, spent in self.seconds.items():
+            seconds[kind if kind in PARTS else "platform"] += spent
+        return {part: round(seconds[part] * 1e6 / max(done, 1), 1) for part in PARTS}
+
+    def cores(self):
+        """The cores that each kind of process used, and those that nothing on the machine used."""
+        used = {kind: round(seconds / self._elapsed_s, 3) for kind, seconds in self.seconds.most_common()}
+        return {"by_process": {kind: cores for kind, cores in used.items() if cores}, "unused": round(self._unused_s / self._elapsed_s, 2)}
 
     def _read(self):
         ours = resource.getrusage(resource.RUSAGE_CHILDREN)
-        found = {0: ("client", ours.ru_utime + ours.ru_stime)}
+        found = {os.getpid(): Process("client", 0, ours.ru_utime + ours.ru_stime)}
         for process in pathlib.Path("/proc").glob("[0-9]*"):
-            try:
-                part = self._part(process)
-                if part:
+            with contextlib.suppress(OSError):  # The process exited.
+                if kind := self._kind(process):
                     fields = (process / "stat").read_text().rsplit(")", 1)[1].split()
-                    # Includes reaped children, such as PostgreSQL backends.
-                    found[process.name] = (part, sum(map(int, fields[11:15])) / TICKS)
-            except OSError:
-                pass  # the process exited
+                    found[int(process.name)] = Process(kind, int(fields[1]), sum(map(int, fields[11:15])) / TICKS)
         return found
 
-    def _part(self, process):
+    def _kind(self, process):
         name = (process / "comm").read_text().strip()
+        if name == "delay":
+            return name
+
+        words = (process / "cmdline").read_text(errors="replace")
+        if self._data not in os.readlink(process / "cwd") + words + (process / "environ").read_text(errors="replace"):
+            return None
         if name == "postgres":
             # Every PostgreSQL process runs in its data directory.
-            if self._data not in os.readlink(process / "cwd"):
-                return None
             return "standby" if (process / "cwd" / "standby.signal").exists() else "primary"
-        words = (process / "cmdline").read_bytes()
-        # A load generator is counted when it is reaped.
-        if name.startswith(("dujiang-bank-to", "pgbench")) or self._data.encode() not in words + (process / "environ").read_bytes():
-            return None
-        return "bank" if name == "dujiang-bank" else "gateway" if words.split(b"\0")[1] == b"gateway" else "platform"
+        if name.startswith(("dujiang-bank-to", "pgbench")):
+            return "client"
+        return words.split("\0")[1] if name == "dujiang" and words else name.removeprefix("dujiang-")
+
+
+def _unused_seconds():
+    idle, iowait = pathlib.Path("/proc/stat").read_text().split()[4:6]
+    return (int(idle) + int(iowait)) / TICKS
+
+
+@contextlib.contextmanager
+def profiled(report):
+    """Samples all CPUs with `perf`, and writes the shares of programs, libraries and functions to the file `report`."""
+    with tempfile.TemporaryDirectory() as directory:
+        with subprocess.Popen(["perf", "record", "--all-cpus", "--freq=499", "--quiet", "--no-buildid", "--output=perf.data"], cwd=directory) as perf:
+            try:
+                yield
+            finally:
+                perf.send_signal(signal.SIGINT)
+
+        with open(report, "w") as file:
+            for keys in ("comm,dso", "comm,dso,symbol"):
+                command = ["perf", "report", "--input=perf.data", "--stdio", "--quiet", "--field-separator=|", "--percent-limit=0.05", f"--sort={keys}"]
+                subprocess.run(command, cwd=directory, stdout=file, check=False)

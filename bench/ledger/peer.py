@@ -8,9 +8,12 @@ import subprocess
 import tempfile
 import time
 
+from distance import DATA_CENTERS
+
 SYSTEM_USER = "postgres"
-HOST, PORT = "127.93.99.1", 5499
+HOST, PORT = "127.94.11.1", 5499
 READY_S = 120
+WARMING_CLIENTS, WARMING_S = 16, 3
 
 
 class Peer:
@@ -56,6 +59,12 @@ class Peer:
         self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(self._standbys)}")
         self._sql("CREATE DATABASE tpcb")
         self._run("pgbench", "--initialize", "--quiet", f"--scale={self._scale}", *self._at(PORT), "tpcb")
+        self._wait("SELECT 1 FROM pg_stat_replication HAVING max(pg_current_wal_lsn() - replay_lsn) < 1e6")
+        self.tpcb(WARMING_CLIENTS, WARMING_S)
+
+    def directories(self):
+        """The data center of each directory, for `Network.place_all`."""
+        return {self.data / name: dc for name, dc in zip(["primary", *self._standbys], DATA_CENTERS)}
 
     def _configure(self, data, port):
         lines = [f"{name} = '{value}'" for name, value in self._settings.items()]

@@ -4,15 +4,17 @@ import json
 import math
 import statistics
 
-from cpu import PARTS
+from ledger import cpu
 
+# These runs have no distance.
+PARTS = [part for part in cpu.PARTS if part != "delay"]
 COLOURS = ("#2a6f97", "#e07a1f", "#5c946e", "#8e6c8a", "#c9a227", "#777777")
 
 
 def page(result):
     """All parts that were measured, as one page."""
     lines = ["# ledger", ""]
-    for part, write in (("shipped", shipped), ("rates", rates), ("growth", growth)):
+    for part, write in (("rates", rates), ("growth", growth)):
         if part in result:
             lines += [*write(result[part]), ""]
     return "\n".join(lines)
@@ -23,23 +25,17 @@ def table(head, rows):
     return ["| " + " | ".join(map(str, row)) + " |" for row in [head, ["---"] * len(head), *rows]]
 
 
-def shipped(result):
-    """The shipped topology, and throughput by number of units."""
-    details = json.dumps({key: result[key] for key in ("by_units", "idle_cores", "limits")}, indent=1)
-    return [*rates(result, "Shipped topology", "ledger-shipped"), "", "![by number of units](ledger-units.svg)", "", "```json", details, "```"]
-
-
-def rates(result, title="One unit", stem="ledger"):
+def rates(result):
     """Throughput against baselines and targets."""
     rows = [["pgbench TPC-B", f"{result['medians']['pgbench']:.0f}", "", "", "", ""]]
     for measurement in result["measurements"]:
         rows.append([measurement["name"], measurement["value"], measurement["baseline"] or "", measurement["ratio"] or "", measurement["target"],
                      {True: "yes", False: "NO", None: ""}[measurement["met"]]])
-    lines = [f"## {title}", "", result["machine"], "", f"![rates]({stem}.svg)", ""]
+    lines = ["## One unit", "", result["machine"], "", "![rates](ledger.svg)", ""]
     lines += table(["measurement", "median", "baseline", "ratio", "target", "met"], rows)
-    lines += ["", "CPU time of one operation in microseconds, by process:", "", f"![CPU time]({stem}-cpu.svg)", ""]
+    lines += ["", "CPU time of one operation in microseconds, by process:", "", "![CPU time](ledger-cpu.svg)", ""]
     cost = result["cpu"]
-    lines += table(["", *PARTS, "all"], [[name, *each.values(), round(sum(each.values()), 1)] for name, each in cost.items()])
+    lines += table(["", *PARTS, "all"], [[name, *(each[part] for part in PARTS), round(sum(each.values()), 1)] for name, each in cost.items()])
     lines += ["", "Settings of both sides:", ""]
     lines += table(["setting", "value"], result["settings"].items())
     return [*lines, "", "Every round:", "", "```json", json.dumps(result["runs"], indent=1), "```"]
@@ -59,14 +55,9 @@ def growth(result):
 def plots(result):
     """SVG documents by file name."""
     found = {}
-    for part, stem in (("shipped", "ledger-shipped"), ("rates", "ledger")):
-        if part in result:
-            found[f"{stem}.svg"] = bars({name: [values] for name, values in result[part]["runs"].items() if "ms" not in name}, "/s")
-            found[f"{stem}-cpu.svg"] = stacks(result[part]["cpu"])
-    if "shipped" in result:
-        by_units = result["shipped"]["by_units"]
-        found["ledger-units.svg"] = bars({f"{name}, {count} unit{'s' * (count != '1')}": [by_units[count][name]]
-                                          for name in next(iter(by_units.values())) for count in sorted(by_units, key=int)}, "/s")
+    if "rates" in result:
+        found["ledger.svg"] = bars({name: [values] for name, values in result["rates"]["runs"].items() if "ms" not in name}, "/s")
+        found["ledger-cpu.svg"] = stacks(result["rates"]["cpu"])
     if "growth" in result:
         found["ledger-growth.svg"] = curves(result["growth"]["sizes"])
     return found

@@ -4,30 +4,28 @@
 pgbench uses prepared statements over a Unix socket; the best of 8, 16 and 32 clients counts. The bank is called over HTTP
 through the gateway. Medians are written to bench/results/ledger*.{json,md,svg}.
 
-    bench/ledger/run.py [shipped] [rates] [growth] [--rounds 3] [--seconds 10] [--accounts 100000] [--sizes 100000,1000000]
+    bench/ledger/run.py [rates] [growth] [--rounds 3] [--seconds 10] [--accounts 100000] [--sizes 100000,1000000]
 
-    shipped  the topology of examples/two-regions.yaml, and the same with one unit and six, against pgbench with two standbys
     rates    throughput and CPU time of every workload on one unit, against pgbench with one standby
     growth   throughput of one unit by number of accounts
 """
 
 import argparse
 import json
-import os
 import pathlib
-import re
 import statistics
 import sys
 import time
 
 sys.dont_write_bytecode = True
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parent)]
+sys.path.insert(0, str(HERE.parent))
 
-from ledger.bank import Bank, ShippedBank  # noqa: E402
-from peer import Peer  # noqa: E402
-from cpu import CpuTimer  # noqa: E402
-import report  # noqa: E402
+from harness import contain, machine, progress  # noqa: E402
+from ledger import report  # noqa: E402
+from ledger.bank import Bank  # noqa: E402
+from ledger.cpu import CpuTimer  # noqa: E402
+from ledger.peer import Peer  # noqa: E402
 
 PGBENCH_CLIENTS = (8, 16, 32)
 # name, workload, connections, baseline, minimum ratio (or minimum rate)
@@ -43,24 +41,22 @@ PACE, P99_MS_MAX = 0.7, 50
 GROWTH = [kind for kind in KINDS if kind[1] in ("bulk", "transfers", "reads")]
 # Shared buffers are sized for the final number of accounts.
 GROWN_BUFFERS_MB = 4096
-# Minimum ratio to pgbench on the shipped topology.
-SHIPPED_TARGETS = {"single transfers": 1.0, "bulk transfers": 3.0, "default mix": 0.7}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", metavar="part", help="shipped, rates, growth; all if none is named")
+    parser.add_argument("parts", nargs="*", metavar="part", help="rates, growth; all if none is named")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10, help="of each run")
     parser.add_argument("--accounts", type=int, default=100_000, help="while rates are measured")
     parser.add_argument("--sizes", default="100000,1000000", help="of growth")
-    parser.add_argument("--units", default="3,1,6", help="of shipped; the first is compared with the targets")
     parser.add_argument("--scale", type=int, default=20, help="pgbench's: 100,000 accounts each")
     parser.add_argument("--results", type=pathlib.Path, default=HERE.parent / "results")
     args = parser.parse_args()
-    parts = {"shipped": shipped, "rates": rates, "growth": growth}
+    parts = {"rates": rates, "growth": growth}
     if unknown := set(args.parts) - set(parts):
         parser.error(f"there is no part {', '.join(unknown)}")
+    contain()
     args.results.mkdir(exist_ok=True)
     results_file = args.results / "ledger.json"
     for name in args.parts or parts:
@@ -71,60 +67,6 @@ def main():
         for file, text in report.plots(results).items():
             (args.results / file).write_text(text)
     print(report.page(results))
-
-
-def shipped(args):
-    """Completed work on three data centers. pgbench runs before and after, while no platform competes for the CPUs."""
-    counts, by_units, spent, pgbench = [int(count) for count in args.units.split(",")], {}, {}, []
-    for count in counts:
-        with ShippedBank(count) as ours:
-            idle = ours.idle_cores() if count == counts[0] else idle
-            ours.seed(args.accounts)
-            runs = by_units[str(count)] = {name: [] for name in SHIPPED_TARGETS}
-            for _ in range(args.rounds):
-                for name, kind, connections in (("single transfers", "transfers", 510), ("bulk transfers", "bulk", 6)):
-                    stats = ours.transfers(kind, connections, args.seconds)
-                    runs[name].append(stats["credits_per_second"])
-                    spent.setdefault((count, name), []).append(stats.pop("cpu"))
-                    progress(f"  {count} units: {name} {stats}")
-                rate, each = ours.default_mix(args.seconds)
-                runs["default mix"].append(rate)
-                spent.setdefault((count, "default mix"), []).append(each)
-                progress(f"  {count} units: default mix {rate:.0f}/s {each}")
-            if count == counts[0]:
-                limits = behavior_at_limits(ours, *(statistics.median(runs[name]) for name in ("single transfers", "default mix")), args)
-        if count in (counts[0], counts[-1]):
-            with Peer(ours.settings, args.scale, standbys=2) as peer:
-                pgbench.append(tpcb(peer, args.seconds, spent))
-                progress(f"  pgbench {pgbench[-1]:.0f}/s")
-    runs = {"pgbench": pgbench, **by_units[str(counts[0])]}
-    median = {name: statistics.median(values) for name, values in runs.items()}
-    measurements = [measurement(name, median, "pgbench", minimum) for name, minimum in SHIPPED_TARGETS.items()]
-    cores = sum(idle.values())
-    measurements += [*limits["measurements"], bound("idle CPU", f"{cores:.2f} cores", "under 0.1", cores < 0.1)]
-    cpu = medians({name: spent[name if name == "pgbench" else (counts[0], name)] for name in runs})
-    return {"measurements": measurements, "medians": median, "runs": runs, "cpu": cpu, "settings": ours.settings, "by_units": by_units,
-            "idle_cores": idle, "limits": limits["details"]}
-
-
-def behavior_at_limits(ours, peak, mix_peak, args):
-    """Latency near the peak, a minute of overload, and the loss of a data center."""
-    paced = ours.transfers("transfers", 510, 2 * args.seconds, PACE * peak)
-    epochs, memory_before = ours.epochs(), ours.memory_mib()
-    overload = ours.transfers("transfers", 3000, 60, 2 * peak)
-    share, failovers = overload["credits_per_second"] / peak, ours.epochs() - epochs
-    progress(f"  paced {paced}\n  overload {overload}")
-    drill = ours.data_center_loss(mix_peak / 2)
-    return {"details": {"paced": paced, "overload": overload, "data_center_loss": drill}, "measurements": [
-        bound("at 70 % of the peak: p99 latency from request to credit", f"{paced['credit_p99_ms']:.0f} ms", "under 1 s", paced["credit_p99_ms"] < 1000),
-        bound("at twice the peak: completed work", f"{share:.0%}", "80 %", share > 0.8),
-        *(bound(f"at twice the peak: p50 and p99 latency of {kind} requests", "{p50_ms:.0f} and {p99_ms:.0f} ms".format(**overload[kind]), "", None)
-          for kind in ("served", "shed")),
-        bound("at twice the peak: failovers", failovers, "0", failovers == 0),
-        bound("at twice the peak: memory without PostgreSQL", f"{memory_before:.0f} to {overload['peak_memory_mib']:.0f} MiB", "", None),
-        bound("data-center loss: failed requests of other units, through surviving gateways", drill["failed"], "0", drill["failed"] == 0),
-        bound("data-center loss: violations", drill["violations"], "0", drill["violations"] == 0),
-    ]}
 
 
 def bound(name, value, target, met):
@@ -201,18 +143,6 @@ def growth(args):
             progress(f"  {size}")
             sizes.append(size)
     return {"sizes": sizes}
-
-
-def machine():
-    """Time, hardware and kernel of this run."""
-    cpu = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    now = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
-    return f"{now}, {os.cpu_count()} cores of {cpu.group(1) if cpu else 'unknown'}, {os.uname().sysname} {os.uname().release}"
-
-
-def progress(text):
-    """Prints progress to stderr."""
-    print(text, file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":
