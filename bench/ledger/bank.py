@@ -200,6 +200,8 @@ class ShippedBank(Bank):
                 peak_memory_mib = max(peak_memory_mib, sum(self.memory_mib().values()))
             stats = result(client)
             end = time.time()
+        if pace:
+            start = end - stats["seconds"]  # Without the time to connect.
         stats["unarchived_segments"] = [unarchived, self._unarchived()]
 
         self._drain()

@@ -13,11 +13,12 @@ use dujiang_drill::environment::{Credentials, Environment};
 use dujiang_drill::summary::{Latency, LatencyHistogram};
 use jiff::Timestamp;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::task::LocalSet;
+use tokio::task::{JoinSet, LocalSet};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use uuid::Uuid;
@@ -129,15 +130,18 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
     }
 
     let local = LocalSet::new();
+    let connections = local.run_until(connect_all(&targets, connections)).await?;
+
     let started_at = Instant::now();
     let clients: Vec<_> = (0..schedule.connections)
-        .zip(targets.iter().cycle())
-        .map(|(nth, target)| {
+        .zip(connections)
+        .map(|(nth, (target, http))| {
             // Stagger the connections evenly over one interval.
             let first = schedule.interval.unwrap_or_default() * nth / schedule.connections;
             local.spawn_local(client(
                 kind,
-                target.clone(),
+                target,
+                http,
                 started_at + first,
                 schedule,
                 Rc::clone(&counts),
@@ -200,14 +204,35 @@ fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dy
     args.urls.split(',').zip(ranges).map(target).collect()
 }
 
+/// Opens `count` connections, to the targets in turn. Handshakes during the run would count as the latency of other requests.
+async fn connect_all(targets: &[Target], count: u32) -> std::io::Result<Vec<(Target, Connection)>> {
+    let mut connecting = JoinSet::new();
+    for (_, target) in (0..count).zip(targets.iter().cloned().cycle()) {
+        connecting.spawn_local(async move {
+            let connection = Connection::connect(&target).await;
+            connection.map(|connection| (target, connection))
+        });
+    }
+
+    let mut connections = connecting
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<std::io::Result<Vec<_>>>()?;
+
+    // Handshakes finish in groups by target, and the order determines when each connection sends.
+    connections.shuffle(&mut StdRng::seed_from_u64(0));
+    Ok(connections)
+}
+
 async fn client(
     kind: Kind,
     target: Target,
+    mut http: Connection,
     first: Instant,
     schedule: Schedule,
     totals: Rc<RefCell<Stats>>,
 ) -> std::io::Result<()> {
-    let mut http = Connection::connect(&target).await?;
     // A fresh seed, because reused idempotency keys would only replay responses.
     let mut random = StdRng::seed_from_u64(Uuid::new_v4().as_u64_pair().0);
     let mut body = String::new();
