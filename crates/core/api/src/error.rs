@@ -77,7 +77,7 @@ error_codes! {
     /// The platform's error codes. A published code keeps its text and meaning.
     pub enum Code {
         RequestInvalid = "request.invalid", 400, "The request is not valid";
-        RequestIncomplete = "request.incomplete", 408, "The request was incomplete and was not executed";
+        RequestIncomplete = "request.incomplete", 408, "The request was incomplete; this attempt was not executed";
         RequestTooLarge = "request.too_large", 413, "The request is too large";
         RouteUnknown = "route.unknown", 404, "The path does not exist";
         RouteTimeout = "route.timeout", 504, "The route's timeout has expired; the request may have been executed";
@@ -85,9 +85,9 @@ error_codes! {
         RoutingKeyMissing = "routing.key_missing", 400, "The request has no routing key";
         RoutingKeyInvalid = "routing.key_invalid", 422, "The routing key is not valid";
         SlotUnowned = "routing.slot_unowned", 503, "No unit owns the routing key's slot";
-        UnitMoved = "unit.moved", 503, "The unit has moved; the request was not executed";
-        UnitUnavailable = "unit.unavailable", 503, "The unit is unavailable; the request was not executed";
-        Overloaded = "unit.overloaded", 503, "The server is overloaded; the request was not executed";
+        UnitMoved = "unit.moved", 503, "The unit has moved; this attempt was not executed";
+        UnitUnavailable = "unit.unavailable", 503, "The unit is unavailable; this attempt was not executed";
+        Overloaded = "unit.overloaded", 503, "The server is overloaded; this attempt was not executed";
         OutcomeUnknown = "outcome.unknown", 504, "The outcome is unknown; retry with the same Idempotency-Key";
         IdempotencyKeyMissing = "idempotency.key_missing", 400, "The request needs an Idempotency-Key";
         IdempotencyKeyReused = "idempotency.key_reused", 422, "The Idempotency-Key was used with another request";
@@ -97,7 +97,7 @@ error_codes! {
         TokenRequired = "token.required", 401, "An access token is required";
         TokenInvalid = "token.invalid", 401, "The access token is not valid";
         ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
-        RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; the request was not executed";
+        RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; this attempt was not executed";
         SessionRequired = "session.required", 401, "Sign in first";
         /// Also returned for a disabled user.
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,13 +13,14 @@ use dujiang_routing::{Destination, Target};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 
+use crate::boundary::is_internal_path;
 use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
 use crate::response_head::{Framing, ResponseHead};
-use crate::stats::InFlight;
+use crate::stats::{InFlight, Shard};
 use crate::upstream::{Connection, Exchange, ExchangeError, Upstream};
 
 pub(crate) enum AttemptResult {
@@ -46,7 +48,7 @@ impl RequestContext<'_> {
     pub(crate) async fn attempt(&mut self, outgoing: &mut UpstreamRequest<'_>) -> AttemptResult {
         let route = match self.route(outgoing.request) {
             Ok(route) => route,
-            Err(problem) if problem.is_not_executed() => {
+            Err(problem) if problem.is_not_executed() || outgoing.unknown => {
                 return AttemptResult::NotExecuted(problem);
             }
             Err(problem) => return AttemptResult::Response(problem_response(&problem)),
@@ -109,10 +111,9 @@ impl RequestContext<'_> {
                 .await;
         }
 
-        let mut in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
             None => {
-                self.via_instances(outgoing, route, compiled.application, &mut in_flight)
+                self.via_home(outgoing, route, compiled.application, &unit.shard)
                     .await
             }
             Some(gateway) => {
@@ -120,12 +121,49 @@ impl RequestContext<'_> {
                     outgoing,
                     route,
                     gateway,
-                    in_flight,
+                    Some(self.worker.in_flight(&unit.shard)),
                     "The unit's home cannot be reached.",
                 )
                 .await
             }
         }
+    }
+
+    /// Tries the local instances of a unit whose home is this host, unless it is overloaded (ADR 0107).
+    async fn via_home(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        application: usize,
+        shard: &Arc<Shard>,
+    ) -> AttemptResult {
+        let is_exempt = route.has_sidecars()
+            || outgoing.unknown
+            || is_internal_path(outgoing.request.parts.uri.path());
+        let permit = if is_exempt {
+            None
+        } else if let Some(permit) = shard.shedder.admit(Instant::now()) {
+            Some(permit)
+        } else {
+            if !outgoing.payload.is_replayable() {
+                self.client.linger(); // the client is still sending the request body
+            }
+            return AttemptResult::Response(problem_response(&problem::shed()));
+        };
+
+        let mut in_flight = Some(self.worker.in_flight(shard));
+        let result = self
+            .via_instances(outgoing, route, application, &mut in_flight)
+            .await;
+
+        // Refusals are fast, and would inflate the estimated capacity.
+        if let (Some(permit), AttemptResult::Response(response)) = (permit, &result)
+            && !is_refusal(response.status())
+        {
+            permit.complete(Instant::now());
+        }
+
+        result
     }
 
     /// Tries the local instances, and then those of other hosts.
@@ -449,6 +487,11 @@ impl RequestContext<'_> {
         *response.headers_mut() = headers;
         AttemptResult::Response(response)
     }
+}
+
+/// Whether a server may send this status without having looked up the request's idempotency key.
+pub(crate) fn is_refusal(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401 | 403 | 408 | 429 | 500..=503)
 }
 
 /// Whether a sidecar reports that its program has not responded.

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
-use http::Response;
+use http::{Response, StatusCode};
 
 use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
-use crate::forward::{AttemptResult, backoff};
+use crate::forward::{AttemptResult, backoff, is_refusal};
 use crate::limits::{KEYLESS_RETRIES_MAX, SIDECAR_HOLD_MAX, TOTAL_MAX};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
@@ -28,6 +28,18 @@ impl RequestContext<'_> {
         let failed_at = Instant::now();
         let response = loop {
             let problem = match outcome {
+                AttemptResult::Response(response)
+                    if outgoing.unknown && is_refusal(response.status()) =>
+                {
+                    // Only overload passes by itself. An ordinary program's 429 may be a quota.
+                    if response.status() != StatusCode::TOO_MANY_REQUESTS
+                        || self.route.as_ref().is_some_and(Route::has_sidecars)
+                    {
+                        break problem_response(&problem::unanswered());
+                    }
+
+                    problem::shed()
+                }
                 AttemptResult::Response(response) => break response,
                 AttemptResult::NotExecuted(problem) => problem,
                 AttemptResult::Unknown(reason) => {
@@ -92,11 +104,8 @@ fn busy_wait_max(route: &Route, problem: &Problem) -> Option<Duration> {
 
 /// Builds the final error response.
 fn give_up(outgoing: &UpstreamRequest<'_>, problem: &Problem) -> Response<ResponseBody> {
-    if outgoing.unknown && problem.is_not_executed() {
-        // The last attempt was not executed, but an earlier one may have been.
-        return problem_response(&problem::unknown(
-            "An attempt was sent but received no response.",
-        ));
+    if outgoing.unknown && problem.platform_code() != Some(Code::OutcomeUnknown) {
+        return problem_response(&problem::unanswered());
     }
     problem_response(problem)
 }

@@ -48,6 +48,7 @@ mod response_body;
 mod response_head;
 mod response_journal;
 mod sanitize;
+mod shedding;
 mod spool;
 mod stats;
 mod threads;

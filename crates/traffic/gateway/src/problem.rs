@@ -33,6 +33,19 @@ pub(crate) fn overloaded(detail: &str) -> Problem {
     retryable(Problem::new(Code::Overloaded, detail))
 }
 
+/// Not executed, and left to the client to retry.
+pub(crate) fn shed() -> Problem {
+    retryable(Problem::new(
+        Code::RateLimited,
+        "The unit is at its capacity. Retry with the same Idempotency-Key: an earlier attempt may have been executed.",
+    ))
+}
+
+/// Replaces the refusal of a retry, which says nothing about the attempt before it.
+pub(crate) fn unanswered() -> Problem {
+    unknown("An attempt was sent but received no response.")
+}
+
 /// The request may have been executed.
 pub(crate) fn unknown(detail: &str) -> Problem {
     Problem::new(Code::OutcomeUnknown, detail)

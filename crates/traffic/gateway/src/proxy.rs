@@ -200,7 +200,7 @@ impl RequestContext<'_> {
 
     async fn forward(&mut self, outgoing: &mut UpstreamRequest<'_>) -> Response<ResponseBody> {
         match self.attempt(outgoing).await {
-            AttemptResult::Response(response) => response,
+            AttemptResult::Response(response) if !outgoing.unknown => response,
             // Boxed to keep this large, rarely used future out of the fast path.
             failed => Box::pin(self.retry(outgoing, failed)).await,
         }

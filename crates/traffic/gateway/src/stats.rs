@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::counter::{Counter, micros};
 use crate::cutover::CutoverCounters;
+use crate::shedding::LoadShedder;
 
 /// Upper bounds of the latency buckets in seconds.
 pub(crate) const LATENCY_BOUNDS: [f64; 16] = [
@@ -69,6 +70,7 @@ pub(crate) struct Shard {
     pub(crate) hold_longest_us: Counter,
     pub(crate) retries: Counter,
     pub(crate) cutover: CutoverCounters,
+    pub(crate) shedder: LoadShedder,
 }
 
 impl Shard {

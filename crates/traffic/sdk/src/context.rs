@@ -1,14 +1,14 @@
 //! Request context: the unit and epoch that a request was routed under, and transactions in that unit.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract::{FromRequestParts, MatchedPath, Request};
 use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_api::import::AliasTarget;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
-use dujiang_api::{Code, Epoch, Problem, Slot, UnitId};
+use dujiang_api::{Code, Epoch, Slot, UnitId};
 use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
@@ -91,10 +91,10 @@ impl LayerState {
 }
 
 /// Middleware that requires the gateway's unit and epoch headers and a locally known unit. With `caller`, it
-/// also requires a valid bearer token. Only internal requests bypass load shedding.
+/// also requires a valid bearer token.
 pub(crate) async fn enter(
     state: &LayerState,
-    (caller, is_internal): (Option<CallerName>, bool),
+    caller: Option<CallerName>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Rejection> {
@@ -128,20 +128,6 @@ pub(crate) async fn enter(
         unit.wake.notify_one();
     }
 
-    let overloaded = || {
-        let detail = "the unit is at its capacity; retry later with the same key";
-        Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
-    };
-    let permit = if is_internal {
-        None
-    } else {
-        Some(
-            unit.admission
-                .admit(Instant::now())
-                .ok_or_else(overloaded)?,
-        )
-    };
-
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
@@ -156,13 +142,6 @@ pub(crate) async fn enter(
     }
 
     let mut response = traced(request, next, log).await;
-    // The application's own rejections are fast, and would inflate the estimated capacity.
-    if let Some(permit) =
-        permit.filter(|_| response.status() != http::StatusCode::TOO_MANY_REQUESTS)
-    {
-        permit.complete(Instant::now());
-    }
-
     if let Some(scope) = key_scope {
         response.headers_mut().insert(HEADER_KEY_SCOPE, scope);
     }

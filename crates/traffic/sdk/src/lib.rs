@@ -9,7 +9,6 @@
 //!
 //! Every response has one of four outcomes: committed, rejected, not executed (safe to retry) or unknown.
 
-mod admission;
 mod aliases;
 mod application;
 mod background;

@@ -319,11 +319,10 @@ async fn unit_middleware(
         &layer.permits
     };
 
-    let serve =
-        async |request| match enter(&layer.state, (caller, is_internal), request, next).await {
-            Ok(response) => response,
-            Err(rejection) => rejection.into_response(),
-        };
+    let serve = async |request| match enter(&layer.state, caller, request, next).await {
+        Ok(response) => response,
+        Err(rejection) => rejection.into_response(),
+    };
     instrumented(&layer.state.metrics, request, async |request| {
         bounded(permits, request, serve).await
     })

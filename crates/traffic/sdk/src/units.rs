@@ -15,7 +15,6 @@ use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
 use tokio::sync::{Notify, watch};
 
-use crate::admission::Admission;
 use crate::bearer::Verifier;
 use crate::pool::Pool;
 
@@ -34,7 +33,6 @@ pub struct Unit {
     pub(crate) needs_refresh: AtomicBool,
     /// The destination slots for which this instance's relay has a full backlog.
     pub(crate) congested: Mutex<Vec<RangeInclusive<u16>>>,
-    pub(crate) admission: Admission,
 }
 
 impl Unit {
@@ -53,7 +51,6 @@ impl Unit {
             slots_sql,
             needs_refresh: AtomicBool::new(false),
             congested: Mutex::default(),
-            admission: Admission::default(),
         }
     }
 

@@ -10,6 +10,7 @@ mod hostile_clients;
 mod http;
 mod mtls;
 mod nginx;
+mod overload;
 mod retry;
 mod routing;
 mod support;

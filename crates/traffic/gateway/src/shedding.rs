@@ -2,7 +2,7 @@
 //!
 //! By Little's law, a unit responds within [`LATENCY_TARGET`] if it has no more requests in flight than it completes in that time.
 //! A burst, such as the requests that were held during a move, drains by itself and is not limited. Neither is a unit that
-//! completes nothing, whose requests the gateways retry.
+//! completes nothing, whose requests are held and retried.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -18,9 +18,9 @@ const WINDOWS_MAX: u32 = 8;
 /// Enough to fill batches, and for a few slow requests not to look like a queue.
 const LIMIT_MIN: u64 = 64;
 
-/// The admission state of one unit.
+/// One thread's concurrency limit for one unit.
 #[derive(Debug, Default)]
-pub(crate) struct Admission(Arc<Mutex<State>>);
+pub(crate) struct LoadShedder(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -46,7 +46,7 @@ pub(crate) struct Permit {
     admitted: Instant,
 }
 
-impl Admission {
+impl LoadShedder {
     /// Returns `None` if the request must be rejected.
     pub(crate) fn admit(&self, now: Instant) -> Option<Permit> {
         let state = &mut *lock(&self.0);
@@ -116,7 +116,7 @@ mod tests {
 
     /// Runs phases of (seconds, arrivals, completions), both per 10 ms. Returns each phase's rejections and final queue length.
     fn simulate(phases: &[(u32, usize, usize)]) -> Vec<(usize, usize)> {
-        let admission = Admission::default();
+        let shedder = LoadShedder::default();
         let mut now = Instant::now();
         let mut queue = VecDeque::new();
         let run = |&(seconds, arrivals, completions): &(u32, usize, usize)| {
@@ -124,7 +124,7 @@ mod tests {
             for _ in 0..seconds * 100 {
                 now += Duration::from_millis(10);
                 let before = queue.len();
-                queue.extend((0..arrivals).filter_map(|_| admission.admit(now)));
+                queue.extend((0..arrivals).filter_map(|_| shedder.admit(now)));
                 rejected += before + arrivals - queue.len();
                 queue
                     .drain(..completions.min(queue.len()))
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn limits_a_queue_that_drains_in_large_batches() {
-        let admission = Admission::default();
+        let shedder = LoadShedder::default();
         let mut now = Instant::now();
         let mut queue = Vec::<Permit>::new();
         let mut rejected = 0;
@@ -159,7 +159,7 @@ mod tests {
                 queue.drain(..).for_each(|permit| permit.complete(now));
             }
             let before = queue.len();
-            queue.extend((before..1_000).filter_map(|_| admission.admit(now)));
+            queue.extend((before..1_000).filter_map(|_| shedder.admit(now)));
             rejected += 1_000 - queue.len();
         }
 
