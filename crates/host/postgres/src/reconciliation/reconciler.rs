@@ -16,7 +16,7 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use crate::error::PostgresError;
 use crate::sql::{field, identifier, literal};
 
-/// Facts begin this long before the restored time, to allow for running transactions and for clock skew between hosts.
+/// Facts begin this long before the restored time, to allow for running transactions. A peer's clock skew is added.
 const OVERLAP: SignedDuration = SignedDuration::from_mins(1);
 /// Bounds the agent's memory. A longer body is cut off, and then fails as invalid JSON.
 const BODY_CHARS_MAX: usize = 4 << 20;
@@ -171,6 +171,10 @@ impl Reconciler<'_> {
             .filter(|other| other.role == PeerRole::Live)
             .flat_map(|other| other.slots.iter().copied())
             .collect();
+        let skew = match peer {
+            Some(_) => self.clock_skew(session).await?,
+            None => SignedDuration::ZERO,
+        };
         let own_slots = peer.map_or(&reconciliation.slots, |peer| &peer.slots);
         let request = Request {
             application: name_of(self.role),
@@ -180,7 +184,7 @@ impl Reconciler<'_> {
             to: reconciliation.to,
             since: reconciliation
                 .to
-                .checked_sub(OVERLAP)
+                .checked_sub(OVERLAP + skew)
                 .unwrap_or(Timestamp::UNIX_EPOCH),
             slots: multirange(&reconciliation.slots),
             live_slots: multirange(&live_slots),
@@ -201,6 +205,13 @@ impl Reconciler<'_> {
             literal(&request)
         );
         run(session, "configure the session", &sql).await.map(drop)
+    }
+
+    /// How far a peer's clock is behind that of the copy's host, at most. It has dated later effects that much earlier.
+    async fn clock_skew(&self, session: &Client) -> Result<SignedDuration, PostgresError> {
+        let peer = read_clock(session).await?;
+        let own = read_clock(self.copy).await?;
+        Ok(own.duration_since(peer).max(SignedDuration::ZERO))
     }
 
     async fn stream_export(&self, peer: &Peer, session: &Client) -> Result<(), PostgresError> {
@@ -274,6 +285,14 @@ impl Reconciler<'_> {
 
         report
     }
+}
+
+async fn read_clock(session: &Client) -> Result<Timestamp, PostgresError> {
+    let sql = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1e6)::bigint";
+    let rows = run(session, "read the clock", sql).await?;
+    rows.first()
+        .and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok())
+        .ok_or_else(|| PostgresError::State("the server returned no time".to_owned()))
 }
 
 async fn run(

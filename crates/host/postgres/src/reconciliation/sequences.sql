@@ -3,7 +3,7 @@ DO $$
 DECLARE
     request CONSTANT jsonb := current_setting('dujiang.restore');
     -- The margin grows with time, so a second restore to the same time also skips what was issued after the first.
-    elapsed_s CONSTANT numeric := greatest(extract(epoch FROM clock_timestamp() - (request ->> 'since')::timestamptz), 0);
+    elapsed_s CONSTANT numeric := extract(epoch FROM clock_timestamp() - (request ->> 'since')::timestamptz);
     -- A sequence is assumed to issue at most a million values a second, and to last for at least 116 days.
     rate_max CONSTANT numeric := 1e6;
     lifetime_min_s CONSTANT numeric := 1e7;
@@ -16,6 +16,10 @@ DECLARE
 BEGIN
     IF request ->> 'purpose' <> 'in-place' THEN
         RETURN;
+    END IF;
+
+    IF elapsed_s < 0 THEN
+        RAISE EXCEPTION 'the clock of this host is behind the restored time, so identifiers could repeat; set it, and restore again';
     END IF;
 
     FOR definition IN

@@ -4,7 +4,7 @@ use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
 use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use tokio_postgres::Client;
 
 use crate::support::{Node, set, temp_dir};
@@ -152,6 +152,13 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     assert_eq!(report.exhausted_sequences, ["public.narrow"]);
     let skipped = "SELECT (nextval('descending') < -1000000)::text";
     assert_eq!(text(&client, skipped).await, "true");
+
+    let ahead = Reconciliation {
+        to: plan.to + SignedDuration::from_hours(1),
+        ..plan.clone()
+    };
+    let error = replica.reconcile(&ahead, &none).await.unwrap_err().chain();
+    assert!(error.contains("the clock of this host"), "{error}");
 
     plan.purpose = Purpose::Clone;
     replica.reconcile(&plan, &none).await.unwrap();
