@@ -47,5 +47,7 @@ dujiang_api::error_codes! {
         RateUnknown = "rate.unknown", 422, "Rate not available";
         /// The operation is not allowed for that business day.
         DayRejected = "day.rejected", 409, "Invalid business day";
+        /// A restore may have lost postings of the unit. The request can be retried once that gap is closed.
+        GapOpen = "restore.gap_open", 503, "Unit awaits reconciliation";
     }
 }

@@ -11,6 +11,11 @@ CREATE TABLE product_versions (
 CREATE TRIGGER product_versions_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON product_versions
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('add a version');
 
+-- The place of a version among those of its product, from 1. It differs from its number after a restore has skipped some.
+CREATE FUNCTION version_position(of_code text, of_version integer) RETURNS integer LANGUAGE sql STABLE STRICT AS $$
+    SELECT count(*)::integer + 1 FROM public.product_versions WHERE code = of_code AND version < of_version
+$$;
+
 CREATE TABLE product_launches (
     code text COLLATE "C" NOT NULL,
     -- Sequence number within the product.

@@ -47,6 +47,8 @@ CREATE TABLE officer_orders (
     id uuid PRIMARY KEY,
     member text COLLATE "C" NOT NULL,
     maker text COLLATE "C" NOT NULL,
+    -- The maker's key, under which the task is executed.
+    idempotency_key text COLLATE "C" NOT NULL,
     task jsonb NOT NULL,
     -- The limit category, if the task has an amount.
     business text COLLATE "C",

@@ -10,6 +10,8 @@ CREATE TABLE restores (
     restored_to timestamptz NOT NULL,
     -- Whether the replaced database was read.
     is_complete boolean NOT NULL,
+    -- The number of the next record of the business journal, if records were lost.
+    journal_resumes_at bigint,
     -- The number of replayed postings by kind.
     replayed jsonb NOT NULL DEFAULT '{}'
 );
@@ -31,7 +33,8 @@ CREATE TABLE discrepancies (
     -- unreconciled: a replayed posting whose account could not take its entry, which is on that internal account instead.
     -- cash: a discarded posting that moved cash. Nothing is booked.
     -- gap: the replaced database was lost, so tills and the clearing statement may show more. It has no account or amount.
-    kind text COLLATE "C" NOT NULL CHECK (kind IN ('unreconciled', 'cash', 'gap')),
+    -- mismatch: a gap of unknown origin. The units disagree about transfers from long before the restored time.
+    kind text COLLATE "C" NOT NULL CHECK (kind IN ('unreconciled', 'cash', 'gap', 'mismatch')),
     -- The restore may have discarded the account.
     account text COLLATE "C",
     -- Positive if it is owed to the customer.
@@ -49,7 +52,7 @@ CREATE TABLE discrepancies (
     correction uuid UNIQUE,
     resolved_by text COLLATE "C",
     resolved_at timestamptz,
-    CHECK (num_nulls(account, amount_minor, currency, gl, posting) = CASE kind WHEN 'gap' THEN 5 ELSE 0 END)
+    CHECK (num_nulls(account, amount_minor, currency, gl, posting) = CASE WHEN kind IN ('gap', 'mismatch') THEN 5 ELSE 0 END)
 );
 CREATE INDEX discrepancies_open ON discrepancies (discrepancy) WHERE resolution IS NULL;
 CREATE TRIGGER discrepancies_resolve_once BEFORE UPDATE ON discrepancies
@@ -61,10 +64,15 @@ CREATE FUNCTION open_discrepancies() RETURNS bigint LANGUAGE sql STABLE AS $$
     SELECT count(*) FROM public.discrepancies WHERE resolution IS NULL
 $$;
 
--- A discrepancy follows its account. The lists of discarded records stay in the old unit.
+-- Whether any account may lack postings. The server then suspends the unit's writes.
+CREATE FUNCTION has_open_gap() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM public.discrepancies WHERE resolution IS NULL AND account IS NULL)
+$$;
+
+-- A discrepancy follows its account, and a gap concerns both units. The lists of discarded records stay in the old unit.
 CREATE FUNCTION split_discrepancies() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    DELETE FROM discrepancies WHERE coalesce(account_slot(account) <@ NEW.lost, NEW.inherited_through IS NOT NULL);
+    DELETE FROM discrepancies WHERE account IS NOT NULL AND coalesce(account_slot(account) <@ NEW.lost, NEW.inherited_through IS NOT NULL);
     IF NEW.inherited_through IS NOT NULL THEN
         TRUNCATE discarded_records;
     END IF;
@@ -73,7 +81,7 @@ END
 $$;
 CREATE TRIGGER splits_move_discrepancies AFTER INSERT ON splits FOR EACH ROW EXECUTE FUNCTION split_discrepancies();
 
--- The number that follows the last block of an account, or the last relation of a customer. After a restore, numbers continue
+-- The number that follows the last block, relation, document, version or revision of an object. After a restore, numbers continue
 -- from its time in seconds, so that a request with a discarded number cannot lift another block or end another relation.
 CREATE FUNCTION next_number(last integer) RETURNS integer LANGUAGE sql STABLE AS $$
     SELECT greatest(last, extract(epoch FROM max(at) - '2025-01-01Z')::integer, 0) + 1 FROM public.restores
@@ -153,7 +161,7 @@ BEGIN
 
     IF chosen = 'book' THEN
         draft.account := coalesce(to_account, item.account);
-        obstacle := CASE item.kind WHEN 'gap' THEN 'money.amount_invalid' ELSE entry_obstacle(draft.account, item.amount_minor, item.currency) END;
+        obstacle := CASE WHEN item.account IS NULL THEN 'money.amount_invalid' ELSE entry_obstacle(draft.account, item.amount_minor, item.currency) END;
         IF obstacle IS NOT NULL THEN
             RETURN obstacle;
         END IF;
@@ -228,6 +236,13 @@ CREATE FUNCTION export_shared_data(since timestamptz, slots int4multirange)
     ) AS claim WHERE NOT isempty(slots) AND customer_slot(digest) <@ slots
 $$;
 
+-- Counts what is older than a time.
+CREATE FUNCTION history_before(since timestamptz, slots int4multirange) RETURNS TABLE (relation text, count bigint) LANGUAGE sql STABLE AS $$
+    SELECT 'postings', count(*) FROM postings WHERE created_at < since AND account_slot(account) <@ slots
+    UNION ALL SELECT 'holds', count(*) FROM holds WHERE created_at < since AND account_slot(account) <@ slots
+    UNION ALL SELECT 'journal', count(*) FROM journal WHERE at < since
+$$;
+
 -- From the replaced database: what it has written since the restored time.
 CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
@@ -254,6 +269,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     WHERE outcome ->> 'outcome' = 'external' AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = recent.posting)
     UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
     UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
+    UNION ALL SELECT 'order', id::text, to_jsonb(officer_orders) FROM officer_orders JOIN recent USING (idempotency_key)
     UNION ALL SELECT 'payment_outcomes', NULL, to_jsonb(payment_outcomes) FROM payment_outcomes WHERE received_at >= since
     UNION ALL SELECT 'payment_claims', NULL, to_jsonb(payment_claims) FROM payment_claims WHERE created_at >= since
     UNION ALL SELECT 'recall', posting::text, to_jsonb(recalls) FROM recalls WHERE created_at >= since AND state <> 'rejected'
@@ -263,8 +279,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     UNION ALL SELECT 'payment_file', account || '/' || message_id, to_jsonb(payment_files) FROM payment_files WHERE received_at >= since
     UNION ALL SELECT 'closed_day', day::text, to_jsonb(closed_days) FROM closed_days WHERE closed_at >= since
     UNION ALL SELECT 'action', number::text, to_jsonb(journal) FROM journal WHERE number >= (SELECT min(number) FROM journal WHERE at >= since)
-    UNION ALL SELECT 'block', account, to_jsonb(account_blocks) FROM account_blocks WHERE placed_at >= since AND lifted_at IS NULL
-        AND NOT EXISTS (SELECT FROM discrepancies WHERE account = account_blocks.account AND block = account_blocks.block)
+    UNION ALL SELECT 'history', NULL, jsonb_object_agg(relation, count) || jsonb_build_object('since', since) FROM history_before(since, slots)
     UNION ALL SELECT 'restores', NULL, to_jsonb(restores) FROM restores WHERE at >= since
     UNION ALL SELECT 'discarded_records', NULL, to_jsonb(discarded_records) FROM discarded_records JOIN restores USING (restore) WHERE at >= since
     UNION ALL SELECT 'discrepancy', discrepancy::text, to_jsonb(discrepancies) FROM discrepancies
@@ -278,21 +293,22 @@ DECLARE
     own_slots CONSTANT int4multirange := request ->> 'own_slots';
 BEGIN
     IF request ->> 'stage' = 'check' THEN
-        RETURN QUERY SELECT * FROM export_check_facts(request);
+        RETURN QUERY SELECT * FROM transit_sums(request, true);
         RETURN;
     END IF;
 
     IF request ->> 'role' IN ('live', 'restored') THEN
         RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);
         RETURN QUERY SELECT * FROM export_shared_data(since, slots);
+        RETURN QUERY SELECT * FROM transit_sums(request, false);
     ELSE
         IF own_slots = slots THEN
             RETURN QUERY SELECT * FROM export_replaced(since, slots);
+            RETURN QUERY SELECT * FROM export_restrictions(since);
         END IF;
-        -- Its broadcasts reach the units that are not restored.
-        IF request ->> 'live_slots' <> '{}' THEN
-            RETURN QUERY SELECT * FROM export_shared_data(since, '{}');
-        END IF;
+        -- Its broadcasts reach the units that are not restored. Staff never returns to its former authority.
+        RETURN QUERY SELECT * FROM export_shared_data(since, '{}') AS shared
+        WHERE request ->> 'live_slots' <> '{}' OR shared.kind IN ('members', 'officers', 'officer_limits');
     END IF;
 
     -- A product version has no effect before its launch. Keeping it keeps its number from being issued again.
@@ -322,6 +338,15 @@ DECLARE
 BEGIN
     IF EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
         RAISE EXCEPTION 'the cleanup of a split has not finished';
+    END IF;
+
+    -- Facts are selected by time. That has missed some if a clock was set back, or was behind on a host that took over.
+    SELECT relation INTO changed
+    FROM (SELECT body FROM restore_facts WHERE kind = 'history' OFFSET 0) AS replaced,
+        history_before((body ->> 'since')::timestamptz, (request ->> 'slots')::int4multirange)
+    WHERE count < (body ->> relation)::bigint;
+    IF FOUND THEN
+        RAISE EXCEPTION 'discarded rows of % are dated before the restored time, so a clock was wrong; restore to an earlier time', changed;
     END IF;
 
     -- Both systems would serve the accounts, or neither.
@@ -643,8 +668,13 @@ BEGIN
     INSERT INTO journal SELECT kept.* FROM discarded_records AS discarded, jsonb_populate_record(NULL::journal, record - 'event') AS kept
     WHERE restore = operation AND discarded.kind = 'action' AND EXISTS (
         SELECT FROM discarded_records LEFT JOIN (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS head ON true
-        WHERE restore = operation AND kind = 'action' AND key = (coalesce(head.number, 0) + 1)::text
-            AND (head.number IS NULL OR record -> 'previous' = to_jsonb(head.digest)));
+        WHERE restore = operation AND kind = 'action' AND coalesce(record -> 'previous' = to_jsonb(head.digest), key = '1'));
+
+    -- Otherwise it skips to a number that counts tens of microseconds. Appends are serialized, and each takes longer.
+    UPDATE restores SET journal_resumes_at = extract(epoch FROM at - '2025-01-01Z') * 1e5
+    WHERE restore = operation AND (NOT is_complete OR EXISTS (
+        SELECT record -> 'digest' FROM discarded_records WHERE restore = operation AND kind = 'action'
+        EXCEPT SELECT to_jsonb(digest) FROM journal WHERE event IS NULL));
 
     -- The keys of postings and holds never expire, and neither do their tombstones.
     INSERT INTO dujiang_idempotency (key, request_hash, status, body, created_at)
@@ -679,19 +709,11 @@ BEGIN
     WHERE fact.kind = 'discrepancy' AND NOT EXISTS (SELECT FROM postings WHERE posting = discrepancy)
     ON CONFLICT DO NOTHING;
 
-    -- Blocks stay in force: they may answer the very incident that is being undone.
-    INSERT INTO account_blocks SELECT placed.* FROM restore_facts, jsonb_populate_record(NULL::account_blocks, body) AS placed
-    WHERE kind = 'block' AND EXISTS (SELECT FROM accounts WHERE account = key)
-    ON CONFLICT DO NOTHING;
-
     FOR owed IN
         SELECT discrepancies.* FROM discrepancies JOIN accounts USING (account, currency)
         WHERE restore = operation AND amount_minor < 0 AND state <> 'closed'
     LOOP
-        INSERT INTO account_blocks (account, block, scope, reason, note, amount_minor, from_day)
-        SELECT owed.account, next_number(max(block)), 'debits', 'bank', 'discrepancy ' || owed.discrepancy, -owed.amount_minor, booking_day()
-        FROM account_blocks WHERE account = owed.account
-        RETURNING block INTO owed.block;
+        owed.block := block_debits(owed.account, 'discrepancy ' || owed.discrepancy, -owed.amount_minor);
         UPDATE discrepancies SET block = owed.block WHERE discrepancy = owed.discrepancy;
     END LOOP;
 END
@@ -719,10 +741,14 @@ BEGIN
         PERFORM run_replays(operation, slots);
         PERFORM resume_deliveries();
         PERFORM record_discarded(operation);
+        PERFORM keep_restrictions(operation);
         PERFORM raise_discrepancies(operation);
 
-        -- A pending order may have been executed since.
-        UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
+        -- The ID derives from the differences, so those that officers have dismissed are not raised again.
+        INSERT INTO discrepancies (discrepancy, restore, kind)
+        SELECT md5(string_agg(difference, ' ' ORDER BY difference))::uuid, operation, 'mismatch'
+        FROM transit_differences(request, false) AS difference HAVING count(*) > 0
+        ON CONFLICT DO NOTHING;
 
         IF request ->> 'purpose' = 'clone' THEN
             PERFORM return_pending_payments(operation);

@@ -3,6 +3,9 @@
 -- A transfer or a recall is booked by its receiver, and then settled by its sender. Both compute the same fingerprint for it. Over
 -- all units, the fingerprints of what was received minus those of what was settled must therefore be the sum of some that are
 -- still pending. Units exchange these sums by bucket, and each bucket has few pending messages.
+--
+-- A difference since the day before the restored time fails the restore. An older one becomes a discrepancy that suspends the unit,
+-- because what a forced failover lost long ago must not prevent every later restore.
 
 -- The member that resolves an account's discrepancies. The centre does if the account is unknown.
 CREATE FUNCTION responsible_member(of_account text) RETURNS text LANGUAGE sql STABLE AS $$
@@ -14,48 +17,53 @@ $$;
 
 -- The unit's side of transfers and recalls. `sign` is 1 for one that it received, -1 if it settled it, and 0 while it is pending.
 CREATE FUNCTION transit_legs(own_slots int4multirange)
-    RETURNS TABLE (transfer uuid, is_recall boolean, sign integer, amount_minor bigint, currency text, created_at timestamptz)
+    RETURNS TABLE (transfer uuid, is_recall boolean, sign integer, amount_minor bigint, currency text, parties text, created_at timestamptz)
     LANGUAGE sql STABLE AS $$
     -- After a split, both units can have a copy of a posting.
-    WITH own AS MATERIALIZED (
-        SELECT posting, kind, state, peer_posting, reverses, amount_minor, currency, created_at, first_entry, last_entry FROM postings
+    WITH own AS NOT MATERIALIZED (
+        SELECT posting, kind, state, peer_posting, reverses, amount_minor, currency, created_at, first_entry, last_entry,
+            CASE kind WHEN 'transfer_in' THEN (details ->> 'debtor_account') || account ELSE account || to_account END AS parties
+        FROM postings
         WHERE kind IN ('transfer_out', 'transfer_in', 'reversal')
             AND coalesce(account_slot(account) <@ own_slots, first_entry > (SELECT inherited_through()))
     )
     SELECT coalesce(peer_posting, posting), false, CASE WHEN kind = 'transfer_in' THEN 1 WHEN state = 'in_transit' THEN 0 ELSE -1 END,
-        amount_minor, currency, created_at
+        amount_minor, currency, parties, created_at
     FROM own WHERE kind <> 'reversal' AND NOT EXISTS (SELECT FROM postings WHERE reverses = own.posting AND kind = 'transit_return')
     UNION ALL
     SELECT coalesce((SELECT peer_posting FROM postings WHERE posting = own.reverses), reverses), true, sign(leg.amount_minor)::integer,
-        abs(leg.amount_minor), leg.currency, created_at
+        abs(leg.amount_minor), leg.currency, NULL, created_at
     FROM own, entries_between(first_entry, last_entry) AS leg WHERE kind = 'reversal' AND leg.posting = own.posting AND account = 'in_transit'
     UNION ALL
-    SELECT posting, true, 0, amount_minor, currency, recalls.created_at FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending'
+    SELECT posting, true, 0, amount_minor, currency, NULL, recalls.created_at FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending'
 $$;
 
--- The unit's sums. They begin a day before the restored time: a mismatch that a forced failover left long ago must not prevent
--- every later restore.
-CREATE FUNCTION export_check_facts(request jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE
+-- The unit's sums of recent transfers, or of the older ones.
+CREATE FUNCTION transit_sums(request jsonb, of_recent boolean) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE
     SET jit = off SET work_mem = '64MB' AS $$
 #variable_conflict use_column
 DECLARE
-    since CONSTANT timestamptz := (request ->> 'since')::timestamptz - interval '24 hours';
+    since CONSTANT timestamptz := (request ->> 'to')::timestamptz - interval '24 hours';
     -- RFC 9562: a UUID of version 7 begins with 48 bits of Unix milliseconds. Unlike their clocks, both sides agree on it.
     first_id CONSTANT uuid := rpad(lpad(to_hex(greatest(extract(epoch FROM since) * 1000, 0)::bigint), 12, '0'), 32, '0');
     buckets CONSTANT integer := 16384;
 BEGIN
-    -- A leg whose ID does not tell its time has a bucket of its own.
-    RETURN QUERY SELECT 'sum', bucket, jsonb_build_object('total', sum(sign * fingerprint), 'is_recent', bool_or(is_timed OR created_at >= since),
+    -- A leg whose ID does not tell its time has a bucket of its own. It is a recall, or its sender knows only a legacy number.
+    RETURN QUERY SELECT 'sum', bucket, jsonb_build_object('total', sum(sign * fingerprint), 'is_recent', bool_or(CASE WHEN is_timed THEN of_recent ELSE created_at >= since END),
         'pending', coalesce(array_agg(fingerprint) FILTER (WHERE sign = 0), '{}'))
     FROM (
-        SELECT sign, created_at, is_timed, hashtextextended(concat_ws(' ', transfer, amount_minor, currency) COLLATE "C", 0) >> 1 AS fingerprint,
+        SELECT sign, created_at, is_timed,
+            hashtextextended(concat_ws(' ', transfer, amount_minor, currency, CASE WHEN is_timed THEN parties END) COLLATE "C", 0) >> 1 AS fingerprint,
             CASE WHEN is_timed THEN 'transfers in bucket ' || (uuid_hash(transfer) & (buckets - 1))
                 WHEN is_recall THEN 'recall of ' || transfer ELSE 'transfer ' || transfer END AS bucket
         FROM transit_legs((request ->> 'own_slots')::int4multirange),
             LATERAL (SELECT NOT is_recall AND get_byte(uuid_send(transfer), 6) >> 4 = 7 AS is_timed) AS version
-        WHERE NOT is_timed OR transfer >= first_id
+        WHERE NOT is_timed OR (transfer >= first_id) = of_recent
     ) AS legs GROUP BY bucket;
 
+    IF NOT of_recent THEN
+        RETURN;
+    END IF;
     RETURN QUERY SELECT 'sum', 'unreconciled ' || currency, jsonb_build_object('total', sum(amount_minor), 'is_recent', true) FROM (
         SELECT currency, amount_minor FROM entries WHERE account = 'unreconciled' AND entry > (SELECT inherited_through())
         UNION ALL
@@ -74,17 +82,30 @@ CREATE FUNCTION is_subset_sum(total numeric, terms bigint[]) RETURNS boolean LAN
     SELECT EXISTS (SELECT FROM choices WHERE rest = 0)
 $$;
 
--- Returns one row for each violation. The platform's temporary table `restore_facts` has the sums of all other units.
+-- The buckets whose two sides differ. The platform's temporary table `restore_facts` has the sums of all other units.
+CREATE FUNCTION transit_differences(request jsonb, of_recent boolean) RETURNS SETOF text LANGUAGE plpgsql STABLE
+    SET jit = off SET work_mem = '64MB' AS $$
+BEGIN
+    RETURN QUERY SELECT key || ': the fingerprints differ by ' || total FROM (
+        SELECT key, sum((body -> 'total')::numeric) AS total, jsonb_agg(body -> 'pending') FILTER (WHERE body -> 'pending' <> '[]') AS pending
+        FROM (SELECT key, body FROM restore_facts WHERE kind = 'sum' UNION ALL SELECT key, body FROM transit_sums(request, of_recent)) AS sums
+        GROUP BY key HAVING sum((body -> 'total')::numeric) <> 0 AND bool_or((body -> 'is_recent')::boolean) = of_recent OFFSET 0
+    ) AS unsettled
+    WHERE NOT is_subset_sum(total, ARRAY(SELECT jsonb_path_query(pending, '$[*][*]')::bigint));
+END
+$$;
+
+-- Returns one row for each violation.
 CREATE FUNCTION check_restore(request jsonb) RETURNS SETOF text LANGUAGE plpgsql STABLE SET jit = off SET work_mem = '64MB' AS $$
 DECLARE
     slots CONSTANT int4multirange := request ->> 'slots';
 BEGIN
-    RETURN QUERY SELECT key || ': the two sides differ' FROM (
-        SELECT key, sum((body -> 'total')::numeric) AS total, jsonb_agg(body -> 'pending') FILTER (WHERE body -> 'pending' <> '[]') AS pending
-        FROM (SELECT key, body FROM restore_facts WHERE kind = 'sum' UNION ALL SELECT key, body FROM export_check_facts(request)) AS sums
-        GROUP BY key HAVING sum((body -> 'total')::numeric) <> 0 AND bool_or((body -> 'is_recent')::boolean) OFFSET 0
-    ) AS unsettled
-    WHERE NOT is_subset_sum(total, ARRAY(SELECT jsonb_path_query(pending, '$[*][*]')::bigint));
+    RETURN QUERY SELECT * FROM transit_differences(request, true);
+
+    RETURN QUERY SELECT format('posting %s has an entry on another account than its own', postings.posting)
+    FROM postings, entries_between(first_entry, last_entry) AS leg
+    WHERE details ->> 'replayed_by' = request ->> 'operation' AND leg.posting = postings.posting
+        AND leg.balance_after IS NOT NULL AND leg.account <> postings.account;
 
     RETURN QUERY SELECT id || CASE WHEN queued.id IS NULL THEN ' is in transit, but not queued' ELSE ' is queued, but not in transit' END
     FROM (

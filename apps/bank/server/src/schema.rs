@@ -60,6 +60,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         version: 11,
         sql: include_str!("../migrations/011_restore_check.sql"),
     },
+    Migration {
+        component: "bank",
+        version: 12,
+        sql: include_str!("../migrations/012_restore_restrictions.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

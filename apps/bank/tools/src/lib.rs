@@ -3,6 +3,7 @@
 pub mod audit;
 mod counterparty;
 pub mod end_of_day;
+pub mod gaps;
 pub mod hooks;
 pub mod load;
 pub mod losses;

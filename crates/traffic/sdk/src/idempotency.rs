@@ -396,7 +396,9 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
 
     if rows.get(3).is_some_and(|rows| !rows.is_empty()) {
         tx.rollback().await;
-        return Err(Failure::Rejected(RequestKey::reused()));
+        // A restore can keep the effect of this very request, and lose its response.
+        let detail = "a request with this key has taken effect; check the current state before using a new key";
+        return Err(Failure::rejected(Code::IdempotencyKeyReused, detail));
     }
 
     let start = Instant::now();

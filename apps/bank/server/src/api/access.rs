@@ -20,6 +20,7 @@ use jiff::civil::Date;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
+use super::gaps::{self, BookedPayments, GapState, ORIGINAL_POSTING};
 use super::state::ApiState;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
@@ -48,6 +49,8 @@ pub(super) struct Access {
     routing: Routing,
     principal: Principal,
     uri: Uri,
+    /// The ID of the lost payment that the request enters again.
+    original_posting: Option<Uuid>,
 }
 
 /// The result of one instruction of a bulk request.
@@ -73,6 +76,8 @@ impl FromRequestParts<Arc<ApiState>> for Access {
             .get::<MatchedPath>()
             .map_or("", MatchedPath::as_str);
         let scope = Scope::of_endpoint(parts.method.as_str(), route);
+        let is_suspended =
+            scope.is_some_and(|scope| gaps::is_suspended(&parts.method, route, scope));
         let (Some(scope), Some(Authenticated { claims, context })) =
             (scope, parts.extensions.remove())
         else {
@@ -82,6 +87,20 @@ impl FromRequestParts<Arc<ApiState>> for Access {
         let principal = Principal::new(claims)?;
         principal.require(scope)?;
 
+        let is_in_gap = is_suspended && state.gaps.state(&context).await? == GapState::Open;
+        if is_in_gap && principal.require(Scope::Gaps).is_err() {
+            return Err(gaps::suspension().into());
+        }
+
+        let original_posting = parts
+            .headers
+            .get(ORIGINAL_POSTING)
+            .map(gaps::original_posting)
+            .transpose()?;
+        if original_posting.is_some() {
+            principal.require(Scope::Gaps)?;
+        }
+
         let routing = Routing::new(context.clone());
         Ok(Self {
             state: Arc::clone(state),
@@ -89,6 +108,7 @@ impl FromRequestParts<Arc<ApiState>> for Access {
             routing,
             principal,
             uri: parts.uri.clone(),
+            original_posting,
         })
     }
 }
@@ -123,6 +143,7 @@ impl Access {
             routing,
             principal,
             uri: Uri::default(),
+            original_posting: None,
         })
     }
 
@@ -264,6 +285,13 @@ impl Access {
         Ok(())
     }
 
+    async fn booked_payments(
+        &self,
+        orders: &[PostingInstruction],
+    ) -> Result<BookedPayments, Failure> {
+        BookedPayments::find(&self.state.gaps, &self.context, orders).await
+    }
+
     /// Only tasks pass an officer's limits.
     fn deny_officer(&self) -> Result<(), Failure> {
         if self.is_officer() {
@@ -312,6 +340,15 @@ impl Access {
         order: PostingInstruction,
         value_day: Option<Date>,
     ) -> Result<Reply, Failure> {
+        let order = match self.original_posting {
+            Some(original) => order.repeating(original).map_err(Failure::Rejected)?,
+            None => order,
+        };
+        let booked = self.booked_payments(std::slice::from_ref(&order)).await?;
+        if let Some(result) = booked.replay(&order) {
+            return result.reply();
+        }
+
         self.require_capacity(&order.kind)?;
         if !self.is_officer() && value_day.is_none() {
             return self
@@ -338,15 +375,24 @@ impl Access {
         &self,
         orders: Vec<PostingInstruction>,
     ) -> Result<Vec<Result<Submission, Failure>>, Failure> {
+        if self.original_posting.is_some() {
+            let detail = "Original-Posting names one payment; send each in its own request";
+            return Err(Failure::rejected(Code::RequestInvalid, detail));
+        }
+
         if !self.is_officer() {
+            let booked = self.booked_payments(&orders).await?;
             let checks: Vec<_> = orders
                 .iter()
-                .map(|order| self.require_capacity(&order.kind))
+                .map(|order| {
+                    self.require_capacity(&order.kind)
+                        .map(|()| booked.replay(order))
+                })
                 .collect();
             let admitted = orders
                 .into_iter()
                 .zip(&checks)
-                .filter(|(_, check)| check.is_ok());
+                .filter(|(_, check)| matches!(check, Ok(None)));
             let admitted = admitted
                 .map(|(order, _)| (self.principal.clone(), order))
                 .collect();
@@ -364,7 +410,11 @@ impl Access {
             };
             return Ok(checks
                 .into_iter()
-                .map(|check| check.and_then(|()| next()).map(Submission::Decided))
+                .map(|check| {
+                    check
+                        .and_then(|replay| replay.map_or_else(&mut next, Ok))
+                        .map(Submission::Decided)
+                })
                 .collect());
         }
 

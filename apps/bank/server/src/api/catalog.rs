@@ -73,7 +73,7 @@ pub(super) async fn add_version(
     post, path = "/v1/products/{code}/launches", tag = "products", request_body = LaunchRequest,
     params(("code" = String, Path, description = "Code of the product")),
     responses(
-        (status = 201, description = "Launched", body = CatalogAddition),
+        (status = 201, description = "Launched", body = LaunchRequest),
         (status = 202, description = "Pending approval", body = OfficerOrder),
     ),
 )]
@@ -179,7 +179,7 @@ impl TransactionBody for GetProduct<'_> {
     type Output = ProductLine;
     async fn run(&self, tx: &Transaction) -> Result<ProductLine, Failure> {
         let line = product_line(tx, self.0).await?;
-        if line.version(1).is_err() {
+        if line.versions().is_empty() {
             Err(product_not_found(self.0))
         } else {
             Ok(line)

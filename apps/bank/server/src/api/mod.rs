@@ -12,6 +12,7 @@ mod credit_lines;
 mod customers;
 mod events;
 mod exchange;
+mod gaps;
 mod holds;
 pub(crate) mod imports;
 mod kyc;

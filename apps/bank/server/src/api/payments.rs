@@ -108,7 +108,10 @@ pub(super) async fn withdraw(
 /// Transfers money: immediately within a unit, asynchronously between units.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/transfers", tag = "postings", request_body = TransferRequest,
-    params(("account" = String, Path, description = "Account number of the payer")),
+    params(
+        ("account" = String, Path, description = "Account number of the payer"),
+        ("Original-Posting" = Option<String>, Header, description = "The ID of a payment that has left the bank and that a restore has lost. Requires `gaps:write`."),
+    ),
     responses(
         (status = 201, description = "Posted within the unit", body = Receipt),
         (status = 202, description = "In transit to another unit, or pending approval", body = Accepted),
@@ -201,7 +204,10 @@ pub(super) struct PaymentRequest {
 /// Pays to an account at another bank. Poll the posting for the final status.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/payments", tag = "postings", request_body = PaymentRequest,
-    params(("account" = String, Path, description = "Account number of the payer")),
+    params(
+        ("account" = String, Path, description = "Account number of the payer"),
+        ("Original-Posting" = Option<String>, Header, description = "The ID of a payment that has left the bank and that a restore has lost. Requires `gaps:write`."),
+    ),
     responses((status = 202, description = "In transit, or pending approval", body = Accepted)),
 )]
 pub(super) async fn pay(

@@ -70,7 +70,7 @@ pub(super) struct RestoreItem {
     pub(super) id: String,
     /// The platform's operation.
     pub(super) restore: String,
-    /// Of a discrepancy: `unreconciled`, `cash` or `gap`. Of a record: its type, such as `posting` or `account`.
+    /// Of a discrepancy: `unreconciled`, `cash`, `gap` or `mismatch`. Of a record: its type, such as `posting` or `account`.
     pub(super) kind: String,
     /// The account that it concerns, which may no longer exist.
     pub(super) account: Option<String>,

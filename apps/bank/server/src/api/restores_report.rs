@@ -148,6 +148,7 @@ fn kind_name(kind: &str) -> Text {
         "unreconciled" => "未入账",
         "cash" => "现金",
         "gap" => "数据缺口",
+        "mismatch" => "历史账务不符",
         "posting" => "记账",
         "hold" => "预授权",
         "account" => "账户",

@@ -24,7 +24,8 @@ const POLL: Duration = Duration::from_secs(5);
 const NEXT: &str = "
     SELECT account, message_id, content, sender, due, first_day, last_day, due_through()
     FROM scheduled_files JOIN payment_files USING (account, message_id)
-    WHERE due <= (SELECT due_through()) AND (account, message_id) > ($1, $2) ORDER BY account, message_id LIMIT 1";
+    WHERE due <= (SELECT due_through()) AND (account, message_id) > ($1, $2) AND NOT has_open_gap()
+    ORDER BY account, message_id LIMIT 1";
 const POSTPONE: &str = "UPDATE scheduled_files SET due = $3 WHERE account = $1 AND message_id = $2";
 const DELETE: &str = "DELETE FROM scheduled_files WHERE account = $1 AND message_id = $2";
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dujiang_sdk::{Batcher, Code, Problem};
 use tokio::sync::Semaphore;
 
+use super::gaps::GapCache;
 use super::xml::XmlWorker;
 use crate::clearing::adapter::ClearingConfig;
 use crate::clearing::iso20022::BankIdentity;
@@ -28,6 +29,7 @@ pub(crate) struct ApiState {
     pub(crate) xml: XmlWorker,
     /// Limits concurrent event consumers.
     pub(crate) event_readers: Arc<Semaphore>,
+    pub(super) gaps: GapCache,
     pub(crate) identity: BankIdentity,
     pub(crate) clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
@@ -50,6 +52,7 @@ impl ApiState {
             lookups: Batcher::new(AccountLookup, 1),
             xml: XmlWorker::default(),
             event_readers: Arc::new(Semaphore::new(READERS_MAX)),
+            gaps: GapCache::default(),
             identity,
             clearing,
             require_kyc,

@@ -50,7 +50,8 @@ const ACCOUNTS: &str = "
         SELECT account, jsonb_agg(jsonb_build_object('since', since, 'contract', contract) ORDER BY since) AS contract
         FROM time_deposits GROUP BY account
     )
-    SELECT account, currency, member, branch, cohort, opened_on, limit_minor, balance_minor, product, product_version,
+    SELECT account, currency, member, branch, cohort, opened_on, limit_minor, balance_minor, product,
+        version_position(product, product_version) AS product_version,
         CASE state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract,
         imported_interest_minor, import_id IS NOT NULL
             AND (blocks & 3 = 3 OR import_id IN (SELECT import_id FROM imports WHERE state <> 'live')) AS is_unverifiable
@@ -105,7 +106,7 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
     WHERE first_entry > (SELECT inherited_through())",
     RESTRICTED_DEBTORS,
     DORMANT,
-    "SELECT code, version, first_day, audience FROM product_launches ORDER BY code, launch",
+    "SELECT code, version_position(code, version) AS version, first_day, audience FROM product_launches ORDER BY code, launch",
 ];
 /// What a unit shares with those that it was split from or into: their ID, and one slot of each.
 pub(super) const FAMILY: &str = "

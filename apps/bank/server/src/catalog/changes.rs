@@ -18,7 +18,7 @@ use crate::common::business_day::open_day;
 use crate::common::chart::{booking_entity, principal_code, product_class};
 use crate::common::errors::internal_error;
 
-const VERSIONS: &str = "SELECT count(*)::integer AS count FROM product_versions WHERE code = $1";
+const LAST_VERSION: &str = "SELECT coalesce(max(version), 0) FROM product_versions WHERE code = $1";
 const VERSION: &str = "SELECT product FROM product_versions WHERE code = $1 AND version = $2";
 const ADD_VERSION: &str =
     "INSERT INTO product_versions (code, version, product) VALUES ($1, $2, $3)";
@@ -29,8 +29,7 @@ const ADD_LAUNCH: &str = "
 const HAS_CONDITIONS: &str =
     "INSERT INTO products_with_conditions VALUES ($1) ON CONFLICT DO NOTHING";
 
-const ALL_VERSIONS: &str =
-    "SELECT version, product FROM product_versions WHERE code = $1 ORDER BY version";
+const ALL_VERSIONS: &str = "SELECT version, lag(version, 1, 0) OVER (ORDER BY version) AS previous, product FROM product_versions WHERE code = $1 ORDER BY version";
 const ALL_LAUNCHES: &str = "
     SELECT launch, version, first_day, audience FROM product_launches WHERE code = $1 ORDER BY launch";
 const HISTORY: &str =
@@ -53,6 +52,9 @@ pub(crate) enum CatalogItem {
         code: String,
         /// Sequence number, from 1.
         version: i32,
+        /// The number of the version before it, or 0.
+        #[serde(default)]
+        previous: i32,
         /// Product definition.
         product: Box<Product>,
     },
@@ -82,9 +84,9 @@ pub(crate) enum CatalogItem {
     },
 }
 
-/// Number of versions and launches of a product.
+/// The last version of a product, or 0, and the number of its launches.
 pub(crate) struct Counts {
-    pub(crate) versions: i32,
+    pub(crate) last_version: i32,
     pub(crate) launches: i32,
 }
 
@@ -101,6 +103,7 @@ pub(crate) async fn product_items(
         items.push(CatalogItem::Version {
             code: code.to_owned(),
             version: row.try_get("version")?,
+            previous: row.try_get("previous")?,
             product,
         });
     }
@@ -152,13 +155,13 @@ pub(crate) async fn rate_item(tx: &Transaction, name: &str) -> Result<CatalogIte
 pub(crate) async fn lock_counts(tx: &Transaction, code: &str) -> Result<Counts, Failure> {
     tx.query(LOCK_CATALOG, &[]).await?;
     Ok(Counts {
-        versions: count(tx, VERSIONS, code).await?,
+        last_version: count(tx, LAST_VERSION, code).await?,
         launches: count(tx, LAUNCHES, code).await?,
     })
 }
 
 async fn count(tx: &Transaction, sql: &'static str, code: &str) -> Result<i32, Failure> {
-    Ok(tx.query_one(sql, &[&code]).await?.try_get("count")?)
+    Ok(tx.query_one(sql, &[&code]).await?.try_get(0)?)
 }
 
 /// Idempotently applies an item from another unit. An item that arrives out of order fails and is
@@ -168,13 +171,16 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
         CatalogItem::Version {
             code,
             version,
+            previous,
             product,
         } => {
-            let existing = lock_counts(tx, code).await?.versions;
+            let existing = lock_counts(tx, code).await?.last_version;
             if *version <= existing {
                 return require_same_version(tx, code, *version, product).await;
             }
-            require_next(*version, existing)?;
+            if *previous != existing {
+                return Err(out_of_order());
+            }
             add_version(tx, code, *version, product).await
         }
         CatalogItem::Launch {
@@ -190,7 +196,7 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
             require_next(*launch, existing.launches)?;
             if terms
                 .version
-                .is_some_and(|version| i64::from(version) > i64::from(existing.versions))
+                .is_some_and(|version| i64::from(version) > i64::from(existing.last_version))
             {
                 return Err(out_of_order());
             }

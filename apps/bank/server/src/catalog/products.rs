@@ -16,7 +16,7 @@ use super::tables::Tables;
 use crate::common::business_day::open_day;
 use crate::common::errors::internal_error;
 
-const VERSIONS: &str = "SELECT code, product FROM product_versions ORDER BY code, version";
+const VERSIONS: &str = "SELECT code, version, product FROM product_versions ORDER BY code, version";
 const LAUNCHES: &str = "
     SELECT code, version, first_day, audience FROM product_launches ORDER BY code, launch";
 /// A rate applies from its effective date until the next. One received late applies from the day after
@@ -30,8 +30,7 @@ const RATES: &str = "
             FROM announced_rates) AS known
     ) AS announced
     WHERE superseded_on IS NULL OR since < superseded_on ORDER BY name, since";
-const LINE_VERSIONS: &str =
-    "SELECT code, product FROM product_versions WHERE code = ANY($1) ORDER BY code, version";
+const LINE_VERSIONS: &str = "SELECT code, version, product FROM product_versions WHERE code = ANY($1) ORDER BY code, version";
 const LINE_LAUNCHES: &str = "
     SELECT code, version, first_day, audience FROM product_launches
     WHERE code = ANY($1) ORDER BY code, launch";
@@ -114,7 +113,12 @@ fn lines_from_rows(
     launches: &[Row],
 ) -> Result<BTreeMap<String, ProductLine>, Failure> {
     let mut documents: BTreeMap<String, (Vec<Value>, Vec<Value>)> = BTreeMap::new();
+    let mut numbers: BTreeMap<String, Vec<i32>> = BTreeMap::new();
     for row in versions {
+        numbers
+            .entry(row.try_get("code")?)
+            .or_default()
+            .push(row.try_get("version")?);
         documents
             .entry(row.try_get("code")?)
             .or_default()
@@ -136,7 +140,7 @@ fn lines_from_rows(
     }
 
     let line = |(code, (versions, launches)): (String, _)| {
-        let document = json!({"code": code, "versions": Value::Array(versions), "launches": Value::Array(launches)});
+        let document = json!({"code": code, "numbers": numbers.get(&code), "versions": Value::Array(versions), "launches": Value::Array(launches)});
         let line = serde_json::from_value(document);
         Ok((
             code,

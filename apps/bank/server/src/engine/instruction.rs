@@ -1,6 +1,6 @@
 //! Posting instructions and their results.
 
-use dujiang_api::Problem;
+use dujiang_api::{Code, Problem};
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, Reply, RequestKey, StoredResponse, Trace, Unit};
 use http::StatusCode;
@@ -16,6 +16,8 @@ use crate::ledger::writer::NewPosting;
 
 /// Message kind of a cross-unit credit.
 pub(crate) const CREDIT_MESSAGE: &str = "credit";
+/// Begins the key of a lost payment that is entered again. Its original ID follows, so that it survives an approval.
+const REPEAT_PREFIX: &str = "repeats ";
 
 /// The movement of money that an instruction requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,6 +103,17 @@ impl PostingInstruction {
         }
     }
 
+    /// The same payment, with the ID under which it has left the bank before a restore lost it.
+    pub(crate) fn repeating(self, original: Uuid) -> Result<Self, Problem> {
+        if self.posting.is_none() {
+            let detail = "Original-Posting applies to payments to other banks and to legacy numbers; remove it";
+            return Err(Problem::new(Code::RequestInvalid, detail));
+        }
+
+        let key = format!("{REPEAT_PREFIX}{original} {}", self.key.as_str());
+        Ok(Self::new(&key, self.kind, self.amount, &self.text))
+    }
+
     /// The account that the caller must be authorized for: the payer's, or the receiver's for a cash deposit.
     pub(crate) fn subject(&self) -> AccountNumber {
         match self.kind {
@@ -134,6 +147,14 @@ impl PostingInstruction {
 ///
 /// It is marked as a name-based UUID (version 5), because version 8 of the same bytes is the ID of its fee.
 fn outgoing_id(key: &str, content: &[&str]) -> Uuid {
+    if let Some((original, _)) = key
+        .strip_prefix(REPEAT_PREFIX)
+        .and_then(|rest| rest.split_once(' '))
+        && let Ok(original) = Uuid::try_parse(original)
+    {
+        return original;
+    }
+
     let parts = [&[key][..], content].concat();
     uuid::Builder::from_sha1_bytes(deterministic_id(&parts).into_bytes()).into_uuid()
 }

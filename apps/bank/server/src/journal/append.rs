@@ -12,8 +12,11 @@ use tokio_postgres::Row;
 /// Serializes appends. Lock order: accounts before the journal.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(1684826988, 5)";
 const HEAD: &str = "
-    SELECT id, number, digest FROM journal_id
-        LEFT JOIN LATERAL (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS last ON true";
+    SELECT id, number, digest, restore, journal_resumes_at FROM journal_id
+        LEFT JOIN LATERAL (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS last ON true
+        LEFT JOIN LATERAL (
+            SELECT * FROM restores WHERE journal_resumes_at > coalesce(number, 0) ORDER BY journal_resumes_at DESC LIMIT 1
+        ) AS gap ON true";
 const ADD: &str = "
     INSERT INTO journal (number, previous, actor, role, at, action, kind, object, before, after, approved_by, approved_role,
         approved_at, digest)
@@ -116,6 +119,14 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
         ),
         None => Chain::begin(id),
     };
+
+    if let Some(restore) = head.try_get::<_, Option<&str>>("restore")? {
+        let resumes_at = number(head, "journal_resumes_at")?;
+        let record = chain
+            .skip_to(resumes_at, restore, system_actor(), Timestamp::now())
+            .map_err(|error| Failure::internal(format!("cannot resume the journal: {error}")))?;
+        add(tx, &record).await?;
+    }
 
     for event in events {
         let record = chain

@@ -185,6 +185,8 @@ pub struct JournalVerifier {
     /// Defaults to the journal of the first record.
     journal: Option<JournalId>,
     head: Option<Checkpoint>,
+    /// The number of verified records after the last checkpoint.
+    unproven: u64,
     checkpoints: Vec<(String, Checkpoint)>,
 }
 
@@ -194,6 +196,7 @@ impl JournalVerifier {
         Self {
             journal: journal.and_then(JournalId::new),
             head: None,
+            unproven: 0,
             checkpoints,
         }
     }
@@ -242,6 +245,9 @@ impl JournalVerifier {
             &records,
             &self.checkpoints_through(&journal, last),
         )?;
+
+        let has_checkpoint = intact.unproven < records.len() as u64;
+        self.unproven = intact.unproven + if has_checkpoint { 0 } else { self.unproven };
         self.head = Some(intact.head);
         self.journal = Some(journal);
 
@@ -277,13 +283,12 @@ impl JournalVerifier {
         let known = self.checkpoints_through(journal, u64::MAX);
         verify(journal, Some(head), &[], &known)?;
 
-        let proven = known.iter().map(|known| known.number).max().unwrap_or(0);
         let name = format!("{}:{}:{}", journal.as_str(), head.number, head.digest);
         Ok(Some((
             name,
             VerifiedChain {
                 head,
-                unproven: head.number - proven,
+                unproven: self.unproven,
             },
         )))
     }

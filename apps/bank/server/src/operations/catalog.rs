@@ -19,10 +19,13 @@ use crate::catalog::tables;
 use crate::common::broadcast::PeerUnits;
 use crate::common::business_day::open_day;
 
-/// An added version or launch.
+/// A restore keeps all versions that any database still has.
+const NEXT_VERSION: &str = "SELECT CASE WHEN EXISTS (SELECT FROM restores WHERE NOT is_complete) THEN next_number($1::integer) ELSE $1::integer + 1 END";
+
+/// An added version.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct CatalogAddition {
-    /// Sequence number among the product's versions or launches.
+    /// Its number. A product's versions ascend from 1, and skip ahead after a restore that has lost commits.
     number: i32,
 }
 
@@ -35,13 +38,15 @@ pub(crate) struct AddVersion<'a> {
 impl TransactionBody for AddVersion<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let version = lock_counts(tx, self.code).await?.versions + 1;
+        let previous = lock_counts(tx, self.code).await?.last_version;
+        let version: i32 = tx.query_one(NEXT_VERSION, &[&previous]).await?.try_get(0)?;
         add_version(tx, self.code, version, self.product).await?;
 
         let product = Box::new(self.product.clone());
         let item = CatalogItem::Version {
             code: self.code.to_owned(),
             version,
+            previous,
             product,
         };
         self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
@@ -76,7 +81,7 @@ impl TransactionBody for AddLaunch<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let counts = lock_counts(tx, self.code).await?;
-        if counts.versions == 0 {
+        if counts.last_version == 0 {
             return Err(product_not_found(self.code));
         }
 
@@ -100,7 +105,7 @@ impl TransactionBody for AddLaunch<'_> {
             terms,
         };
         self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
-        StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: launch })
+        StoredResponse::json(StatusCode::CREATED, self.request)
     }
 }
 

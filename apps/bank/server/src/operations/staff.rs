@@ -22,6 +22,7 @@ pub(crate) const STAFF_MESSAGE: &str = "staff";
 /// Serializes changes to officers and members.
 pub(crate) const LOCK_STAFF: &str = "SELECT pg_advisory_xact_lock(1684826988, 4)";
 const REVISION: &str = "SELECT revision FROM officers WHERE member = $1 AND officer = $2";
+const NEXT_REVISION: &str = "SELECT next_number($1)";
 const HEADS: &str =
     "SELECT count(*) FROM officers WHERE member = $1 AND active AND role = 'head_office'";
 const PUT: &str = "
@@ -85,7 +86,8 @@ impl OfficerChange {
             .await?;
         let before: i32 = before.map(|row| row.try_get(0)).transpose()?.unwrap_or(0);
         let was_provisioned = is_self_managed(tx, CENTRE).await?;
-        self.put(tx, before + 1).await?;
+        let revision = next_revision(tx, before).await?;
+        self.put(tx, revision).await?;
 
         // Otherwise provisioning by a channel would reopen.
         if was_provisioned && !is_self_managed(tx, CENTRE).await? {
@@ -107,7 +109,7 @@ impl OfficerChange {
                 tx,
                 STAFF_MESSAGE,
                 &StaffMessage::Officer {
-                    revision: before + 1,
+                    revision,
                     change: self.clone(),
                 },
             )
@@ -154,6 +156,10 @@ impl OfficerChange {
     }
 }
 
+async fn next_revision(tx: &Transaction, last: i32) -> Result<i32, Failure> {
+    Ok(tx.query_one(NEXT_REVISION, &[&last]).await?.try_get(0)?)
+}
+
 async fn head_office_count(tx: &Transaction, member: &str) -> Result<i64, Failure> {
     Ok(tx.query_one(HEADS, &[&member]).await?.try_get(0)?)
 }
@@ -177,10 +183,11 @@ pub(crate) async fn set_limits(
         .map(|row| row.try_get("revision"))
         .transpose()?
         .unwrap_or(0);
-    put_limits(tx, member, rules, before + 1).await?;
+    let revision = next_revision(tx, before).await?;
+    put_limits(tx, member, rules, revision).await?;
 
     let update = StaffMessage::Limits {
-        revision: before + 1,
+        revision,
         member: member.to_owned(),
         rules: rules.to_vec(),
     };
@@ -319,10 +326,11 @@ pub(crate) async fn register_member(
 ) -> Result<StoredResponse, Failure> {
     tx.query(LOCK_STAFF, &[]).await?;
     let before = find(tx, member).await?.map_or(0, |(_, revision)| revision);
-    put(tx, member, request, before + 1).await?;
+    let revision = next_revision(tx, before).await?;
+    put(tx, member, request, revision).await?;
 
     let message = StaffMessage::Member {
-        revision: before + 1,
+        revision,
         member: member.to_owned(),
         request: request.clone(),
     };

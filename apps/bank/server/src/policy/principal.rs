@@ -121,7 +121,9 @@ impl Principal {
         let centre = self.member() == Some(CENTRE);
         let channel = self.kind == PrincipalType::Channel;
         let (eligible, holders) = match scope {
-            Scope::AccountsRead | Scope::AccountsOpen | Scope::Payments => (true, "all principals"),
+            Scope::AccountsRead | Scope::AccountsOpen | Scope::Payments | Scope::Gaps => {
+                (true, "all principals")
+            }
             Scope::AccountsManage
             | Scope::Customers
             | Scope::Cash

@@ -23,6 +23,7 @@ pub(crate) enum Scope {
     ImportsWrite,
     LegacyCredits,
     Clearing,
+    Gaps,
 }
 
 impl Scope {
@@ -49,6 +50,7 @@ impl Scope {
             Self::ImportsWrite => "imports:write",
             Self::LegacyCredits => "legacy-credits:write",
             Self::Clearing => "clearing:write",
+            Self::Gaps => "gaps:write",
         }
     }
 

@@ -72,8 +72,9 @@ pub(crate) async fn settle_interest(
     let catalog = Catalog::read(tx).await?;
     let kind = &catalog
         .line(row.try_get("product")?)?
-        .version(1)
-        .map_err(|error| internal_error(&error))?
+        .versions()
+        .first()
+        .ok_or_else(|| Failure::internal("a product has no version"))?
         .kind;
 
     if matches!(

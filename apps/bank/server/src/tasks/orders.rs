@@ -20,7 +20,7 @@ const LIST_MAX: i64 = 500;
 macro_rules! orders {
     ($which:literal) => {
         concat!(
-            "SELECT id, member, maker, task, amount_minor, currency, required_role, checker, expires_at, response, created_at, ",
+            "SELECT id, member, maker, idempotency_key, task, amount_minor, currency, required_role, checker, expires_at, response, created_at, ",
             "CASE WHEN state = 'pending' AND expires_at <= now() THEN 'expired' ELSE state END AS state ",
             "FROM officer_orders WHERE ",
             $which

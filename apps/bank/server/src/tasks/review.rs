@@ -65,7 +65,8 @@ impl TransactionBody for ReviewOrder<'_> {
 
             let required_role = current_required_role(tx, &task, &maker, required_role).await?;
             check(required_role, &maker, &checker).map_err(forbidden)?;
-            Some(self.execute(tx, &task, &maker, &checker).await?)
+            let key: &str = row.try_get("idempotency_key")?;
+            Some(self.execute(tx, &task, key, &maker, &checker).await?)
         } else {
             // The maker may withdraw the order; others may reject only what they could approve.
             let is_own = checker.id == pending.maker;
@@ -111,21 +112,21 @@ async fn current_required_role(
 }
 
 impl ReviewOrder<'_> {
-    /// Executes the task under a reserved idempotency key; client keys cannot contain a space.
+    /// Executes the task under its maker's key. A payment then has the same ID if a restore loses the order, and it is entered again.
     async fn execute(
         &self,
         tx: &Transaction,
         task: &Task,
+        key: &str,
         maker: &Officer,
         checker: &Officer,
     ) -> Result<Value, Failure> {
-        let key = format!("order {}", self.order);
         let initiator = Initiator::Officer {
             maker,
             checker: Some(checker),
         };
         let operation =
-            Box::pin(task.execute(tx, self.context, self.principal, &key, Some(&maker.id)));
+            Box::pin(task.execute(tx, self.context, self.principal, key, Some(&maker.id)));
 
         response_body(&journaling::journaled(tx, task, initiator, operation).await?)
     }

@@ -30,8 +30,8 @@ const UNCHECKED_TODAY: &str = "
     SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM officer_orders
     WHERE member = $1 AND maker = $2 AND day = $3 AND business = $4 AND currency = $5 AND required_role IS NULL";
 const INSERT_ORDER: &str = "
-    INSERT INTO officer_orders (id, member, maker, task, business, amount_minor, currency, day, state, required_role, expires_at, response)
-    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now() + $11::integer * interval '1 hour', $12)";
+    INSERT INTO officer_orders (id, member, maker, task, business, amount_minor, currency, day, state, required_role, expires_at, response, idempotency_key)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now() + $11::integer * interval '1 hour', $12, $13)";
 
 /// Authorizes a task, then executes it or queues it for approval.
 pub(crate) struct SubmitTask<'a> {
@@ -66,7 +66,7 @@ impl TransactionBody for SubmitTask<'_> {
         match new_order.decide(tx).await? {
             Decision::Denied(error) => Err(forbidden(error)),
             Decision::NeedsChecker(role) => {
-                let order = new_order.insert(tx, Some(role), None).await?;
+                let order = new_order.insert(tx, self.key, Some(role), None).await?;
                 let pending = OfficerOrder::read(tx, self.context.unit(), order).await?;
                 StoredResponse::json(StatusCode::ACCEPTED, &pending)
             }
@@ -84,7 +84,7 @@ impl TransactionBody for SubmitTask<'_> {
                 ));
 
                 let outcome = journaling::journaled(tx, self.task, initiator, done).await?;
-                new_order.insert(tx, None, Some(&outcome)).await?;
+                new_order.insert(tx, self.key, None, Some(&outcome)).await?;
                 Ok(outcome)
             }
         }
@@ -168,6 +168,7 @@ impl<'a> NewOrder<'a> {
     async fn insert(
         &self,
         tx: &Transaction,
+        key: &str,
         required_role: Option<Role>,
         done: Option<&StoredResponse>,
     ) -> Result<Uuid, Failure> {
@@ -211,6 +212,7 @@ impl<'a> NewOrder<'a> {
                 &required_role,
                 &ttl_hours,
                 &response,
+                &key,
             ],
         )
         .await?;

@@ -5,9 +5,10 @@ use serde_json::json;
 
 use crate::clearing::pay;
 use crate::end_of_day::{await_closed, cut_off};
+use crate::officers::{self, approve, staff};
 use crate::support::gateway::Faults;
 use crate::support::restore::Replaced;
-use crate::support::{ApiResponse, World, amount, fresh_key, invariants, wait_for};
+use crate::support::{ApiResponse, World, amount, fresh_key, invariants, tokens, wait_for};
 
 const DISCARDED: (u16, &str) = (409, "idempotency.discarded");
 
@@ -39,6 +40,11 @@ async fn column(world: &World, sql: &str) -> Vec<String> {
     let admin = world.units[0].postgres.admin().await;
     let rows = admin.query(sql, &[]).await.unwrap();
     rows.iter().map(|row| row.get(0)).collect()
+}
+
+async fn execute(world: &World, unit: usize, sql: &str) {
+    let admin = world.units[unit].postgres.admin().await;
+    admin.batch_execute(sql).await.unwrap();
 }
 
 async fn close_day_and_audit(world: &World) {
@@ -85,6 +91,9 @@ async fn one_unit_books_again_what_the_other_has_acted_on() {
         let report = world.restore(&[0], time, replaced).await.remove(0);
         assert_eq!(report.replayed["transfer_out"], 3, "{report}");
         assert_eq!(report.unresolved, u64::from(replaced == Replaced::Lost));
+        if replaced == Replaced::Lost {
+            world.dismiss_gap(&own).await;
+        }
 
         let retry = world.transfer("sent", &own, &remote, 300).await;
         assert!(retry.replayed && retry.text("posting") == sent, "{retry:?}");
@@ -274,6 +283,7 @@ async fn interbank_payments_are_neither_lost_nor_repeated() {
 
     // Without any record, a retry has the `TxId` by which the clearing system recognizes it.
     world.restore(&[0], time, Replaced::Lost).await;
+    world.dismiss_gap(&payer).await;
     for (to, posting) in payments {
         assert_eq!(
             pay(&world, to, &payer, to, 100).await.text("posting"),
@@ -327,4 +337,263 @@ async fn shared_data_blocks_and_the_journal_survive() {
         column(&world, "SELECT key_slot('汇款-1')::text").await,
         [slot]
     );
+}
+
+#[tokio::test]
+async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
+    let mut world = World::with_clearing().await;
+    let payer = world.account(0, 21_000, 0).await;
+    staff(&world).await;
+    let time = world.back_up(0).await;
+
+    let withdrawals = format!("/v1/accounts/{payer}/cash-withdrawals");
+    let payments = format!("/v1/accounts/{payer}/payments");
+    let cash = json!({"amount": amount(700)});
+    let payment = |minor| json!({"bank": "102651000015", "account": "6222-0", "name": "Er Lang", "amount": amount(minor)});
+    assert_eq!(
+        world.post(&withdrawals, "cash", cash.clone()).await.status,
+        201
+    );
+    let paid = pay(&world, "paid", &payer, "6222-0", 100)
+        .await
+        .text("posting");
+    let order = officers::send(&world, "POST", "li", "order", &payments, payment(20_000)).await;
+    let approved = approve(&world, "wang", &order).await;
+    assert!(
+        approved.body["response"]["posting"].is_string(),
+        "{approved:?}"
+    );
+
+    world.restore(&[0], time, Replaced::Lost).await;
+    assert_eq!(world.balance(&payer).await, 21_000);
+    for key in ["cash", "second"] {
+        let refused = world.post_once(&withdrawals, key, cash.clone()).await;
+        assert_eq!(refused.brief(), (503, "restore.gap_open"));
+    }
+
+    // The till and the officer know their keys.
+    let scopes = "cash:write payments:write gaps:write";
+    let channel = tokens::scoped("channel", "0000", "tests", scopes);
+    let repeated = world
+        .send(&channel, "POST", &withdrawals, "cash", cash.clone())
+        .await;
+    assert_eq!(repeated.status, 201, "{repeated:?}");
+
+    let teller = tokens::scoped("officer", "0001", "li", scopes);
+    let order = world
+        .send(&teller, "POST", &payments, "order", payment(20_000))
+        .await;
+    assert_eq!(
+        approve(&world, "wang", &order).await.body["response"],
+        approved.body["response"]
+    );
+
+    // The clearing statement has only the ID.
+    let caller = world.gateway.with_token(&channel);
+    for key in ["statement", "statement-again"] {
+        let headers = [
+            ("idempotency-key", key),
+            ("original-posting", paid.as_str()),
+        ];
+        let booked = caller
+            .call_with("POST", &payments, &headers, Some(payment(100).to_string()))
+            .await;
+        assert_eq!(booked.text("posting"), paid);
+    }
+
+    world.dismiss_gap(&payer).await;
+    assert!(
+        world
+            .post(&withdrawals, "cash", cash.clone())
+            .await
+            .replayed
+    );
+    assert!(pay(&world, "paid", &payer, "6222-0", 100).await.replayed);
+    let second = world.post(&withdrawals, "second", cash).await;
+    assert_eq!(second.code(), "account.insufficient_funds");
+    assert_eq!(world.balance(&payer).await, 200);
+}
+
+#[tokio::test]
+async fn lost_numbers_are_not_issued_again() {
+    let mut world = World::new(1).await;
+    let account = world.account(0, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    let path = "/v1/products/personal-current";
+    let issue = async |world: &World| {
+        let product = world.get(path).await.body["versions"][0].take();
+        let added = world
+            .post(&format!("{path}/versions"), "version", product)
+            .await;
+        let launch = json!({"version": added.body["number"], "from": "2026-01-06"});
+        let launched = world
+            .post(&format!("{path}/launches"), "launch", launch)
+            .await;
+        assert_eq!(
+            (added.status, launched.status),
+            (201, 201),
+            "{added:?} {launched:?}"
+        );
+        world
+            .put("/v1/members/0002", "member", json!({"name": "Renamed"}))
+            .await;
+
+        let numbers = "
+            SELECT 'journal ' || max(number) FROM journal
+            UNION ALL SELECT 'version ' || max(version) FROM product_versions
+            UNION ALL SELECT 'revision ' || max(revision) FROM members";
+        column(world, numbers).await
+    };
+    let lost = issue(&world).await;
+    let summary = world.units[0].bank.journal(&["verify"]).await.unwrap();
+    let checkpoint = summary.split_whitespace().next_back().unwrap();
+
+    world.restore(&[0], time, Replaced::Lost).await;
+    world.dismiss_gap(&account).await;
+    for number in issue(&world).await {
+        assert!(!lost.contains(&number), "{number}");
+    }
+
+    let bank = &world.units[0].bank;
+    let count = column(&world, "SELECT count(*)::text FROM journal")
+        .await
+        .remove(0);
+    let intact = bank.journal(&["verify"]).await.unwrap();
+    assert!(
+        intact.contains(&format!("intact, {count} records")),
+        "{intact}"
+    );
+    let error = bank
+        .journal(&["verify", "--checkpoint", checkpoint])
+        .await
+        .unwrap_err();
+    assert!(error.contains("lies in the gap"), "{error}");
+    close_day_and_audit(&world).await;
+}
+
+#[tokio::test]
+async fn withdrawn_authority_does_not_return() {
+    let mut world = World::new(1).await;
+    let payee = world.account(0, 0, 0).await;
+    let mandated = world.account(0, 100, 0).await;
+    let blocked = world.account(0, 100, 0).await;
+    let closing = world.account(0, 100, 0).await;
+    let dissolved = world.account(0, 100, 0).await;
+    let grant = format!(
+        "UPDATE customers SET kind = 'company', state = 'active';
+         INSERT INTO relations SELECT customer, 1, 'authorised_signatory', 0, 'wang', '{{}}', '2026-01-01', NULL, 'wang' FROM customers;
+         INSERT INTO officers VALUES ('0001', 'li', 'Li', 'teller', '0001', true, 1);
+         INSERT INTO holds VALUES (gen_random_uuid(), '{mandated}', 1, 'CNY', '', 'hold', now() + interval '1 day')"
+    );
+    execute(&world, 0, &grant).await;
+    let time = world.back_up(0).await;
+
+    let signatory = tokens::token("customer", "", "wang");
+    let transfers = format!("/v1/accounts/{mandated}/transfers");
+    let transfer = json!({"to": payee, "amount": amount(1)});
+    assert_eq!(
+        world
+            .post_as(&signatory, &transfers, transfer.clone())
+            .await
+            .status,
+        201
+    );
+
+    // On a later business day than the restored one.
+    let withdraw = format!(
+        "UPDATE business_day SET day = '2026-01-08';
+         UPDATE relations SET until_day = '2026-01-07';
+         SELECT block_debits('{blocked}', 'fraud', NULL);
+         UPDATE accounts SET state = 'closing' WHERE account = '{closing}';
+         UPDATE customers SET state = 'ended' WHERE customer = (SELECT customer FROM accounts WHERE account = '{dissolved}');
+         UPDATE officers SET active = false, revision = 2;
+         UPDATE holds SET state = 'released'"
+    );
+    execute(&world, 0, &withdraw).await;
+
+    // The second restore finds what the first has carried over.
+    for _ in 0..2 {
+        world.restore(&[0], time, Replaced::Kept).await;
+        assert_eq!(
+            world
+                .post_as(&signatory, &transfers, transfer.clone())
+                .await
+                .status,
+            403
+        );
+        for account in [&blocked, &closing, &dissolved] {
+            let refused = world.transfer(&fresh_key(), account, &payee, 1).await;
+            assert_eq!(refused.code(), "account.blocked", "{account}");
+        }
+
+        let states = "SELECT active::text FROM officers UNION ALL SELECT state FROM holds";
+        assert_eq!(column(&world, states).await, ["false", "released"]);
+        send(&world, &fresh_key(), &mandated, &payee, 100).await;
+    }
+}
+
+#[tokio::test]
+async fn wrong_clocks_hide_no_posting() {
+    let mut world = World::new(2).await;
+    let own = world.account(0, 100, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    let time = world.back_up(0).await;
+    send(&world, "sent", &own, &remote, 30).await;
+
+    let backdate = "UPDATE postings SET created_at = created_at - interval '1 hour'";
+    let slow_clock = "
+        ALTER FUNCTION pg_catalog.clock_timestamp RENAME TO true_timestamp;
+        CREATE FUNCTION pg_catalog.clock_timestamp() RETURNS timestamptz LANGUAGE sql RETURN true_timestamp() - interval '1 hour'";
+    execute(&world, 1, backdate).await;
+    execute(&world, 1, slow_clock).await;
+    world.restore(&[0], time, Replaced::Kept).await;
+    assert_eq!(world.balance(&own).await, 70);
+
+    // A clock that has been corrected since cannot be measured.
+    execute(&world, 0, backdate).await;
+    let error = world
+        .try_restore(&[0], time, Replaced::Kept)
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(error.contains("a clock was wrong"), "{error}");
+}
+
+#[tokio::test]
+async fn check_covers_payees_and_all_history() {
+    let mut world = World::new(2).await;
+    let own = world.account(0, 100, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    let stranger = world.account(1, 0, 0).await;
+    send(&world, "sent", &own, &remote, 30).await;
+    let time = world.back_up(0).await;
+
+    let old_credit = "
+        INSERT INTO postings SELECT (jsonb_populate_record(postings, jsonb_build_object('posting', gen_random_uuid(),
+            'peer_posting', '01700000-0000-7000-8000-000000000000', 'created_at', '2020-02-01'))).* FROM postings WHERE kind = 'transfer_in'";
+    execute(&world, 1, old_credit).await;
+    world.restore(&[0], time, Replaced::Kept).await;
+    assert_eq!(
+        column(&world, "SELECT kind FROM discrepancies").await,
+        ["mismatch"]
+    );
+    assert_eq!(world.balance(&own).await, 70);
+    assert_eq!(
+        world.transfer_once("next", &own, &remote, 1).await.code(),
+        "restore.gap_open"
+    );
+
+    execute(
+        &world,
+        1,
+        &format!("UPDATE postings SET account = '{stranger}'"),
+    )
+    .await;
+    let error = world
+        .try_restore(&[0], time, Replaced::Kept)
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(error.contains("the units disagree"), "{error}");
 }

@@ -69,7 +69,7 @@ pub trait HttpRequest:
             Some(Code::OutcomeUnknown | Code::IdempotencyInProgress | Code::Internal) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
             _ => Outcome::Rejected {
-                transient: problem.is_not_executed() || matches!(status, 401 | 429),
+                transient: problem.is_not_executed() || matches!(status, 401 | 429 | 503),
                 code: problem.code,
             },
         }

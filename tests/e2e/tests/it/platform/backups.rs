@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
+use dujiang_bank_tools::gaps::dismiss_gaps;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
@@ -156,6 +157,10 @@ async fn recovers_dropped_table_across_move_and_failover() {
 
     assert_discarded_data_is_shown(&cluster).await;
     cluster.wait_healthy().await.unwrap();
+    assert_eq!(
+        dismiss_gaps(&cluster.environment().unwrap()).await.unwrap(),
+        1
+    );
     let load = cluster.load(RATE, Mix::default(), 4).await.unwrap();
     until_acknowledged(&load, 20).await;
     load.stop().await.unwrap();
@@ -370,6 +375,11 @@ async fn rebuilds_platform_from_s3_and_secret() {
     // The new store's generations are lower than those in the backups.
     json_of(&cluster, "unit split unit-1").await;
     cluster.wait_healthy().await.unwrap();
+    // Both units of the split have its gap.
+    assert_eq!(
+        dismiss_gaps(&cluster.environment().unwrap()).await.unwrap(),
+        5
+    );
     let load = cluster.load(RATE, Mix::default(), 6).await.unwrap();
     until_acknowledged(&load, 20).await;
     load.stop().await.unwrap();

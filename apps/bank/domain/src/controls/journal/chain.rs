@@ -1,7 +1,13 @@
 //! Journal records and the append side of the hash chain.
 
-use super::action::{AppendError, JournalAction};
+use jiff::Timestamp;
+
+use super::action::{Actor, AppendError, JournalAction};
 use super::digest::{Digest, FieldHasher};
+
+/// The object type and the action of the record that follows skipped numbers.
+const GAP_KIND: &str = "journal";
+const GAP_ACTION: &str = "gap";
 
 /// Name of a unit's journal. Included in every digest, so records cannot move between journals.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,7 +37,7 @@ impl JournalId {
 /// A hash-chained journal record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Gapless sequence number, from 1.
+    /// Sequence number, from 1. Only [`Chain::skip_to`] leaves a gap.
     pub number: u64,
     /// Digest of the previous record, or the genesis digest.
     pub previous: Digest,
@@ -42,6 +48,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether the record declares that the numbers before it were skipped.
+    pub(super) fn follows_gap(&self) -> bool {
+        self.action.kind == GAP_KIND && self.action.name == GAP_ACTION
+    }
+
     /// Recomputes the digest from the record's contents.
     pub(super) fn compute_digest(&self, journal: &JournalId) -> Digest {
         digest_of(journal, self.number, self.previous, &self.action)
@@ -95,6 +106,30 @@ impl Chain {
     /// Returns a checkpoint of the last record.
     pub fn head(&self) -> Checkpoint {
         self.head
+    }
+
+    /// Skips the numbers that lost records may have had, and appends a record that says so. It has at least `number`.
+    pub fn skip_to(
+        &mut self,
+        number: u64,
+        cause: &str,
+        actor: Actor,
+        at: Timestamp,
+    ) -> Result<Record, AppendError> {
+        let action = JournalAction {
+            actor,
+            at,
+            name: GAP_ACTION.to_owned(),
+            kind: GAP_KIND.to_owned(),
+            object: cause.to_owned(),
+            before: None,
+            after: Some(format!(r#"{{"last_kept":{}}}"#, self.head.number)),
+            approval: None,
+        };
+        action.check()?;
+
+        self.head.number = self.head.number.max(number.saturating_sub(1));
+        self.append(action)
     }
 
     /// Appends an action. Times are truncated to microseconds, the database's precision.

@@ -48,6 +48,16 @@ pub enum Tampering {
         /// The checkpoint that differs.
         position: u64,
     },
+    /// A checkpoint proves records that the journal has skipped.
+    #[error(
+        "checkpoint {checkpoint} lies in the gap after record {after}; omit it if the evidence of a restore accounts for that loss"
+    )]
+    Lost {
+        /// The last record before the gap.
+        after: u64,
+        /// The first checkpoint in the gap.
+        checkpoint: u64,
+    },
     /// The journal ends before a checkpoint.
     #[error("the journal ends at record {last}, before checkpoint {checkpoint}")]
     Truncated {
@@ -92,6 +102,18 @@ pub fn verify(
             });
         };
 
+        let position = if record.follows_gap() && record.previous == head.digest {
+            position.max(record.number)
+        } else {
+            position
+        };
+        if let Some(known) = ahead.next_if(|checkpoint| checkpoint.number < position) {
+            return Err(Tampering::Lost {
+                after: head.number,
+                checkpoint: known.number,
+            });
+        }
+
         check_record(journal, head, &records[at..], record, position)?;
         head = Checkpoint {
             number: record.number,
@@ -118,7 +140,10 @@ pub fn verify(
 
     Ok(VerifiedChain {
         head,
-        unproven: head.number - proven,
+        unproven: records
+            .iter()
+            .filter(|record| record.number > proven)
+            .count() as u64,
     })
 }
 
@@ -141,7 +166,7 @@ fn check_record(
     let later = &rest[1..];
     // The expected record comes next, so this one was inserted or swapped.
     if later.first().is_some_and(follows) {
-        let swapped = record.number == position + 1 && digest_matches(record);
+        let swapped = position.checked_add(1) == Some(record.number) && digest_matches(record);
         return Err(if swapped {
             Tampering::Reordered {
                 position,

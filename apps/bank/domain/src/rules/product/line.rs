@@ -18,6 +18,9 @@ use crate::rules::{DatedValue, InterestTerms, RateRule, RuleError, Timeline};
 #[serde(deny_unknown_fields)]
 pub struct ProductLine {
     code: String,
+    /// The number of each version, ascending. If empty, they count from 1.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    numbers: Vec<u32>,
     versions: Vec<Product>,
     launches: Vec<Launch>,
 }
@@ -120,6 +123,7 @@ impl ProductLine {
     pub fn new(code: impl Into<String>) -> Self {
         Self {
             code: code.into(),
+            numbers: Vec::new(),
             versions: Vec::new(),
             launches: Vec::new(),
         }
@@ -152,8 +156,17 @@ impl ProductLine {
             }
         }
 
+        let last = match self.numbers.last() {
+            Some(last) => *last,
+            None => u32::try_from(self.versions.len()).map_err(|_| RuleError::OutOfRange)?,
+        };
+        let number = last.checked_add(1).ok_or(RuleError::OutOfRange)?;
+        if !self.numbers.is_empty() {
+            self.numbers.push(number);
+        }
+
         self.versions.push(product);
-        Ok(u32::try_from(self.versions.len()).map_err(|_| RuleError::OutOfRange)?)
+        Ok(number)
     }
 
     /// All versions, oldest first.
@@ -163,9 +176,13 @@ impl ProductLine {
 
     /// A version by its number.
     pub fn version(&self, number: u32) -> Result<&Product, LineError> {
-        let index = usize::try_from(number)
-            .ok()
-            .and_then(|number| number.checked_sub(1));
+        let index = if self.numbers.is_empty() {
+            usize::try_from(number)
+                .ok()
+                .and_then(|number| number.checked_sub(1))
+        } else {
+            self.numbers.binary_search(&number).ok()
+        };
         index
             .and_then(|index| self.versions.get(index))
             .ok_or(LineError::NoVersion(number))

@@ -26,7 +26,7 @@ const INSERT_IDENTITY: &str =
     "INSERT INTO identities (identity, customer) VALUES ($1, $2) ON CONFLICT DO NOTHING";
 const INSERT_DOCUMENT: &str = "
     INSERT INTO identity_documents (customer, document, details, valid_from, valid_until)
-    SELECT $1::text, count(*) + 1, $2::jsonb, $3::date, $4::date FROM identity_documents WHERE customer = $1";
+    SELECT $1::text, next_number(max(document)), $2::jsonb, $3::date, $4::date FROM identity_documents WHERE customer = $1";
 const UPDATE_PARTY: &str = "
     UPDATE customers SET name = $2, kind = $3, birth_date = $4, incapable = $5, state = coalesce(state, 'pending') WHERE customer = $1";
 const INSERT_RELATION: &str = "

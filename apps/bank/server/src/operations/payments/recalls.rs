@@ -33,6 +33,7 @@ const END: &str = "UPDATE recalls SET state = $2, reason = $3 WHERE recall = $1"
 const ARRIVED: &str = "
     SELECT posting, state, CASE kind WHEN 'transfer' THEN to_account ELSE account END AS account, amount_minor, currency, value_day
     FROM postings WHERE peer_posting = $1 OR posting = $1 AND kind = 'transfer' FOR NO KEY UPDATE";
+const HAS_OPEN_GAP: &str = "SELECT has_open_gap()";
 const SENT: &str = "
     SELECT account, amount_minor, currency, value_day FROM postings WHERE posting = $1 FOR NO KEY UPDATE";
 const REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
@@ -137,6 +138,11 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
             BankCode::NotReversible,
             "the transfer is already reversed",
         ));
+    }
+
+    if tx.query_one(HAS_OPEN_GAP, &[]).await?.try_get(0)? {
+        let detail = "a restore may have lost debits of the payee; recall the transfer once that gap is closed";
+        return Err(Failure::rejected(BankCode::NotReversible, detail));
     }
 
     let arrived: Uuid = row.try_get("posting")?;

@@ -6,9 +6,11 @@ use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{
     Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
 };
+use dujiang_postgres::PostgresError;
 use dujiang_postgres::reconciliation::Reconciler;
 use dujiang_sdk::testing::DATABASE;
 use jiff::Timestamp;
+use serde_json::json;
 use tokio_postgres::{Client, NoTls};
 
 use super::{TestUnit, World, fresh_key};
@@ -38,6 +40,29 @@ impl World {
         to: Timestamp,
         replaced: Replaced,
     ) -> Vec<ReconciliationReport> {
+        self.try_restore(restored, to, replaced).await.unwrap()
+    }
+
+    /// Dismisses the only open gap of the first unit, which has this account.
+    pub(crate) async fn dismiss_gap(&self, account: &str) {
+        let admin = self.units[0].postgres.admin().await;
+        let open = "SELECT discrepancy::text FROM discrepancies WHERE account IS NULL AND resolution IS NULL";
+        let gap: String = admin.query_one(open, &[]).await.unwrap().get(0);
+
+        let path = format!("/v1/accounts/{account}/discrepancies/{gap}/resolution");
+        let response = self
+            .post(&path, &fresh_key(), json!({"resolution": "dismiss"}))
+            .await;
+        assert_eq!(response.status, 201, "{response:?}");
+    }
+
+    /// Like [`Self::restore`]. The units stay closed if it fails.
+    pub(crate) async fn try_restore(
+        &mut self,
+        restored: &[usize],
+        to: Timestamp,
+        replaced: Replaced,
+    ) -> Result<Vec<ReconciliationReport>, PostgresError> {
         let replace = [
             "DROP DATABASE IF EXISTS replaced WITH (FORCE)",
             "ALTER DATABASE app RENAME TO replaced",
@@ -67,8 +92,8 @@ impl World {
 
         let mut reports = Vec::new();
         for (unit, plan) in restored.iter().zip(&plans) {
-            let report = reconcile(&self.units[*unit], plan).await;
-            let repeated = reconcile(&self.units[*unit], plan).await;
+            let report = run(&self.units[*unit], plan, Stage::Apply).await?;
+            let repeated = run(&self.units[*unit], plan, Stage::Apply).await?;
             assert_eq!(repeated.replayed, report.replayed);
             assert_eq!(repeated.discarded, report.discarded);
             assert_eq!(repeated.unresolved, report.unresolved);
@@ -76,14 +101,14 @@ impl World {
         }
 
         for (unit, plan) in restored.iter().zip(&plans) {
-            check(&self.units[*unit], plan).await;
+            run(&self.units[*unit], plan, Stage::Check).await?;
         }
 
         for unit in &mut self.units {
             unit.bank.start().await;
         }
 
-        reports
+        Ok(reports)
     }
 
     fn peers(&self, unit: usize, restored: &[usize], replaced: Replaced) -> Vec<Peer> {
@@ -133,31 +158,18 @@ fn hooks() -> ReconcileHooks {
     }
 }
 
-async fn reconcile(unit: &TestUnit, reconciliation: &Reconciliation) -> ReconciliationReport {
-    let copy = unit.postgres.admin().await;
-    let hooks = hooks();
-    let reconciler = Reconciler {
-        copy: &copy,
-        role: DATABASE,
-        reconciliation,
-        hooks: Some(&hooks),
-    };
-
-    reconciler.begin().await.unwrap();
-    for peer in &reconciliation.peers {
-        let database = if peer.role.is_kept() {
-            DATABASE
-        } else {
-            "replaced"
-        };
-        let session = connect(peer.publisher.address.port(), database).await;
-        reconciler.load(peer, &session).await.unwrap();
-    }
-
-    reconciler.apply().await.unwrap()
+#[derive(Clone, Copy)]
+enum Stage {
+    Apply,
+    Check,
 }
 
-async fn check(unit: &TestUnit, reconciliation: &Reconciliation) {
+/// Runs one stage on a restored unit. The report of a check is empty.
+async fn run(
+    unit: &TestUnit,
+    reconciliation: &Reconciliation,
+    stage: Stage,
+) -> Result<ReconciliationReport, PostgresError> {
     let copy = unit.postgres.admin().await;
     let hooks = hooks();
     let reconciler = Reconciler {
@@ -167,17 +179,25 @@ async fn check(unit: &TestUnit, reconciliation: &Reconciliation) {
         hooks: Some(&hooks),
     };
 
-    reconciler.begin().await.unwrap();
-    for peer in reconciliation
-        .peers
-        .iter()
-        .filter(|peer| peer.role.is_kept())
-    {
-        let session = connect(peer.publisher.address.port(), DATABASE).await;
-        reconciler.load_for_check(peer, &session).await.unwrap();
+    reconciler.begin().await?;
+    for peer in &reconciliation.peers {
+        let is_kept = peer.role.is_kept();
+        let database = if is_kept { DATABASE } else { "replaced" };
+        let session = connect(peer.publisher.address.port(), database).await;
+        match stage {
+            Stage::Apply => reconciler.load(peer, &session).await?,
+            Stage::Check if is_kept => reconciler.load_for_check(peer, &session).await?,
+            Stage::Check => {}
+        }
     }
 
-    reconciler.check().await.unwrap();
+    match stage {
+        Stage::Apply => reconciler.apply().await,
+        Stage::Check => reconciler
+            .check()
+            .await
+            .map(|()| ReconciliationReport::default()),
+    }
 }
 
 /// Stops a unit's bank, ends all sessions in its database, and runs statements outside of that.

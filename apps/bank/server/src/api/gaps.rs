@@ -1,0 +1,187 @@
+//! Suspends a unit's writes while a restore may have lost postings, and recognizes the payments that were lost (ADR 0098).
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use dujiang_api::{Epoch, UnitId};
+use dujiang_bank_domain::BankCode;
+use dujiang_sdk::{Code, Failure, Problem, Transaction, TransactionBody, UnitContext};
+use http::{HeaderValue, Method};
+use tokio::sync::RwLock;
+use uuid::{Uuid, Version};
+
+use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction, Receipt};
+use crate::ledger::posting::PostingKind;
+use crate::policy::scope::Scope;
+
+/// The header with the ID under which a lost payment has left the bank.
+pub(super) const ORIGINAL_POSTING: &str = "original-posting";
+/// Closing a gap is manual work.
+const RETRY_AFTER_S: u32 = 60;
+
+const STATE: &str = "SELECT has_open_gap(), EXISTS (SELECT FROM restores WHERE NOT is_complete)";
+const BOOKED: &str = "
+    SELECT posting FROM unnest($1::uuid[], $2::text[], $3::bigint[], $4::text[]) AS sent (posting, account, minor, key)
+    WHERE EXISTS (
+        SELECT FROM postings WHERE posting = sent.posting AND account = sent.account AND amount_minor = minor AND idempotency_key <> key OFFSET 0)";
+/// Makes the commit wait for the sync set, so that the postings that it has seen are durable.
+const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'bank.replay', '')";
+
+/// Whether restores have lost commits of a unit without a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GapState {
+    /// None has.
+    Absent,
+    /// Balances may include money that was paid out, and authority may have been withdrawn.
+    Open,
+    /// Officers have confirmed that what was lost is entered again.
+    Closed,
+}
+
+/// The last state of a unit other than [`GapState::Open`], and the epoch in which it was read.
+type KnownState = RwLock<Option<(Epoch, GapState)>>;
+
+/// Caches the units' states. Only a restore opens a gap, and it starts a new epoch.
+#[derive(Debug, Default)]
+pub(super) struct GapCache(Mutex<HashMap<UnitId, Arc<KnownState>>>);
+
+impl GapCache {
+    /// Queries the database once in each epoch, and every time while a gap is open.
+    pub(super) async fn state(&self, context: &UnitContext) -> Result<GapState, Failure> {
+        let known = self.entry(context.unit().name());
+        let cached = *known.read().await;
+        if let Some((epoch, state)) = cached
+            && epoch == context.epoch()
+        {
+            return Ok(state);
+        }
+
+        // The requests that a move releases at once wait for the first one's result.
+        let guard = known.try_write();
+        let state = context.read(&ReadState).await?;
+        if let Ok(mut guard) = guard
+            && state != GapState::Open
+        {
+            *guard = Some((context.epoch(), state));
+        }
+
+        Ok(state)
+    }
+
+    fn entry(&self, unit: &UnitId) -> Arc<KnownState> {
+        let mut units = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(units.entry(unit.clone()).or_default())
+    }
+}
+
+struct ReadState;
+
+impl TransactionBody for ReadState {
+    type Output = GapState;
+    async fn run(&self, tx: &Transaction) -> Result<GapState, Failure> {
+        let row = tx.query_one(STATE, &[]).await?;
+        let is_open: bool = row.try_get(0)?;
+        let has_lost_commits: bool = row.try_get(1)?;
+
+        Ok(match (is_open, has_lost_commits) {
+            (true, _) => GapState::Open,
+            (false, true) => GapState::Closed,
+            (false, false) => GapState::Absent,
+        })
+    }
+}
+
+/// Whether an endpoint requires [`Scope::Gaps`] while a gap is open.
+///
+/// Money may still arrive. Approvals are exempt, because the restore has ended all orders that were entered without the scope.
+pub(super) fn is_suspended(method: &Method, route: &str, scope: Scope) -> bool {
+    let is_exempt = matches!(
+        scope,
+        Scope::Clearing | Scope::LegacyCredits | Scope::ImportsRead | Scope::Approve
+    );
+    !(method.is_safe() || is_exempt || route.ends_with("/discrepancies/{discrepancy}/resolution"))
+}
+
+/// The response to a suspended request. It is not final: the request may be the retry of one that took effect.
+pub(super) fn suspension() -> Problem {
+    let detail = "a restore may have lost postings of this unit, which accepts no writes until officers have closed the gap; \
+                  retry later with the same key";
+    Problem::new(BankCode::GapOpen, detail).with_retry_after(RETRY_AFTER_S)
+}
+
+/// Parses the header [`ORIGINAL_POSTING`].
+pub(super) fn original_posting(value: &HeaderValue) -> Result<Uuid, Problem> {
+    let detail = "Original-Posting must be the ID of a payment that this bank has sent; copy it from the receiver's statement";
+    Uuid::try_parse_ascii(value.as_bytes())
+        .ok()
+        .filter(|id| id.get_version() == Some(Version::Sha1))
+        .ok_or_else(|| Problem::new(Code::RequestInvalid, detail))
+}
+
+/// Outgoing payments that are booked under another key: by an officer from a statement, or by their payer's retry.
+#[derive(Debug, Default)]
+pub(super) struct BookedPayments(HashSet<Uuid>);
+
+impl BookedPayments {
+    /// Finds those among `orders`. Only a unit that has had a gap can have any.
+    pub(super) async fn find(
+        cache: &GapCache,
+        context: &UnitContext,
+        orders: &[PostingInstruction],
+    ) -> Result<Self, Failure> {
+        if orders.iter().all(|order| order.posting.is_none())
+            || cache.state(context).await? == GapState::Absent
+        {
+            return Ok(Self::default());
+        }
+
+        context.write(&FindBooked(orders)).await.map(Self)
+    }
+
+    /// The original response, if the instruction is one of them.
+    pub(super) fn replay(&self, order: &PostingInstruction) -> Option<InstructionResult> {
+        let posting = order.posting.filter(|id| self.0.contains(id))?;
+        let kind = match order.kind {
+            InstructionKind::Payment { .. } => PostingKind::PaymentOut,
+            _ => PostingKind::TransferOut,
+        };
+
+        Some(InstructionResult {
+            outcome: Ok(Receipt {
+                posting,
+                kind,
+                state: kind.initial_state(),
+            }),
+            replayed: true,
+        })
+    }
+}
+
+struct FindBooked<'a>(&'a [PostingInstruction]);
+
+impl TransactionBody for FindBooked<'_> {
+    type Output = HashSet<Uuid>;
+    async fn run(&self, tx: &Transaction) -> Result<HashSet<Uuid>, Failure> {
+        let orders = self.0;
+        let ids: Vec<Option<Uuid>> = orders.iter().map(|order| order.posting).collect();
+        let accounts: Vec<String> = orders
+            .iter()
+            .map(|order| order.subject().to_string())
+            .collect();
+        let amounts: Vec<i64> = orders.iter().map(|order| order.amount.minor).collect();
+        let keys: Vec<&str> = orders.iter().map(|order| order.key.as_str()).collect();
+
+        let mut booked = HashSet::new();
+        for row in tx
+            .query(BOOKED, &[&ids, &accounts, &amounts, &keys])
+            .await?
+        {
+            booked.insert(row.try_get::<_, Uuid>(0)?);
+        }
+
+        if !booked.is_empty() {
+            tx.query(FORCE_COMMIT_RECORD, &[]).await?;
+        }
+        Ok(booked)
+    }
+}
