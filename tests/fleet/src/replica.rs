@@ -80,6 +80,7 @@ pub fn replica_report(
         error: None,
         drift: Vec::new(),
         unverified: None,
+        loss_history: None,
         declined_move: None,
         unlogged_tables: Vec::new(),
     }

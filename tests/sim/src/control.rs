@@ -403,6 +403,7 @@ fn with_guesses(
                 error: None,
                 drift: Vec::new(),
                 unverified: None,
+                loss_history: None,
                 declined_move: None,
                 unlogged_tables: Vec::new(),
             };

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use async_trait::async_trait;
 use dujiang_access::Action;
@@ -258,7 +258,16 @@ pub(crate) fn key(seq: u64) -> String {
 pub(crate) struct AuditContext {
     /// The event, without the changed records.
     event: AuditEvent,
+    /// A further scope that gets the same entries.
+    second_scope: OnceLock<Scope>,
     written: AtomicBool,
+}
+
+/// Repeats the audit entries of the current request's changes in a second scope, in which its caller must be authorized.
+pub fn also_audit_in(scope: &Scope) {
+    if let Ok(context) = CONTEXT.try_with(Arc::clone) {
+        context.second_scope.get_or_init(|| scope.clone());
+    }
 }
 
 impl AuditContext {
@@ -266,6 +275,7 @@ impl AuditContext {
     pub(crate) async fn scope<T>(event: AuditEvent, handler: impl Future<Output = T>) -> (T, bool) {
         let context = Arc::new(Self {
             event,
+            second_scope: OnceLock::new(),
             written: AtomicBool::new(false),
         });
         let output = CONTEXT.scope(Arc::clone(&context), handler).await;
@@ -346,7 +356,14 @@ impl StoreLayer for Audited {
         };
 
         let event = context.event_for(&*self.store, &txn).await?;
-        let outcome = self.audit_log.write_to(&*self.store, txn, &[event]).await?;
+        let repeated = context.second_scope.get().map(|scope| AuditEvent {
+            scope: scope.clone(),
+            ..event.clone()
+        });
+        let mut events = vec![event];
+        events.extend(repeated);
+
+        let outcome = self.audit_log.write_to(&*self.store, txn, &events).await?;
         if outcome.committed().is_some() {
             context.written.store(true, Ordering::Relaxed);
         }

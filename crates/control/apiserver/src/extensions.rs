@@ -19,7 +19,7 @@ use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::settings::SettingsAdmission;
 use crate::state::App;
-use crate::{audit_history, handlers, host_keys, status, store_size, tasks};
+use crate::{audit_history, handlers, host_keys, status, store_resumption, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
@@ -73,6 +73,10 @@ impl Default for Extensions {
             cluster: app.cluster.clone(),
         });
         extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
+
+        extensions.controller(Settings::new("store-resumptions"), |_| {
+            store_resumption::ResumptionAudit
+        });
 
         extensions.state(host_keys::Attempts::default());
         extensions.workflows.register::<keys::RotateKeysWorkflow>();

@@ -38,12 +38,14 @@ mod server;
 mod settings;
 pub mod state;
 mod status;
+mod store_resumption;
 mod store_size;
 pub mod stream;
 mod tasks;
 mod user_changes;
 pub mod visibility;
 
+pub use audit::also_audit_in;
 pub use audit_history::{carry_audit_log, resume_audit_log};
 pub use error::Error;
 pub use extensions::Extensions;

@@ -106,6 +106,10 @@ pub struct HostStatus {
     /// Its long-lived key, as pinned when it joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_key: Option<HostPublicKey>,
+    /// When `dujiang store resume` last ran on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub store_resumed_at: Option<Timestamp>,
 }
 
 /// Maintenance phase of a host.

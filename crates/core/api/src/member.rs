@@ -6,6 +6,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -50,6 +51,19 @@ pub struct MemberReport {
     /// Why it does not vote, with the remedy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
+    /// The last time that an operator lifted its fence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed: Option<Resumption>,
+}
+
+/// A use of `dujiang store resume`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Resumption {
+    /// The name in the operator's certificate.
+    pub operator: String,
+    /// When the agent acted on it.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
 }
 
 impl MemberReport {

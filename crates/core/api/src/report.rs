@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
 use crate::isolation::Isolation;
-use crate::unit::{SyncSet, UnverifiedInterval};
+use crate::unit::{LossHistory, SyncSet, UnverifiedInterval};
 use crate::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 
 /// One agent's view of one unit's replica in its data center.
@@ -45,6 +45,9 @@ pub struct ReplicaReport {
     /// Set from an override of synchronous replication until the sync set has confirmed a later commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unverified: Option<UnverifiedInterval>,
+    /// The latest loss history that the agent has seen in the unit's record; persisted across restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_history: Option<LossHistory>,
     /// The last move for which the primary stayed up, because a transaction did not finish in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declined_move: Option<OperationId>,

@@ -287,6 +287,15 @@ impl fmt::Display for UnverifiedInterval {
     }
 }
 
+/// What a unit's promotions without proof may have lost. Every replica keeps a copy, from which a restored store relearns it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LossHistory {
+    /// The epoch of the last such promotion.
+    pub epoch: Epoch,
+    /// The unverified intervals that they have ended, oldest first.
+    pub intervals: Vec<UnverifiedInterval>,
+}
+
 /// The location of a replica. It changes only while no claim names the replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Placement {
@@ -475,6 +484,15 @@ impl UnitStatus {
         self.unverified
             .iter()
             .find(|interval| interval.until.is_none())
+    }
+
+    /// The loss history; `None` if every promotion was proven.
+    pub fn loss_history(&self) -> Option<LossHistory> {
+        let epoch = self.unproven_epoch?;
+        let mut intervals = self.unverified.clone();
+        intervals.retain(|interval| interval.until.is_some());
+
+        Some(LossHistory { epoch, intervals })
     }
 
     /// The sync set that the current primary must enforce, if there is one yet.

@@ -603,6 +603,7 @@ pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
         error: None,
         drift: Vec::new(),
         unverified: None,
+        loss_history: None,
         declined_move: None,
         unlogged_tables: Vec::new(),
     }

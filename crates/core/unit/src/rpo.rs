@@ -289,6 +289,7 @@ mod tests {
             error: None,
             drift: Vec::new(),
             unverified: None,
+            loss_history: None,
             declined_move: None,
             unlogged_tables: Vec::new(),
         }

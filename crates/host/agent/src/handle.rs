@@ -179,6 +179,7 @@ impl ReplicaHandle {
                 .drift
                 .retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
             report.unverified = replica.unverified();
+            report.loss_history = replica.state().loss_history;
             report.unlogged_tables = replica.unlogged_tables();
         }
 
@@ -300,6 +301,7 @@ fn unknown(reason: &str) -> ReplicaReport {
         error: None,
         drift: Vec::new(),
         unverified: None,
+        loss_history: None,
         declined_move: None,
         unlogged_tables: Vec::new(),
     }

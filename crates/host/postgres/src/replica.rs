@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
 use dujiang_api::platform::TimingProfile;
-use dujiang_api::unit::SyncSet;
+use dujiang_api::unit::{LossHistory, SyncSet};
 use dujiang_api::{Epoch, Position};
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;
@@ -114,10 +114,19 @@ impl Replica {
         self.state_file.get()
     }
 
-    /// Durably raises the highest epoch that the replica has seen.
-    pub async fn persist_epoch(&self, epoch: Epoch) -> Result<(), PostgresError> {
-        self.update_state(move |state| state.epoch_seen = state.epoch_seen.max(epoch))
-            .await
+    /// Durably raises the highest epoch that the replica has seen, and replaces its loss history if one is given.
+    pub async fn persist_epoch(
+        &self,
+        epoch: Epoch,
+        loss_history: Option<LossHistory>,
+    ) -> Result<(), PostgresError> {
+        self.update_state(move |state| {
+            state.epoch_seen = state.epoch_seen.max(epoch);
+            if loss_history.is_some() {
+                state.loss_history = loss_history;
+            }
+        })
+        .await
     }
 
     pub(crate) async fn update_state(

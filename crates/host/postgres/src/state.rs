@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use dujiang_api::health::{Quarantine, RebuildOutcome};
-use dujiang_api::unit::SyncSet;
+use dujiang_api::unit::{LossHistory, SyncSet};
 use dujiang_api::{DcId, Epoch, Position};
 use dujiang_service::{files, lock};
 use jiff::Timestamp;
@@ -39,6 +39,8 @@ pub struct State {
     pub flushed: Position,
     /// Why the previous state file could not be used. Set together with `broken`: without its epochs the data proves nothing.
     pub lost: Option<String>,
+    /// The unit's loss history, as of the last record that was acted on.
+    pub loss_history: Option<LossHistory>,
     /// Past rebuilds.
     #[serde(default)]
     pub rebuilds: RebuildHistory,

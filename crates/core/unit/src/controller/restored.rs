@@ -1,4 +1,4 @@
-//! Detects a stale unit record, after a restore or lost store writes, and recovers its epoch and primary from
+//! Detects a stale unit record, after a restore or lost store writes, and recovers its epoch, primary and loss history from
 //! the agents' reports.
 //!
 //! The claims, home and epoch of such a record cannot be trusted. The agents are authoritative: each persists
@@ -18,6 +18,7 @@ use dujiang_api::{DcId, Epoch, Kind as _, OperationId, UnitId};
 use jiff::Timestamp;
 
 use super::change::{Decision, change, keep};
+use super::unverified;
 use crate::view::View;
 
 /// Epoch of a unit whose epoch has to be learned from the agents. No unit ever serves under it.
@@ -209,7 +210,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
             epoch,
             home,
             claims,
-            ..status.clone()
+            ..unverified::relearn(view)
         },
         reason,
     )

@@ -5,7 +5,7 @@
 
 use dujiang_api::DcId;
 use dujiang_api::report::ReplicaState;
-use dujiang_api::unit::{Phase, UnverifiedInterval};
+use dujiang_api::unit::{Phase, UnitStatus, UnverifiedInterval};
 
 use super::change::{Decision, change_within_phase};
 use crate::view::View;
@@ -43,6 +43,28 @@ pub(super) fn track(view: &View) -> Option<Decision> {
         changed.unverified = intervals;
         change_within_phase(changed, status.reason.clone())
     })
+}
+
+/// The unit's status with the promotions without proof that its replicas remember and a stale record has forgotten.
+pub(super) fn relearn(view: &View) -> UnitStatus {
+    let mut status = view.unit.status.clone();
+    let latest = view
+        .reports
+        .values()
+        .filter_map(|seen| seen.report.loss_history.as_ref())
+        .filter(|history| Some(history.epoch) > status.unproven_epoch)
+        .max_by_key(|history| history.epoch);
+
+    if let Some(history) = latest {
+        // An interval that was open in the record has since been verified, or else ended.
+        status.unverified.retain(|known| {
+            known.until.is_some() && history.intervals.iter().all(|new| new.epoch != known.epoch)
+        });
+        status.unverified.extend_from_slice(&history.intervals);
+        status.unproven_epoch = Some(history.epoch);
+    }
+
+    status
 }
 
 /// The interval whose commits may be missing if an election promotes `to`. It is already closed if an earlier

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::Revision;
+use dujiang_api::member::Resumption;
 use dujiang_service::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,8 @@ pub struct MemberRecord {
     pub stage: Stage,
     /// The other members on control hosts, each of which could start a later generation.
     pub control_hosts: BTreeSet<IpAddr>,
+    /// The last time that an operator lifted the fence. The leader copies it to the audit log.
+    pub resumed: Option<Resumption>,
 }
 
 /// Makes the host in `data` found a new platform's store, unless it already has a member.
@@ -108,6 +111,7 @@ impl MemberDir {
             generation,
             stage: Stage::Voter,
             control_hosts: BTreeSet::new(),
+            resumed: self.record().unwrap_or_default().resumed,
         })?;
 
         fs::rename(staged, self.0.join(REPLACEMENT_DIR))?;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use dujiang_api::Revision;
 use dujiang_api::error::chain;
-use dujiang_api::member::{EtcdMember, MemberReport, MemberState};
+use dujiang_api::member::{EtcdMember, MemberReport, MemberState, Resumption};
 use dujiang_pki::{Identity, Role};
 use dujiang_service::clock::boottime_ms;
+use jiff::Timestamp;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -207,6 +208,7 @@ impl Reconciler {
             generation,
             message,
             confirmed_age_ms: None,
+            resumed: self.record.resumed.clone(),
         };
         self.handle.publish(report, self.confirmation);
     }
@@ -248,6 +250,11 @@ impl Reconciler {
             .observe_peers(&self.record, &answers, asked_ms);
         if let Some(operator) = resumed_by {
             tracing::warn!(operator, "resuming the store without all control hosts");
+            let at = Timestamp::now();
+            self.save(MemberRecord {
+                resumed: Some(Resumption { operator, at }),
+                ..self.record.clone()
+            })?;
             self.confirmation = Confirmation::at(boottime_ms());
         }
 
@@ -445,9 +452,9 @@ impl Reconciler {
             .collect();
 
         self.save(MemberRecord {
-            generation: self.record.generation,
             stage,
             control_hosts,
+            ..self.record.clone()
         })
     }
 

@@ -86,24 +86,29 @@ impl ReplicaTask {
         }
     }
 
-    /// Starts persisting the unit's epoch, and returns true once it is on disk. Until then only a stop may
-    /// run, so that the replica never acts under a lower epoch later.
+    /// Starts persisting the unit's epoch and loss history, and returns true once they are on disk. Until then only a stop
+    /// may run, so that the replica never acts under a lower epoch later, and a restored store can relearn both.
     pub(super) fn persist_epoch(&mut self) -> bool {
-        let epoch = self
-            .unit()
-            .map(|unit| unit.status.epoch)
-            .unwrap_or_default();
-        if epoch > self.local.epoch_seen
-            && self.persisting.is_none()
-            && Instant::now() >= self.persist_at
-        {
-            let replica = self.replica.clone();
-            self.persisting = Some(tokio::spawn(
-                async move { replica.persist_epoch(epoch).await },
-            ));
+        let Some(unit) = self.unit() else {
+            return true;
+        };
+
+        let epoch = unit.status.epoch;
+        let new_history = unit.status.loss_history().filter(|history| {
+            let persisted = self.replica.state().loss_history;
+            persisted.is_none_or(|persisted| persisted.epoch < history.epoch)
+        });
+        if epoch <= self.local.epoch_seen && new_history.is_none() {
+            return true;
         }
 
-        epoch <= self.local.epoch_seen
+        if self.persisting.is_none() && Instant::now() >= self.persist_at {
+            let replica = self.replica.clone();
+            self.persisting = Some(tokio::spawn(async move {
+                replica.persist_epoch(epoch, new_history).await
+            }));
+        }
+        false
     }
 
     pub(super) fn on_epoch_persisted(&mut self, result: Joined<()>) {

@@ -283,7 +283,7 @@ async fn adopts_running_primary() {
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     a.replica.open_admission().await.unwrap();
-    a.replica.persist_epoch(Epoch(1)).await.unwrap();
+    a.replica.persist_epoch(Epoch(1), None).await.unwrap();
 
     let before = a.processes();
     let mut same = settings(dir.path(), "a");

@@ -131,6 +131,7 @@ fn report(
         error: None,
         drift: Vec::new(),
         unverified: None,
+        loss_history: None,
         declined_move: None,
         unlogged_tables: Vec::new(),
     }

@@ -1,5 +1,6 @@
 //! Recovery of units after the control store is restored from a backup.
 
+use dujiang_api::unit::LossHistory;
 use dujiang_unit::controller::{UNKNOWN_EPOCH, mark_stale};
 
 use super::*;
@@ -210,6 +211,23 @@ fn survivor_that_was_primary_earlier_is_not_the_last_primary() {
     assert_eq!(claims[0].primary, dc("a"));
 }
 
+/// The loss history of a restored unit whose replica in `a` reports this one.
+fn relearned(remembered: Option<&LossHistory>) -> Option<LossHistory> {
+    let mut harness = Harness::new(restored());
+    for name in ["a", "b", "c"] {
+        let report = ReplicaReport {
+            loss_history: remembered.filter(|_| name == "a").cloned(),
+            ..after_restore(ReplicaState::Stopped { sealed: None }, None, 103)
+        };
+        harness.receive(name, report);
+    }
+
+    harness
+        .assert_enters(&Phase::Electing)
+        .status
+        .loss_history()
+}
+
 #[test]
 fn forces_promotion_after_restore() {
     let mut harness = Harness::new(restored());
@@ -270,6 +288,13 @@ fn forces_promotion_after_restore() {
 
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("a"));
+
+    // The same backup is restored again. Only the survivor remembers the forced promotion, and without one there is no warning.
+    let history = change.status.loss_history();
+    assert_eq!(history.as_ref().unwrap().intervals.len(), 1);
+    for remembered in [history, None] {
+        assert_eq!(relearned(remembered.as_ref()), remembered);
+    }
 
     // With all replicas reporting, there is nothing to force.
     let mut harness = Harness::new(restored());

@@ -1,0 +1,68 @@
+//! Audits `dujiang store resume`. It runs while the store is down, so the host's agent reports it afterwards.
+
+use async_trait::async_trait;
+use dujiang_access::audit::{AuditEvent, AuthMethod};
+use dujiang_api::HostId;
+use dujiang_api::host::Host;
+use dujiang_api::member::Resumption;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+
+use crate::audit::{self, AuditContext};
+use crate::error::ApiResult;
+
+const ACTION: &str = "store.resume";
+
+/// Its keys are the names of hosts.
+pub(crate) struct ResumptionAudit;
+
+/// A control host, and the resumption that it reports, if that has no audit entry yet.
+fn unaudited(cluster: &Cluster, id: &HostId) -> Option<(Host, Resumption)> {
+    let resumed = cluster
+        .observed()
+        .agents
+        .get(id)?
+        .report
+        .member
+        .as_ref()?
+        .resumed
+        .clone()?;
+    let cache = cluster.cache();
+    let host = cache.hosts.get(id)?;
+
+    let is_new = host.spec.control && host.status.store_resumed_at != Some(resumed.at);
+    is_new.then(|| (host.clone(), resumed))
+}
+
+#[async_trait]
+impl Controller for ResumptionAudit {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if let Event::AgentReport(id) = event
+            && unaudited(cluster, id).is_some()
+        {
+            queue.add(id.as_str());
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let found = HostId::new(id).ok().and_then(|id| unaudited(cluster, &id));
+        let Some((mut host, resumed)) = found else {
+            return Ok(Action::Done);
+        };
+
+        let event = AuditEvent {
+            action: ACTION.to_owned(),
+            ..audit::event(
+                &resumed.operator,
+                AuthMethod::Certificate,
+                host.spec.address,
+                dujiang_access::Action::AgentsReport,
+                &host.key(),
+            )
+        };
+        host.status.store_resumed_at = Some(resumed.at);
+
+        let (result, _) = AuditContext::scope(event, Box::pin(cluster.save(host))).await;
+        result.map(|_| Action::Done)
+    }
+}
