@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState};
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::status::Status;
-use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, RESTORED, Unit};
+use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, RESTORED, Unit, UnitSpec};
 use dujiang_api::{AppId, Revision, SlotRange, UnitId};
 use dujiang_client::{Client, Error, Method};
 use dujiang_database::operation::{
@@ -26,6 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// An operation may wait for space instead of failing, so a full disk is freed after this time.
 const FULL_DISK_MAX: SignedDuration = SignedDuration::from_secs(5);
 const LOCK_TIMEOUT_MS: u32 = 2_000;
+const ORIGIN_LABEL: &str = "dujiang/recover-from";
 
 /// Runs a future on the runtime that all sequences share, which keeps its spawned tasks running afterwards.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -281,7 +283,33 @@ impl Operator {
         })
     }
 
+    /// Names the lineage to continue, if a unit asks for that because of an earlier rebuild.
+    fn choose_origin(&self, unit: &Unit, uid: &str) {
+        let mut conditions = unit.status.conditions.iter();
+        if conditions.any(|condition| condition.reason.contains(ORIGIN_LABEL))
+            && !unit.metadata.labels.contains_key(ORIGIN_LABEL)
+        {
+            let mut labelled = unit.clone();
+            labelled
+                .metadata
+                .labels
+                .insert(ORIGIN_LABEL.to_owned(), uid.to_owned());
+
+            // After a conflict with a controller, the next poll repeats it.
+            let units = self.requester.resources::<UnitSpec>();
+            if let Err(error) = block_on(units.put(unit.name(), &labelled, None)) {
+                eprintln!("cannot label {}: {error}", unit.name());
+            }
+        }
+    }
+
     fn rebuild(&mut self) {
+        let lost = block_on(
+            self.requester
+                .resources::<ApplicationSpec>()
+                .get(self.application.as_str()),
+        )
+        .unwrap();
         self.deployment.rebuild();
         (self.requester, self.approver) = self.deployment.clients();
 
@@ -292,6 +320,8 @@ impl Operator {
                 "{} serves without its data",
                 unit.name()
             );
+            self.choose_origin(unit, &lost.metadata.uid);
+
             let mut conditions = unit.status.conditions.iter();
             view.replicas.len() == unit.spec.replicas.len()
                 && conditions.any(|condition| {

@@ -30,6 +30,7 @@ pub use applied::check_migration_change;
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
+pub use workflows::barrier;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {

@@ -22,6 +22,8 @@ use crate::agents::rejected;
 const ROOT: &str = "_lineage";
 /// A network file system can block indefinitely.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Larger than the lineage of a few hundred databases.
+const PROBE_BYTES: usize = 256 << 10;
 
 /// An open repository.
 pub(crate) struct LineageObjects {
@@ -93,8 +95,8 @@ impl LineageObjects {
         }))
     }
 
-    /// The lineages of all applications that have had this id. Fails if one is unreadable, because it may be the latest.
-    pub(crate) async fn read_all(&self, id: &str) -> ApiResult<Vec<Lineage>> {
+    /// The lineages of all applications that have had this id, with their UIDs. Fails if one is unreadable, because it may be the latest.
+    pub(crate) async fn read_all(&self, id: &str) -> ApiResult<Vec<(String, Lineage)>> {
         let dir = format!("{ROOT}/{id}");
         let mut all = Vec::new();
         for uid in self.call(self.repository.list(&dir)).await? {
@@ -103,10 +105,21 @@ impl LineageObjects {
                 Some(object) => self.decode(&key, &object),
                 None => Err(Error::Missing(key.clone())),
             };
-            all.push(lineage.map_err(|error| failed(&self.name, &error))?);
+            all.push((uid, lineage.map_err(|error| failed(&self.name, &error))?));
         }
 
         Ok(all)
+    }
+
+    /// Fails if the repository is unreachable, read-only or full.
+    pub(crate) async fn probe(&self, application: &Application) -> ApiResult<()> {
+        let key = format!("_probe-{}", application.metadata.uid);
+        self.call(self.repository.put(&key, vec![0; PROBE_BYTES], None))
+            .await?;
+
+        // A bucket with a default retention keeps it.
+        let _ = self.call(self.repository.delete(&key)).await;
+        Ok(())
     }
 
     /// Replaces the application's own lineage atomically.

@@ -3,6 +3,7 @@
 //! Admission marks an application's first units, so that no host creates an empty database for them. The controller then
 //! either gives them the recorded slots and lineage, or lets them start because there is nothing to restore.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,14 +12,16 @@ use dujiang_api::ownership::expand;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::scope::{SCOPE_KINDS, name_of};
 use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
+use dujiang_api::validation::join;
 use dujiang_api::{Kind as _, Scope, SlotRange, UnitId};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep, new_object};
 use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
+use dujiang_cache::ResourceCache;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::kinds::{Database, DatabaseSpec};
 use dujiang_database::lineage::Lineage;
 use dujiang_pki::KeyStore;
 use dujiang_store::Txn;
@@ -33,6 +36,10 @@ use crate::{conditions, lineage};
 /// On a tenant, `true` confirms that it is the former owner of its name. On a unit, it does that for one application, and
 /// also recovers a deleted one, on any platform.
 const RECOVER_LABEL: &str = "dujiang/recover";
+/// A label of units: the UID of the application to continue, if several platforms have recorded one under its id.
+const ORIGIN_LABEL: &str = "dujiang/recover-from";
+/// A label of the databases that the controller has imported.
+const INHERITED_LABEL: &str = "dujiang/inherited";
 /// A manifest's units are created one by one. The missing ones are left to it for this long.
 const DECLARATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
 const TENANTS: &str = SCOPE_KINDS[0].1;
@@ -93,6 +100,11 @@ impl Controller for Rebuild {
             return Ok(Action::Done);
         };
 
+        let mut inherited = inherited_databases(&cache, application);
+        if is_withdrawn(cluster, application, &units) {
+            forget(cluster, &units, std::mem::take(&mut inherited)).await?;
+        }
+
         let has_started = |unit: &Unit| !unit.status.awaits_restore || needs_no_restore(unit);
         if units.iter().any(has_started) {
             for unit in units {
@@ -115,6 +127,7 @@ impl Controller for Rebuild {
         let recorded = match self.find(cluster, application, &units).await {
             Ok(Some(recorded)) => recorded,
             Ok(None) => {
+                forget(cluster, &units, inherited).await?;
                 for unit in units {
                     release(cluster, unit).await?;
                 }
@@ -133,6 +146,13 @@ impl Controller for Rebuild {
         if is_being_declared(cluster, &units, &recorded) {
             return Ok(Action::RequeueAfter(POLL_INTERVAL));
         }
+
+        if !inherited
+            .iter()
+            .all(|database| is_part_of(database, &recorded))
+        {
+            forget(cluster, &units, inherited).await?;
+        }
         adopt(cluster, application, &units, recorded).await?;
 
         let reason = format!(
@@ -144,7 +164,7 @@ impl Controller for Rebuild {
 }
 
 impl Rebuild {
-    /// The latest lineage that any repository has under an application's id, if that is to be restored.
+    /// The lineage that the repositories have under an application's id, if that is to be restored.
     async fn find(
         &self,
         cluster: &Cluster,
@@ -167,7 +187,8 @@ impl Rebuild {
             .iter()
             .find(|unit| recovery_choice(unit) == Some(true));
         if let Some(unit) = requested {
-            found.retain(|recorded| recorded.units.keys().any(|own| own.as_str() == unit.id()));
+            found
+                .retain(|(_, recorded)| recorded.units.keys().any(|own| own.as_str() == unit.id()));
             is_empty = found.is_empty();
         }
         if is_empty {
@@ -176,16 +197,17 @@ impl Rebuild {
             ));
         }
 
-        let latest = found
-            .into_iter()
-            .max_by_key(|recorded| (recorded.changed_at(), recorded.is_deleted))
-            .filter(|recorded| !recorded.is_deleted || requested.is_some());
-        if latest.is_some()
-            && requested.is_none()
-            && !is_former_owner(cluster, application.scope())?
+        let is_wanted = |recorded: &Lineage| !recorded.is_deleted || requested.is_some();
+        if !found.iter().any(|(_, recorded)| is_wanted(recorded))
+            || (requested.is_none() && !is_former_owner(cluster, application.scope())?)
         {
             return Ok(None);
         }
+
+        let origin = units
+            .iter()
+            .find_map(|unit| unit.metadata.labels.get(ORIGIN_LABEL));
+        let latest = choose(found, origin.map(String::as_str))?.filter(is_wanted);
 
         for unit in latest.iter().flat_map(|recorded| recorded.units.keys()) {
             let is_taken = match cache.units.get(unit) {
@@ -202,6 +224,107 @@ impl Rebuild {
 
         Ok(latest)
     }
+}
+
+/// The lineage with the UID `origin`, or else the only one that can be meant.
+///
+/// The repository cannot tell a rehearsal from an earlier rebuild, so the latest wins only over deleted, unrelated ones.
+fn choose(mut found: Vec<(String, Lineage)>, origin: Option<&str>) -> ApiResult<Option<Lineage>> {
+    found.sort_by_key(|(_, recorded)| {
+        let barrier = recorded.barrier().map(|barrier| barrier.at);
+        (recorded.changed_at(), barrier, recorded.is_deleted)
+    });
+    let Some((latest_uid, latest)) = found.last().cloned() else {
+        return Ok(None);
+    };
+
+    // A later copy replaces the outdated one in a repository that the units have left.
+    let mut candidates = BTreeMap::<String, Lineage>::new();
+    candidates.extend(found);
+
+    let is_shared =
+        |database: &Database| latest.databases.iter().any(|own| own.id() == database.id());
+    let is_ambiguous = candidates.iter().any(|(uid, other)| {
+        *uid != latest_uid && (!other.is_deleted || other.databases.iter().any(is_shared))
+    });
+    let uid = origin.or((!is_ambiguous).then_some(latest_uid.as_str()));
+    if let Some(chosen) = uid.and_then(|uid| candidates.remove(uid)) {
+        return Ok(Some(chosen));
+    }
+
+    let choices = candidates.iter().map(|(uid, recorded)| {
+        let state = if recorded.is_deleted { "deleted, " } else { "" };
+        format!(
+            "{uid} ({state}last cutover or restore at {:.0})",
+            recorded.changed_at().unwrap_or_default()
+        )
+    });
+    Err(rejected(format!(
+        "a rehearsal or an earlier rebuild may have recorded its own lineage; label one unit {ORIGIN_LABEL}=UID with one of {}",
+        join(choices)
+    )))
+}
+
+/// The databases that were imported from a repository, oldest first. After a restore, they are the application's own.
+fn inherited_databases(cache: &ResourceCache, application: &Application) -> Vec<Database> {
+    let (mut databases, own): (Vec<Database>, Vec<Database>) = cache
+        .referring::<DatabaseSpec>(&application.key())
+        .cloned()
+        .partition(|database| database.metadata.labels.contains_key(INHERITED_LABEL));
+    if own.iter().any(|database| database.status.restore.is_some()) {
+        return Vec::new();
+    }
+
+    databases.sort_by_key(|database| database.status.periods.last().map(|period| period.from));
+    databases
+}
+
+/// Whether an imported database is as `recorded` has it.
+fn is_part_of(database: &Database, recorded: &Lineage) -> bool {
+    let found = recorded
+        .databases
+        .iter()
+        .find(|other| other.id() == database.id());
+    found.cloned().is_some_and(|mut other| {
+        lineage::retire(&mut other);
+        other.status == database.status
+    })
+}
+
+/// Whether the labels do not, or no longer, give the application the backups under its id.
+fn is_withdrawn(cluster: &Cluster, application: &Application, units: &[Unit]) -> bool {
+    let choices: Vec<Option<bool>> = units.iter().map(recovery_choice).collect();
+    let is_granted = choices.contains(&Some(true))
+        || is_former_owner(cluster, application.scope()).unwrap_or(false);
+
+    !is_granted || choices.iter().all(|choice| *choice == Some(false))
+}
+
+/// Puts the backups of inherited databases out of the application's reach. They remain in the repository.
+async fn forget(cluster: &Cluster, units: &[Unit], mut inherited: Vec<Database>) -> ApiResult<()> {
+    let Some(first) = units.first() else {
+        return Ok(());
+    };
+
+    // Once a unit has started, the application records its lineage, from which deleted databases would be imported again.
+    let is_recorded = units.iter().any(|unit| !unit.status.awaits_restore);
+    inherited.retain(|database| !is_recorded || database.status.series.is_some());
+
+    for batch in inherited.chunks_mut(lineage::BATCH) {
+        // A restore may be switching.
+        let mut txn = Txn::new().check(first.key(), first.metadata.revision);
+        for database in batch {
+            if is_recorded {
+                database.status.series = None;
+                txn.save(&*database)?;
+            } else {
+                txn = txn.delete(database.key());
+            }
+        }
+        cluster.commit(txn).await?;
+    }
+
+    Ok(())
 }
 
 /// Whether a scope's tenant is the one that had its name on the earlier platform. Fails until an administrator has said so.
@@ -335,7 +458,13 @@ async fn adopt(
     let cache = cluster.cache();
     let mut databases = recorded.databases;
     databases.retain(|database| cache.get::<DatabaseSpec>(database.id()).is_none());
-    databases.iter_mut().for_each(lineage::retire);
+    for database in &mut databases {
+        lineage::retire(database);
+        database
+            .metadata
+            .labels
+            .insert(INHERITED_LABEL.to_owned(), true.to_string());
+    }
 
     lineage::import(cluster, databases).await
 }

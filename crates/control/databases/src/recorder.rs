@@ -1,7 +1,8 @@
 //! The controller that copies each application's lineage to the repositories of its units. It is their only writer.
 //!
-//! No cutover waits for it, so a full or unreachable repository stops nothing. The units then have the condition
-//! `LineageRecorded`, and a backup does not count as complete.
+//! No move, split or upgrade waits for it. With a full or unreachable repository, the units have the condition
+//! `LineageRecorded`, and a backup does not count as complete. Restores and barriers do wait, because the earlier backups
+//! show no trace of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::{catalog, conditions, lineage};
 pub(crate) const NAME: &str = "lineage-recorder";
 /// How soon an object is replaced that is lost, damaged or under an earlier key.
 const INTERVAL: Duration = Duration::from_secs(600);
+const STORE_IS_BEHIND: &str = "it has units or databases that the control store has lost; restore a later backup of the store, or rebuild the platform";
 
 /// Its keys are the ids of applications.
 pub(crate) struct Recorder(pub(crate) KeyStore);
@@ -68,14 +70,10 @@ impl Controller for Recorder {
 
         let key = application.key();
         let own = lineage::of(&cache, &AppId::new(id).map_err(ApiError::internal)?);
-        let has_series = own
-            .databases
-            .iter()
-            .any(|database| database.status.series.is_some());
         let awaits_restore = cache
             .referring::<UnitSpec>(&key)
             .all(|unit| unit.status.awaits_restore);
-        if !has_series || awaits_restore && !own.is_deleted {
+        if !has_series(&own) || awaits_restore && !own.is_deleted {
             return Ok(Action::Done);
         }
 
@@ -124,6 +122,13 @@ impl Recorder {
     }
 }
 
+/// Until then, a rebuild has nothing to restore.
+fn has_series(own: &Lineage) -> bool {
+    own.databases
+        .iter()
+        .any(|database| database.status.series.is_some())
+}
+
 /// Takes back what a restored control store has forgotten, instead of erasing it from the repository too.
 async fn catch_up(cluster: &Cluster, own: &Lineage, recorded: Lineage) -> ApiResult<()> {
     let has_same_units = recorded.units.iter().all(|(id, spec)| {
@@ -132,9 +137,7 @@ async fn catch_up(cluster: &Cluster, own: &Lineage, recorded: Lineage) -> ApiRes
             .is_some_and(|known| known.slots == spec.slots)
     });
     if !has_same_units || own.changed_at() > recorded.changed_at() {
-        return Err(rejected(
-            "it has units or databases that the control store has lost; restore a later backup of the store, or rebuild the platform",
-        ));
+        return Err(rejected(STORE_IS_BEHIND));
     }
 
     lineage::import(cluster, recorded.databases).await
@@ -167,4 +170,69 @@ pub(crate) async fn pending(app: &App, unit: &Unit) -> Option<String> {
         }
         Err(error) => Some(error.0.detail),
     }
+}
+
+/// The repositories that hold an application's lineage.
+fn open_all(app: &App, id: &AppId) -> ApiResult<Vec<LineageObjects>> {
+    let cache = app.cache();
+    let own = lineage::of(&cache, id);
+    let names: BTreeSet<&str> = own.units.values().map(UnitSpec::repository).collect();
+
+    names
+        .into_iter()
+        .filter_map(|name| cache.get::<BackupRepositorySpec>(name))
+        .map(|resource| LineageObjects::open(resource, &app.trust.keys))
+        .collect()
+}
+
+/// Fails unless a change of the lineage could be recorded now. It precedes an outage that lasts until [`is_recorded`].
+pub(crate) async fn check_writable(app: &App, id: &AppId) -> ApiResult<()> {
+    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
+    let refusal =
+        |cause: &str| rejected(format!("the repository cannot record the lineage: {cause}"));
+
+    for objects in open_all(app, id)? {
+        objects.probe(&application).await.map_err(|error| {
+            refusal(&format!(
+                "{}; make it writable, or set another in the units' spec.backup_repository",
+                error.0.detail
+            ))
+        })?;
+
+        if let Some(recorded) = objects.read(&application).await?
+            && lineage::of(&app.cache(), id).is_behind(&recorded.lineage)
+        {
+            return Err(refusal(STORE_IS_BEHIND));
+        }
+    }
+
+    Ok(())
+}
+
+/// Whether the repositories have every switch and barrier of an application. If not, it wakes the controller.
+///
+/// # Errors
+/// If a repository is unreadable, or the controller's last write has failed.
+pub(crate) async fn is_recorded(app: &App, id: &AppId) -> ApiResult<bool> {
+    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
+    let cache = app.cache();
+    let own = lineage::of(&cache, id);
+    if !has_series(&own) {
+        return Ok(true);
+    }
+
+    for objects in open_all(app, id)? {
+        let recorded = objects.read(&application).await?;
+        if recorded.is_none_or(|recorded| recorded.lineage.is_behind(&own)) {
+            app.events.trigger(NAME, id);
+
+            let units = lineage::units(&cache, id.as_str());
+            let fault = units
+                .iter()
+                .find_map(|unit| conditions::fault(unit, LINEAGE_RECORDED));
+            return fault.map_or(Ok(false), |cause| Err(rejected(cause)));
+        }
+    }
+
+    Ok(true)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
 use dujiang_api::{Kind as _, UnitId};
@@ -20,7 +20,7 @@ use dujiang_service::lock;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::agents;
-use crate::workflows::verify::tested_with;
+use crate::workflows::verify::{CONFLICTS, tested_with};
 
 const INTERVAL: Duration = Duration::from_secs(300);
 /// Time before a unit's failed test restore is repeated.
@@ -81,14 +81,22 @@ impl Controller for TestRestores {
             .filter_map(|(id, unit)| Some((id, due_at(&agents::view(cluster, unit))?)))
             .collect();
 
-        // A test waits until every unit that it covers has a backup.
+        // A test waits until every unit that it covers has a backup, and none is being split or restored.
         let mut due: Vec<(Timestamp, &UnitId)> = times.iter().map(|(id, at)| (*at, *id)).collect();
         due.retain(|(at, _)| *at <= cluster.now());
         due.sort_unstable();
         let earliest = due.into_iter().find_map(|(_, id)| {
             let tested = tested_with(&cache, cache.units.get(id)?);
             let has_backups = tested.keys().all(|other| times.contains_key(other));
-            has_backups.then(|| (id.clone(), tested))
+            let application = cache.units.get(id)?.spec.application.as_str();
+            let is_busy = cache.operations.values().any(|other| {
+                let target = other.spec.target.name.as_str();
+                CONFLICTS.contains(&other.spec.kind.as_str())
+                    && other.status.state != OperationState::Awaiting
+                    && (target == application || tested.keys().any(|unit| unit.as_str() == target))
+            });
+
+            (has_backups && !is_busy).then(|| (id.clone(), tested))
         });
 
         if let Some((database, tested)) = earliest {

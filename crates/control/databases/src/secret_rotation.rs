@@ -31,7 +31,7 @@ impl KeyConsumer for DatabaseSecrets {
         let cache = ctx.app.cache();
 
         let mut pending = Vec::new();
-        for (id, unit) in &cache.units {
+        for unit in cache.units.values() {
             let home = unit.status.host_in(&unit.status.home);
             let is_excused = unit.status.awaits_restore
                 || home.is_none_or(|host| rotation.without.contains(host));
@@ -47,7 +47,7 @@ impl KeyConsumer for DatabaseSecrets {
                 }
                 _ => None,
             };
-            pending.extend(obstacle.map(|obstacle| format!("{id}: {obstacle}")));
+            pending.extend(obstacle.map(|obstacle| format!("{}: {obstacle}", unit.path())));
         }
 
         Ok(pending)

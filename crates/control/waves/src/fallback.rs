@@ -1,4 +1,4 @@
-//! The `fall-back` workflow: drain, seal, export, reconcile, switch, unload.
+//! The `fall-back` workflow: drain, seal, export, reconcile, archive, switch, unload.
 //!
 //! The legacy system stays sealed while it applies the export. An aborted fallback therefore leaves it only more up to date.
 
@@ -9,14 +9,15 @@ use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_migration::{Scope, Target, export};
+use dujiang_databases::barrier;
+use dujiang_migration::{Error, Scope, Target, export};
 use dujiang_workflow::{Progress, Step};
 
-use crate::jobs::Outcome;
-use crate::kind::{FallBack, WavePhase, WaveSpec};
+use crate::jobs::{Outcome, Reporter};
+use crate::kind::{FallBack, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
-use crate::restores::require_no_restore;
+use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
     APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_wave, run_job,
     set_phase, start_pause,
@@ -33,6 +34,8 @@ pub(crate) enum FallbackStep {
     Seal,
     Export,
     Reconcile,
+    Archive,
+    RecordBarrier,
     Switch,
     Unload,
     Release,
@@ -58,6 +61,44 @@ async fn pending(target: &Target) -> ApiResult<u64> {
     )))
 }
 
+async fn send_export(session: Session, progress: WaveProgress) -> Result<Outcome, Error> {
+    let (dataset, records) = export(&session.spec.mapping, &session.target).await?;
+    session.legacy.apply(dataset).await?;
+
+    Ok(Outcome {
+        progress,
+        summary: format!("the legacy system has applied {records} records"),
+        ..Outcome::default()
+    })
+}
+
+/// Compares the application's records with a new extract of this name.
+async fn reconcile(
+    session: Session,
+    name: String,
+    progress: WaveProgress,
+    mut reporter: Reporter,
+) -> Result<Outcome, Error> {
+    let (extract, _dir) = session
+        .legacy
+        .extract(&name, 0, &session.spec.mapping)
+        .await?;
+    session
+        .reconcile(&extract, Scope::Records, progress, &mut reporter)
+        .await
+}
+
+async fn switch(session: &Session) -> Result<(), Error> {
+    session.legacy.set_state(LegacyState::Open).await?;
+    session.target.set_state(ImportState::Returned).await
+}
+
+/// A restore since the switch may have brought the sealed import back.
+async fn unload(target: &Target) -> Result<(), Error> {
+    target.set_state(ImportState::Returned).await?;
+    target.unload().await
+}
+
 impl Workflow for FallbackWorkflow {
     type Params = FallBack;
     type Step = FallbackStep;
@@ -77,7 +118,11 @@ impl Workflow for FallbackWorkflow {
         Step::new(FallbackStep::Reconcile, "reconcile")
             .timeout_s(WHOLE_WAVE_TIMEOUT_S)
             .while_paused(),
-        Step::new(FallbackStep::Switch, "switch").point_of_no_return(),
+        Step::new(FallbackStep::Archive, "archive")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(FallbackStep::RecordBarrier, "record-barrier").point_of_no_return(),
+        Step::new(FallbackStep::Switch, "switch"),
         Step::new(FallbackStep::Unload, "unload"),
         Step::new(FallbackStep::Release, "release"),
     ];
@@ -131,6 +176,7 @@ impl Workflow for FallbackWorkflow {
         }
 
         let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let application = &wave.spec.application;
         let session = Session::open(app, &wave.spec, &wave.status.import).await?;
         if matches!(
             step,
@@ -138,6 +184,7 @@ impl Workflow for FallbackWorkflow {
                 | FallbackStep::Seal
                 | FallbackStep::Export
                 | FallbackStep::Reconcile
+                | FallbackStep::Archive
         ) {
             RequestHold::check(&operation.status).map_err(ApiError)?;
         }
@@ -151,6 +198,7 @@ impl Workflow for FallbackWorkflow {
                     .await
                     .map_err(failed)?;
                 pending(&session.target).await?;
+                return barrier::check(ctx, operation, application).await;
             }
             FallbackStep::Drain | FallbackStep::Seal => {
                 if step == FallbackStep::Drain {
@@ -168,15 +216,7 @@ impl Workflow for FallbackWorkflow {
                 }
             }
             FallbackStep::Export => {
-                let job = |progress, _| async move {
-                    let (dataset, records) = export(&session.spec.mapping, &session.target).await?;
-                    session.legacy.apply(dataset).await?;
-                    Ok(Outcome {
-                        progress,
-                        summary: format!("the legacy system has applied {records} records"),
-                        ..Outcome::default()
-                    })
-                };
+                let job = |progress, _| send_export(session, progress);
                 return run_job(app, operation, "exported", job).await;
             }
             FallbackStep::Reconcile => {
@@ -184,33 +224,25 @@ impl Workflow for FallbackWorkflow {
                     "{}-return-{:.8}",
                     wave.status.import, operation.metadata.uid
                 );
-                let job = |progress, mut reporter| async move {
-                    let (extract, _dir) = session
-                        .legacy
-                        .extract(&name, 0, &session.spec.mapping)
-                        .await?;
-                    session
-                        .reconcile(&extract, Scope::Records, progress, &mut reporter)
-                        .await
-                };
-
+                let job = |progress, reporter| reconcile(session, name, progress, reporter);
                 return run_job(app, operation, "reconciled", job).await;
             }
+            FallbackStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
+            FallbackStep::RecordBarrier => {
+                return Ok(barrier::await_recorded(ctx, operation, application).await);
+            }
             FallbackStep::Switch => {
-                session
-                    .legacy
-                    .set_state(LegacyState::Open)
-                    .await
-                    .map_err(failed)?;
-                session
-                    .target
-                    .set_state(ImportState::Returned)
-                    .await
-                    .map_err(failed)?;
+                switch(&session).await.map_err(failed)?;
                 end_pause(operation, &wave.spec.source, ctx.app.now());
             }
-            FallbackStep::Unload => session.target.unload().await.map_err(failed)?,
-            FallbackStep::Release => set_phase(ctx, wave, WavePhase::Returned)?,
+            FallbackStep::Unload => {
+                require_no_restore(ctx, application)?;
+                unload(&session.target).await.map_err(failed)?;
+                return set_barrier(ctx, operation, &wave).await;
+            }
+            FallbackStep::Release => {
+                return release(ctx, operation, wave, WavePhase::Returned).await;
+            }
         }
 
         Ok(Progress::Done)

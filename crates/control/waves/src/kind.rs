@@ -58,10 +58,6 @@ pub struct WaveStatus {
     /// Its latest operation, whose result has the progress and the breaks.
     #[serde(default)]
     pub operation: String,
-    /// When its last migration or fallback completed. The application cannot be restored to an earlier time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, format = DateTime)]
-    pub switched_at: Option<Timestamp>,
 }
 
 impl Kind for WaveSpec {

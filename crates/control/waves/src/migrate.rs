@@ -1,4 +1,4 @@
-//! The `migrate-wave` workflow: preload, hold, final delta, reconcile, switch.
+//! The `migrate-wave` workflow: preload, hold, final delta, reconcile, archive, switch.
 
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
@@ -7,13 +7,14 @@ use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, load};
 use dujiang_workflow::{Progress, Step};
 
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
-use crate::restores::require_no_restore;
+use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
     APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_wave, run_job, set_phase,
     start_pause,
@@ -30,11 +31,15 @@ pub(crate) enum MigrateStep {
     Start,
     Preload,
     Verify,
+    Check,
     CatchUp,
     Hold,
     FinalDelta,
     Reconcile,
+    Archive,
+    RecordBarrier,
     Switch,
+    ArchiveSwitch,
     Release,
 }
 
@@ -53,6 +58,7 @@ impl Workflow for MigrateWorkflow {
         Step::new(MigrateStep::Start, "start"),
         Step::new(MigrateStep::Preload, "preload").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Verify, "verify").timeout_s(LOAD_TIMEOUT_S),
+        Step::new(MigrateStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
         Step::new(MigrateStep::CatchUp, "catch-up").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Hold, "hold")
             .timeout_s(HELD_TIMEOUT_S)
@@ -63,7 +69,12 @@ impl Workflow for MigrateWorkflow {
         Step::new(MigrateStep::Reconcile, "reconcile")
             .timeout_s(HELD_TIMEOUT_S)
             .while_paused(),
-        Step::new(MigrateStep::Switch, "switch").point_of_no_return(),
+        Step::new(MigrateStep::Archive, "archive")
+            .timeout_s(HELD_TIMEOUT_S)
+            .while_paused(),
+        Step::new(MigrateStep::RecordBarrier, "record-barrier").point_of_no_return(),
+        Step::new(MigrateStep::Switch, "switch"),
+        Step::new(MigrateStep::ArchiveSwitch, "archive-switch"),
         Step::new(MigrateStep::Release, "release"),
     ];
     const EXECUTION: Execution = Execution::Inline;
@@ -125,15 +136,20 @@ impl Workflow for MigrateWorkflow {
         }
 
         let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let application = &wave.spec.application;
         let session = Session::open(app, &wave.spec, &import).await?;
         if matches!(
             step,
-            MigrateStep::Hold | MigrateStep::FinalDelta | MigrateStep::Reconcile
+            MigrateStep::Hold
+                | MigrateStep::FinalDelta
+                | MigrateStep::Reconcile
+                | MigrateStep::Archive
         ) {
             RequestHold::check(&operation.status).map_err(ApiError)?;
         }
 
         match step {
+            MigrateStep::Check => return barrier::check(ctx, operation, application).await,
             MigrateStep::Hold => {
                 start_pause(operation);
                 session
@@ -158,6 +174,10 @@ impl Workflow for MigrateWorkflow {
                     ctx.app.now(),
                 );
             }
+            MigrateStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
+            MigrateStep::RecordBarrier => {
+                return Ok(barrier::await_recorded(ctx, operation, application).await);
+            }
             MigrateStep::Switch => {
                 session
                     .target
@@ -166,7 +186,18 @@ impl Workflow for MigrateWorkflow {
                     .map_err(failed)?;
                 end_pause(operation, wave.spec.application.as_str(), ctx.app.now());
             }
-            MigrateStep::Release => set_phase(ctx, wave, WavePhase::Migrated)?,
+            MigrateStep::ArchiveSwitch => {
+                require_no_restore(ctx, application)?;
+                session
+                    .target
+                    .set_state(ImportState::Live)
+                    .await
+                    .map_err(failed)?;
+                return set_barrier(ctx, operation, &wave).await;
+            }
+            MigrateStep::Release => {
+                return release(ctx, operation, wave, WavePhase::Migrated).await;
+            }
             _ => {
                 let event = if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) {
                     "loaded"

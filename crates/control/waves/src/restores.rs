@@ -1,19 +1,25 @@
 //! Keeps restores from undoing a cutover. The legacy system is not restored, so both systems would serve the wave, or neither.
+//!
+//! A cutover sets one barrier before its switch and one after it. Between them, a restore can only return to the complete
+//! data while neither side serves it, and the workflow then repeats the application's part of the switch.
 
 use async_trait::async_trait;
-use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{AppId, Kind as _};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, Kind as _, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
 use dujiang_database::operation::RestoreApplication;
+use dujiang_databases::barrier;
+use dujiang_workflow::Progress;
 
 use crate::kind::{WavePhase, WaveSpec};
-use crate::session::rejected;
+use crate::session::{rejected, set_phase};
 
-/// Rejects the request for a restore that would contradict one of the application's waves.
+/// Rejects the request for a restore to a time while one of the application's waves is being cut over.
 pub(crate) struct KeepCutovers;
 
 fn requested_restore(request: &AdmissionRequest<'_>) -> Option<RestoreApplication> {
@@ -50,14 +56,6 @@ impl AdmissionStep for KeepCutovers {
                     "the cutover of the wave {name} is running; wait for it, or cancel it"
                 )));
             }
-
-            if let Some(at) = wave.status.switched_at
-                && (is_clone || restore.time < Some(at))
-            {
-                return Err(rejected(format!(
-                    "this would undo the cutover of the wave {name} at {at}; restore to a later time, or into another environment"
-                )));
-            }
         }
 
         Ok(())
@@ -78,4 +76,55 @@ pub(crate) fn require_no_restore(ctx: &Context, application: &AppId) -> ApiResul
         ))),
         None => Ok(()),
     }
+}
+
+/// Keeps restores from discarding what the wave's operation has done so far.
+///
+/// The step must have called [`require_no_restore`] before it has read or changed anything that the barrier is to protect.
+pub(crate) async fn set_barrier(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    wave: &Object<WaveSpec>,
+) -> ApiResult<Progress> {
+    let reason = format!("the cutover of the wave {}", wave.name());
+    Box::pin(barrier::set(ctx, operation, &wave.spec.application, reason)).await
+}
+
+/// The last step before a switch. Fails if a restore may have discarded some of what was reconciled.
+pub(crate) async fn archive_reconciled(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    wave: &Object<WaveSpec>,
+) -> ApiResult<Progress> {
+    let application = &wave.spec.application;
+    require_no_restore(ctx, application)?;
+
+    let is_restored = ctx
+        .app
+        .cache()
+        .referring::<UnitSpec>(&ApplicationSpec::key(application.as_str()))
+        .filter_map(|unit| unit.status.activation.as_ref())
+        .any(|activation| Some(activation.at) > operation.metadata.created_at);
+    if is_restored {
+        return Err(rejected(
+            "the application was restored since the request; request the cutover again",
+        ));
+    }
+
+    set_barrier(ctx, operation, wave).await
+}
+
+/// The last step of a cutover, which ends once the repository has its barrier.
+pub(crate) async fn release(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    wave: Object<WaveSpec>,
+    phase: WavePhase,
+) -> ApiResult<Progress> {
+    let progress = barrier::await_recorded(ctx, operation, &wave.spec.application).await;
+    if progress == Progress::Done {
+        set_phase(ctx, wave, phase)?;
+    }
+
+    Ok(progress)
 }

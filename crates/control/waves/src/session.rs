@@ -83,13 +83,6 @@ pub(crate) fn set_phase(
     mut wave: Object<WaveSpec>,
     phase: WavePhase,
 ) -> ApiResult<()> {
-    if matches!(
-        (wave.status.phase, phase),
-        (WavePhase::Migrating, WavePhase::Migrated) | (WavePhase::FallingBack, WavePhase::Returned)
-    ) {
-        wave.status.switched_at = Some(ctx.app.now());
-    }
-
     wave.status.phase = phase;
     Ok(ctx.txn.save(&wave)?)
 }

@@ -93,6 +93,16 @@ pub struct ServicePeriod {
     pub repository: String,
 }
 
+/// The earliest time to which an application can be restored, because a system that is not restored has acted on its data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RestoreBarrier {
+    /// The time. Every unit has archived the commits that the barrier protects.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// What an earlier time would undo.
+    pub reason: String,
+}
+
 /// Where a database is, and what its hosts last reported about it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseStatus {
@@ -116,6 +126,9 @@ pub struct DatabaseStatus {
     /// The restore that has put it into service, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRecord>,
+    /// A barrier for the whole application. The latest among its databases applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub barrier: Option<RestoreBarrier>,
 }
 
 impl Kind for DatabaseSpec {

@@ -13,7 +13,7 @@ use dujiang_api::{AppId, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::kinds::{Database, DatabaseState, ServicePeriod};
+use crate::kinds::{Database, DatabaseState, RestoreBarrier, ServicePeriod};
 
 /// Why the lineage leads to no series of backups.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -152,6 +152,14 @@ impl Lineage {
         self.periods().map(|(_, period)| period.from).max()
     }
 
+    /// The latest barrier.
+    pub fn barrier(&self) -> Option<&RestoreBarrier> {
+        self.databases
+            .iter()
+            .filter_map(|database| database.status.barrier.as_ref())
+            .max_by_key(|barrier| barrier.at)
+    }
+
     /// The periods in which any of `slots` were served at a time, by default the latest. Ordered by their slots.
     pub fn serving(
         &self,
@@ -224,8 +232,12 @@ impl Lineage {
         }
     }
 
-    /// Whether it lacks a cutover or a restore that `other` has, as after the control store was restored from a backup.
+    /// Whether it lacks a cutover, a restore or a barrier that `other` has, as after the control store was restored from a backup.
     pub fn is_behind(&self, other: &Self) -> bool {
+        if self.barrier().map(|own| own.at) < other.barrier().map(|known| known.at) {
+            return true;
+        }
+
         let latest = other.serving(&[SlotRange::ALL], None);
         latest
             .into_iter()
@@ -326,6 +338,16 @@ mod tests {
             [0, 1, 2, 3].map(end),
             [None, Some(at(30)), Some(at(50)), None]
         );
+    }
+
+    #[test]
+    fn a_forgotten_barrier_is_noticed() {
+        let mut later = lineage();
+        later.databases[0].status.barrier = Some(RestoreBarrier {
+            at: at(60),
+            reason: String::new(),
+        });
+        assert!(lineage().is_behind(&later) && !later.is_behind(&lineage()));
     }
 
     #[test]

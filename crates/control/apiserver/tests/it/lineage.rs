@@ -6,10 +6,12 @@ use dujiang_api::unit::{LINEAGE_RECORDED, Phase, RESTORED, Unit};
 use dujiang_api::validation::join;
 use dujiang_cache::ResourceCache;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
-use dujiang_fleet::VERSIONS;
+use dujiang_fleet::{VERSIONS, World};
 use dujiang_pki::{KeyName, RootKeys};
+use reqwest::Method;
 use serde_json::json;
 
+use crate::approvals::approve_as_another;
 use crate::deletion::{WEB, delete, web};
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::UNIT;
@@ -109,7 +111,7 @@ async fn with_secret_of(old: &TestServer) -> TestServer {
 }
 
 /// A platform with the secret and the repository of `old`, and with the unit as it was first declared.
-async fn rebuild(old: &TestServer, labels: serde_json::Value) -> TestServer {
+pub(crate) async fn rebuild(old: &TestServer, labels: serde_json::Value) -> TestServer {
     let server = with_secret_of(old).await;
 
     let mut declared = unit("0-16383", 5401, "synchronous");
@@ -235,25 +237,81 @@ async fn tenant_inherits_backups_only_after_confirmation() {
         .until(&old, "recorded", &|_| old.files.join("_lineage").exists())
         .await;
 
-    for (choice, count) in [("false", 0), ("true", 1)] {
-        let new = with_secret_of(&old).await;
-        make_cloud(&new).await;
-        let repository = json!({"spec": {"path": old.files}});
-        new.put("/v1/backuprepositories/default", &repository).await;
-        new.put(WEB, &web("web.localhost")).await;
+    let new = with_secret_of(&old).await;
+    make_cloud(&new).await;
+    let repository = json!({"spec": {"path": old.files}});
+    new.put("/v1/backuprepositories/default", &repository).await;
+    new.put(WEB, &web("web.localhost")).await;
 
-        let awaiting_and_inherited = async || {
-            for _ in 0..3 {
-                new.advance(Duration::from_secs(60)).await;
-            }
-            let inherited = new.app().cache().list::<DatabaseSpec>().count();
-            (awaiting_slots(&new).len(), inherited)
-        };
-        assert_eq!(awaiting_and_inherited().await, (1, 0));
+    // The confirmation is withdrawn in both ways.
+    for (labels, awaiting, inherited) in [
+        (json!({}), 1, 0),
+        (json!({"dujiang/recover": "true"}), 1, 1),
+        (json!({}), 1, 0),
+        (json!({"dujiang/recover": "true"}), 1, 1),
+        (json!({"dujiang/recover": "false"}), 0, 0),
+    ] {
+        relabel(&new, "/v1/tenants/emei", &labels).await;
+        assert_eq!(awaiting_slots(&new).len(), awaiting, "{labels}");
+        assert_eq!(count_databases(&new), inherited, "{labels}");
+    }
+}
 
-        let spec = new.get("/v1/tenants/emei").await["spec"].take();
-        let tenant = json!({"metadata": {"labels": {"dujiang/recover": choice}}, "spec": spec});
-        new.put("/v1/tenants/emei", &tenant).await;
-        assert_eq!(awaiting_and_inherited().await, (count, count), "{choice}");
+fn count_databases(server: &TestServer) -> usize {
+    server.app().cache().list::<DatabaseSpec>().count()
+}
+
+/// Replaces a resource's labels, and lets the controllers react.
+async fn relabel(server: &TestServer, path: &str, labels: &serde_json::Value) {
+    let spec = server.get(path).await["spec"].take();
+    server
+        .put(path, &json!({"metadata": {"labels": labels}, "spec": spec}))
+        .await;
+    for _ in 0..3 {
+        server.advance(Duration::from_secs(60)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rehearsal_does_not_decide_the_next_rebuild() {
+    let live = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&live).await;
+    hosts.run(&live, "backup", json!({"database": UNIT})).await;
+
+    let rehearsal = rebuild(&live, json!({})).await;
+    let world = World::default();
+    let live_world = hosts.world.clone();
+    drop(hosts);
+    *world.state() = live_world.state().rebuild();
+    let hosts = fake_hosts::start_in(&rehearsal, world).await;
+    hosts
+        .until(&rehearsal, "placed", &|cache| {
+            cache
+                .units
+                .values()
+                .all(|unit| unit.status.placement.len() == 3)
+        })
+        .await;
+    hosts.tick(&rehearsal).await;
+
+    let restore = json!({"type": "restore-application", "params": {"application": "shop"}});
+    let request = rehearsal
+        .request(Method::POST, "/v1/operations")
+        .json(&restore);
+    approve_as_another(&rehearsal, request.send().await.unwrap()).await;
+    hosts.until_replicated(&rehearsal).await;
+
+    let new = rebuild(&live, json!({})).await;
+    assert_eq!((awaiting_slots(&new).len(), count_databases(&new)), (1, 0));
+
+    for (origin, count) in [(&rehearsal, 2), (&live, 1)] {
+        let uid = origin.get("/v1/applications/shop").await["metadata"]["uid"].take();
+        relabel(
+            &new,
+            &format!("/v1/units/{UNIT}"),
+            &json!({"dujiang/recover-from": uid}),
+        )
+        .await;
+        assert_eq!(count_databases(&new), count);
     }
 }

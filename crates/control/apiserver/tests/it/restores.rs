@@ -9,31 +9,41 @@ use dujiang_api::member::{MemberReport, Resumption};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{UnitSpec, UnitStatus};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver, controller_operation};
+use dujiang_database::kinds::DatabaseSpec;
 use dujiang_workflow::{Driver as _, Progress, advance};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use crate::approvals::approve_as_another;
+use crate::deletion::{WEB, web};
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::{Fleet, UNIT, dc};
-use crate::server::{DEADLINE, TestServer, unit};
+use crate::server::{DEADLINE, TestServer, application, unit};
+use crate::tenants::make_cloud;
 
 fn unit_status(server: &TestServer) -> UnitStatus {
     let cache = server.app().cache();
     cache.get::<UnitSpec>(UNIT).unwrap().status.clone()
 }
 
-/// Runs a restore until its copy has passed the check. Only the next leader continues it.
-async fn restore_until_checked(server: &TestServer, hosts: &FakeHosts) -> Operation {
+/// Runs an operation up to the step `stop`. Only the next leader continues it.
+async fn run_until(
+    server: &TestServer,
+    hosts: &FakeHosts,
+    kind: &str,
+    params: &Value,
+    stop: &str,
+) -> Operation {
     let app = server.app();
-    let (mut driver, steps) = ServerDriver::new(app, "restore-application").unwrap();
-    let spec = driver.spec(&json!({"application": "shop"})).unwrap();
+    let (mut driver, steps) = ServerDriver::new(app, kind).unwrap();
+    let spec = driver.spec(params).unwrap();
     let mut operation = controller_operation(spec, "test", &Scope::built_in(), app.now());
     app.events.exclude(CONTROLLER, operation.id());
     advance(&steps, &mut operation.status, app.now());
     driver.save(&mut operation).await.unwrap();
 
     let started = Instant::now();
-    for step in steps.iter().take_while(|step| step.name != "confirm") {
+    for step in steps.iter().take_while(|step| step.name != stop) {
         while driver.run(step, &mut operation).await.unwrap() == Progress::Waiting {
             assert!(started.elapsed() < DEADLINE, "{operation:?}");
             hosts.tick(server).await;
@@ -43,6 +53,25 @@ async fn restore_until_checked(server: &TestServer, hosts: &FakeHosts) -> Operat
     }
 
     operation
+}
+
+/// Runs a restore until its copy has passed the check.
+async fn restore_until_checked(server: &TestServer, hosts: &FakeHosts) -> Operation {
+    let params = json!({"application": "shop"});
+    Box::pin(run_until(
+        server,
+        hosts,
+        "restore-application",
+        &params,
+        "confirm",
+    ))
+    .await
+}
+
+async fn replace_leader(server: &mut TestServer, hosts: &mut FakeHosts) {
+    server.kill();
+    server.restart().await;
+    hosts.restart(server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,9 +91,7 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
         }
         assert!(unit_status(&server).closed.is_some());
 
-        server.kill();
-        server.restart().await;
-        hosts.restart(&server).await;
+        replace_leader(&mut server, &mut hosts).await;
         hosts.until_replicated(&server).await;
 
         let cache = server.app().cache();
@@ -80,9 +107,126 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reopens_only_once_the_repository_has_the_switch() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+    let missing = server.files.join("missing");
+
+    // A repository that fails beforehand causes no outage.
+    fake_hosts::add_repository(&server, &missing).await;
+    let restore = json!({"type": "restore-application", "params": {"application": "shop"}});
+    let request = server
+        .request(Method::POST, "/v1/operations")
+        .json(&restore);
+    approve_as_another(&server, request.send().await.unwrap()).await;
+    hosts.until_replicated(&server).await;
+    let operations = server.get("/v1/operations").await.to_string();
+    assert!(
+        operations.contains("cannot record the lineage"),
+        "{operations}"
+    );
+    assert!(unit_status(&server).activation.is_none());
+
+    fake_hosts::add_repository(&server, &server.files).await;
+    Box::pin(restore_until_checked(&server, &hosts)).await;
+    fake_hosts::add_repository(&server, &missing).await;
+    replace_leader(&mut server, &mut hosts).await;
+    hosts
+        .until(&server, "waiting for the repository", &|cache| {
+            let mut events = cache
+                .operations
+                .values()
+                .flat_map(|operation| &operation.status.events);
+            events.any(|event| event.reason.contains("BackupRepository"))
+        })
+        .await;
+    let status = unit_status(&server);
+    assert!(status.activation.is_some() && status.closed.is_some());
+
+    fake_hosts::add_repository(&server, &server.files).await;
+    hosts.until_replicated(&server).await;
+    assert!(!unit_status(&server).holds());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_cancels_a_test_restore() {
+    let mut server = TestServer::paused().await;
+    let mut shop = application();
+    shop["spec"]["hooks"] = json!({"split": {"prepare": "prepare", "cleanup": "clean_up"}});
+    server.put("/v1/applications/shop", &shop).await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    let params = json!({"database": UNIT});
+    hosts.run(&server, "backup", params.clone()).await;
+
+    let test = Box::pin(run_until(
+        &server,
+        &hosts,
+        "verify-backup",
+        &params,
+        "prepare",
+    ))
+    .await;
+    hosts.run(&server, "split-unit", params).await;
+    replace_leader(&mut server, &mut hosts).await;
+    hosts.until_replicated(&server).await;
+
+    let cache = server.app().cache();
+    let outcome = &cache.get::<OperationSpec>(test.id()).unwrap().status;
+    assert_eq!(outcome.state, OperationState::Cancelled, "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_into_another_environment_is_audited_in_both() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    let hosts = fake_hosts::start(&server).await;
+    server
+        .put(
+            "/v1/environments/test?scope=emei/web",
+            &json!({"spec": {"zone": "dev-test"}}),
+        )
+        .await;
+    server.put(WEB, &web("web.localhost")).await;
+    server
+        .put(
+            "/v1/applications/web?scope=emei/web/test",
+            &web("test.localhost"),
+        )
+        .await;
+    hosts
+        .until(&server, "archiving", &|cache| {
+            let databases = cache.list::<DatabaseSpec>();
+            databases
+                .filter(|database| database.status.series.is_some())
+                .count()
+                == 2
+        })
+        .await;
+
+    let params = json!({"application": "web", "source": "emei/web/dev/web"});
+    let request = server
+        .request(Method::POST, "/v1/operations?scope=emei/web/test")
+        .json(&json!({"type": "restore-application", "params": params}));
+    approve_as_another(&server, request.send().await.unwrap()).await;
+
+    for action in ["databases.transfer", "operations.approve"] {
+        let entries = audit_entries(&server, action).await;
+        let scopes: Vec<String> = entries
+            .iter()
+            .map(|entry| entry.scope.to_string())
+            .collect();
+        assert_eq!(scopes, ["emei/web/dev", "emei/web/test"], "{action}");
+    }
+}
+
 async fn audit_entries(server: &TestServer, action: &str) -> Vec<Entry> {
     let page = server.get(&format!("/v1/audit?action={action}")).await;
-    serde_json::from_value::<AuditPage>(page).unwrap().entries
+    serde_json::from_value::<AuditPage>(page).unwrap().items
 }
 
 #[tokio::test(flavor = "multi_thread")]

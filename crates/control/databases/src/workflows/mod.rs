@@ -1,6 +1,7 @@
 //! The workflows of the database service, one per module.
 
 mod backup;
+pub mod barrier;
 mod cancel_session;
 mod delete_copy;
 mod dump;

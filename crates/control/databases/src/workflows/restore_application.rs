@@ -10,9 +10,11 @@ use dujiang_database::kinds::derived_name;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_workflow::{Progress, Step};
 
+use super::barrier;
 use super::recovery::{Attempt, undo_close, undo_restore};
 use super::restore_checks::{self, AFTER_REOPENING};
 use super::steps::{APPROVAL_TTL, COPY_TIMEOUT_S};
+use crate::recorder;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RecoveryStep {
@@ -27,6 +29,8 @@ pub(super) enum RecoveryStep {
     Check,
     Confirm,
     Switch,
+    /// Without it, a rebuild after the reopening could return to the discarded data.
+    RecordSwitch,
     Reopen,
     Promote,
     BackUp,
@@ -63,6 +67,7 @@ impl Workflow for RestoreApplicationWorkflow {
         Step::new(RecoveryStep::Switch, "switch")
             .timeout_s(3600)
             .point_of_no_return(),
+        Step::new(RecoveryStep::RecordSwitch, "record-switch"),
         Step::new(RecoveryStep::Reopen, "reopen").timeout_s(3600),
         Step::new(RecoveryStep::Promote, AFTER_REOPENING[0]).timeout_s(COPY_TIMEOUT_S),
         Step::new(RecoveryStep::BackUp, AFTER_REOPENING[1]).timeout_s(COPY_TIMEOUT_S),
@@ -89,6 +94,10 @@ impl Workflow for RestoreApplicationWorkflow {
         step: RecoveryStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
+        if matches!(step, RecoveryStep::Plan | RecoveryStep::Close) {
+            Box::pin(recorder::check_writable(&ctx.app, &params.application)).await?;
+        }
+
         if step == RecoveryStep::Plan {
             let request = Box::pin(restore_checks::validate(
                 &ctx.app,
@@ -120,6 +129,12 @@ impl Workflow for RestoreApplicationWorkflow {
             RecoveryStep::Check => Box::pin(attempt.check()).await,
             RecoveryStep::Confirm => attempt.confirm(),
             RecoveryStep::Switch => attempt.switch(),
+            RecoveryStep::RecordSwitch => {
+                Ok(
+                    barrier::await_recorded(attempt.ctx, attempt.operation, &params.application)
+                        .await,
+                )
+            }
             RecoveryStep::Reopen => attempt.reopen(),
             RecoveryStep::Promote => Box::pin(attempt.promote()).await,
             RecoveryStep::BackUp => Box::pin(attempt.back_up()).await,

@@ -13,7 +13,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::{approval, authz};
+use dujiang_apiserver::{also_audit_in, approval, authz};
 use dujiang_cache::ResourceCache;
 use dujiang_database::lineage::Lineage;
 use dujiang_database::operation::RestoreApplication;
@@ -73,7 +73,10 @@ pub(super) async fn authorize_source(
         &id,
         &attributes,
     )
-    .await
+    .await?;
+
+    also_audit_in(&attributes.scope);
+    Ok(())
 }
 
 /// Whether any application of an environment may call something outside it. A neighbor could pass on a copy's calls.
@@ -164,6 +167,7 @@ pub(super) async fn validate(
         return Err(rejected(format!("{name} has no database")));
     }
     check_idle(app, &params.application, &units, own)?;
+    check_barrier(&lineage::of(&cache, &params.application), params)?;
 
     let mut live = Vec::new();
     if let Some(only) = &params.only {
@@ -192,6 +196,20 @@ pub(super) async fn validate(
         units,
         live,
     })
+}
+
+/// The end of the application's own archive is never before a barrier.
+fn check_barrier(own: &Lineage, params: &RestoreApplication) -> ApiResult<()> {
+    if let Some(barrier) = own.barrier()
+        && (params.source.is_some() || params.time.is_some_and(|time| time < barrier.at))
+    {
+        return Err(rejected(format!(
+            "this would undo {} at {}; restore to a later time, or into another environment",
+            barrier.reason, barrier.at
+        )));
+    }
+
+    Ok(())
 }
 
 fn check_idle(

@@ -24,7 +24,7 @@ use crate::agents::{self, rejected};
 use crate::lineage;
 
 /// The other two change which databases belong together.
-const CONFLICTS: &[&str] = &[
+pub(crate) const CONFLICTS: &[&str] = &[
     VerifyBackup::TYPE,
     RestoreApplication::TYPE,
     SplitUnit::TYPE,
@@ -81,6 +81,19 @@ impl Workflow for VerifyWorkflow {
         }
 
         let mut attempt = Attempt::resume(ctx, operation)?;
+        if let Some(unit) = changed_unit(&attempt)? {
+            let reason = format!(
+                "{} was split, upgraded or restored during the test; repeat it",
+                unit.name()
+            );
+            let status = &mut attempt.operation.status;
+            status.abort.get_or_insert(reason);
+            status
+                .cancelled_by
+                .get_or_insert_with(|| "controller".to_owned());
+            return Ok(Progress::Waiting);
+        }
+
         let progress = match step {
             VerifyStep::Plan | VerifyStep::Restore => Box::pin(attempt.restore()).await,
             VerifyStep::Open => Box::pin(attempt.open()).await,
@@ -143,6 +156,21 @@ async fn validate(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<
         units,
         live: Vec::new(),
     })
+}
+
+/// A unit whose copy no longer stands for it, so that a failure of the test would say nothing about the backups.
+fn changed_unit(attempt: &Attempt<'_>) -> ApiResult<Option<Unit>> {
+    let cache = attempt.ctx.app.cache();
+    for (id, restored) in &attempt.recovery.units {
+        let unit = attempt.unit(id)?;
+        let is_replaced = !unit.status.awaits_restore
+            && lineage::current(&cache, &unit).id() != restored.source.database;
+        if is_replaced || unit.spec.slots != restored.source.slots {
+            return Ok(Some(unit));
+        }
+    }
+
+    Ok(None)
 }
 
 /// Deletes the copies that an earlier test has left on hosts that were unreachable then.

@@ -8,6 +8,7 @@ use dujiang_api::ownership::multirange;
 use dujiang_database::lineage::BackupSource;
 
 use crate::error::PostgresError;
+use crate::logical::stream::NAME as TRANSFER;
 use crate::replica::Replica;
 use crate::settings::ROLE_DBA;
 use crate::sql::{identifier, literal};
@@ -21,11 +22,14 @@ const IS_IMPORTING: &str = "EXISTS (SELECT FROM dujiang.slots, dujiang.markers A
 
 /// SQL that fails unless the database was serving `slots`, a quoted multirange.
 ///
-/// The lineage has the times of the control plane's clock, and the repository may have missed its last change.
+/// The lineage has the times of the control plane's clock, and the repository may have missed its last change. So the data
+/// must show it: a sealed publisher may have handed over already, and a target that owns nothing has not taken over yet.
 fn check_sql(slots: &str) -> String {
     format!(
         "DO $$ BEGIN
             IF EXISTS (SELECT FROM pg_subscription WHERE subenabled) OR {IS_IMPORTING}
+                OR EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted)
+                    AND (isempty(owned) OR EXISTS (SELECT FROM pg_publication WHERE pubname = '{TRANSFER}')))
                 OR EXISTS (SELECT FROM dujiang.slots WHERE released && {slots}::int4multirange) THEN
                 RAISE EXCEPTION 'another database served some of the slots % at that time', {slots}
                     USING HINT = 'Choose a time before or after the split, upgrade or import.';
@@ -54,7 +58,7 @@ impl Replica {
 
         let mut statements = vec![SESSION.to_owned()];
         if !source.slots.is_empty() {
-            // Just after a cutover, `owned` is still empty in its target, and has all former slots in its source.
+            // A database that has never taken part in a transfer has no row.
             let slots = literal(&multirange(&source.slots));
             statements.push(check_sql(&slots));
             statements.push(format!(

@@ -147,7 +147,7 @@ async fn check_writable(owner: &Settings, source: &BackupSource) {
 }
 
 #[tokio::test]
-#[ignore = "full: a backup and two restores"]
+#[ignore = "full: a backup and three restores"]
 async fn unit_of_another_application_restores_and_expires_a_series() {
     let dir = temp_dir();
     let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -169,10 +169,23 @@ async fn unit_of_another_application_restores_and_expires_a_series() {
     let backup = Box::pin(archiver.back_up(BackupType::Full)).await.unwrap();
     let source = source_of(&replica, &spec, &archiver.status().series.unwrap().name).await;
 
+    // A closed fence alone is restorable, because that undoes a restore. With a publication, it is that of a cutover.
+    let client = node.connect().await.unwrap();
+    let mut closed = record(1, "0-16383");
+    closed.status.closed =
+        from_value(json!({"reason": "", "since": Timestamp::UNIX_EPOCH})).unwrap();
+    replica.apply_slots(&closed, None).await.unwrap();
     let before_split = RecoveryTarget::Time(Timestamp::now());
-    for unit in [record(1, "0-16383"), record(2, "0-99")] {
-        replica.apply_slots(&unit, Some(&hooks())).await.unwrap();
-    }
+
+    client
+        .batch_execute("CREATE PUBLICATION _transfer")
+        .await
+        .unwrap();
+    let sealed = RecoveryTarget::Time(Timestamp::now());
+    replica
+        .apply_slots(&record(2, "0-99"), Some(&hooks()))
+        .await
+        .unwrap();
     archiver.archive(true).await.unwrap();
 
     // It has no database of its own, as on a rebuilt platform.
@@ -182,18 +195,12 @@ async fn unit_of_another_application_restores_and_expires_a_series() {
         ..settings(dir.path(), "b")
     };
     let other = Arc::new(Replica::open(other).await.unwrap());
-    let refusal = Box::pin(restore(
-        &other,
-        "copy",
-        "test",
-        &source,
-        &RecoveryTarget::Latest,
-    ))
-    .await
-    .unwrap_err()
-    .chain();
-    assert!(refusal.contains("another database served"), "{refusal}");
-    assert!(!refusal.contains("PASSWORD"));
+    for target in [sealed, RecoveryTarget::Latest] {
+        let outcome = Box::pin(restore(&other, "copy", "test", &source, &target)).await;
+        let refusal = outcome.unwrap_err().chain();
+        assert!(refusal.contains("another database served"), "{refusal}");
+        assert!(!refusal.contains("PASSWORD"));
+    }
 
     Box::pin(restore(&other, "copy", "test", &source, &before_split))
         .await

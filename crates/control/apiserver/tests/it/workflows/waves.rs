@@ -12,6 +12,7 @@ use crate::approvals::approve_as_another;
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fake_migration::{FakeMigration, mapping};
 use crate::fleet::UNIT;
+use crate::lineage::rebuild;
 use crate::server::{TIME_STEP, TestServer, application, data_center, problem};
 
 const WAVE: &str = "/v1/waves/first";
@@ -129,7 +130,8 @@ async fn restores_and_cutovers_exclude_each_other() {
         )
     };
 
-    let switched_at = server.get(WAVE).await["status"]["switched_at"].take();
+    let switched_at =
+        server.get("/v1/databases").await["items"][0]["status"]["barrier"]["at"].take();
     let switched_at: Timestamp = serde_json::from_value(switched_at).unwrap();
     let detail = problem(restore(switched_at - SignedDuration::from_nanos(1)).await)
         .await
@@ -141,4 +143,32 @@ async fn restores_and_cutovers_exclude_each_other() {
         .await
         .detail;
     assert!(detail.contains("is unfinished"), "{detail}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cutover_is_archived_and_binds_a_rebuilt_platform() {
+    let case = Box::pin(setup("fall-back")).await;
+    let archived_until = case
+        .hosts
+        .world
+        .state()
+        .databases
+        .values()
+        .next()
+        .unwrap()
+        .archived_until;
+
+    let rebuilt = rebuild(&case.server, json!({})).await;
+    let status = rebuilt.get("/v1/databases").await["items"][0]["status"].take();
+    assert!(
+        archived_until.is_some() && status["barrier"].is_object(),
+        "{status}"
+    );
+
+    let params = json!({"application": "shop", "time": Timestamp::UNIX_EPOCH});
+    let request = rebuilt
+        .request(Method::POST, "/v1/operations")
+        .json(&json!({"type": "restore-application", "params": params}));
+    let detail = problem(request.send().await.unwrap()).await.detail;
+    assert!(detail.contains("undo the cutover"), "{detail}");
 }

@@ -7,6 +7,7 @@ use dujiang_api::unit::{Phase, RECONCILED, Unit};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::RestoreRecord;
 use dujiang_database::report::REPLACED_COPY_PREFIX;
 use dujiang_unit::controller::activate;
@@ -38,6 +39,15 @@ impl Attempt<'_> {
             if unit.status.host_in(&restored.dc) != Some(&restored.host) {
                 return Err(rejected(format!(
                     "the replica of {} has left the host of its copy; request the restore again",
+                    unit.name()
+                )));
+            }
+
+            let cache = self.ctx.app.cache();
+            let source = cache.get::<DatabaseSpec>(&restored.source.database);
+            if source.is_none_or(|database| database.status.series.is_none()) {
+                return Err(rejected(format!(
+                    "the backups of {} have expired or were withdrawn; see `dujiang get databases`",
                     unit.name()
                 )));
             }

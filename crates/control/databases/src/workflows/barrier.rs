@@ -1,0 +1,135 @@
+//! The steps with which a workflow makes a change survive every later restore and rebuild (ADR 0096).
+//!
+//! A barrier is set only after the WAL before it is archived, so the end of the archive always stays restorable.
+
+use std::time::Duration;
+
+use dujiang_api::AppId;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Context;
+use dujiang_apiserver::state::App;
+use dujiang_database::command::Command;
+use dujiang_database::kinds::RestoreBarrier;
+use dujiang_database::report::BackupStatus;
+use dujiang_workflow::Progress;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+
+use super::recovery::owners;
+use super::steps::{CALL_INTERVAL, wait};
+use crate::agents::{self, rejected};
+use crate::{lineage, recorder};
+
+/// Clients are waiting while the lineage is written.
+const RECORD_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Archives a unit's WAL. Returns a time after its last commit by its host's clock, if it has backups.
+async fn archive_unit(app: &App, unit: &Unit) -> ApiResult<Option<Timestamp>> {
+    let name = unit.name();
+    if app
+        .cache()
+        .get::<BackupRepositorySpec>(unit.spec.repository())
+        .is_none()
+    {
+        return Ok(None);
+    }
+    if unit.status.phase != Phase::Serving {
+        return Err(rejected(format!("{name} is {}", unit.status.phase)));
+    }
+
+    let (status, error): (BackupStatus, Option<String>) =
+        agents::call(app, unit, &unit.status.home, Command::Archive).await?;
+    match error {
+        None => Ok(status.restorable_until()),
+        Some(cause) => Err(rejected(format!("{name} cannot archive its WAL: {cause}"))),
+    }
+}
+
+/// Archives the WAL of all units, and returns a time after their last commits. `None` means that the step must wait.
+async fn archive(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    application: &AppId,
+) -> Option<Timestamp> {
+    let app = ctx.app.clone();
+    let units = owners(&app.cache(), application);
+    let mut calls = Vec::new();
+    for unit in units.values() {
+        calls.push(Box::pin(archive_unit(&app, unit)));
+    }
+
+    let outcomes: ApiResult<Vec<Option<Timestamp>>> = join_all(calls).await.into_iter().collect();
+    match outcomes {
+        Ok(times) => Some(times.into_iter().flatten().fold(app.now(), Ord::max)),
+        // A failover is among the causes.
+        Err(error) => {
+            ctx.retry_after = Some(CALL_INTERVAL);
+            wait(operation, error.0.detail, app.now());
+            None
+        }
+    }
+}
+
+/// Proves that a barrier could be set and recorded now, before a workflow holds requests for that.
+///
+/// # Errors
+/// If a repository of the application is not writable.
+pub async fn check(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    application: &AppId,
+) -> ApiResult<Progress> {
+    Box::pin(recorder::check_writable(&ctx.app, application)).await?;
+
+    let archived = Box::pin(archive(ctx, operation, application)).await;
+    Ok(archived.map_or(Progress::Waiting, |_| Progress::Done))
+}
+
+/// Archives the application's commits so far, and stages a barrier after them. `reason` says what an earlier time would undo.
+pub async fn set(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    application: &AppId,
+    reason: String,
+) -> ApiResult<Progress> {
+    let Some(archived) = Box::pin(archive(ctx, operation, application)).await else {
+        return Ok(Progress::Waiting);
+    };
+
+    // An earlier leader's clock may have been ahead.
+    let cache = ctx.app.cache();
+    let known = lineage::of(&cache, application);
+    let at = known
+        .barrier()
+        .map_or(archived, |earlier| archived.max(earlier.at));
+
+    if let Some((_, unit)) = owners(&cache, application).pop_first() {
+        let mut database = lineage::current(&cache, &unit);
+        database.status.barrier = Some(RestoreBarrier { at, reason });
+        ctx.txn.save(&database)?;
+    }
+    Ok(Progress::Done)
+}
+
+/// Waits until a rebuilt platform would know every barrier and every restore of the application.
+pub async fn await_recorded(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    application: &AppId,
+) -> Progress {
+    let outcome = Box::pin(recorder::is_recorded(&ctx.app, application)).await;
+    match outcome {
+        Ok(true) => Progress::Done,
+        Ok(false) => {
+            ctx.retry_after = Some(RECORD_INTERVAL);
+            Progress::Waiting
+        }
+        Err(error) => {
+            ctx.retry_after = Some(CALL_INTERVAL);
+            wait(operation, error.0.detail, ctx.app.now())
+        }
+    }
+}
