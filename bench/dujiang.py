@@ -25,7 +25,7 @@ EXAMPLE = TREE / "examples" / "two-regions.yaml"
 NET = "127.92"
 READY_S = 120
 # Name prefixes of third-party processes, which the memory benchmark excludes.
-POSTGRES = ("postgres", "initdb", "pg_")
+POSTGRES = ("postgres", "initdb", "pg_", "pgbackrest")
 PROMETHEUS = "prometheus"
 
 
@@ -174,6 +174,8 @@ class Dujiang:
             try:
                 words = (process / "cmdline").read_bytes().split(b"\0")
                 ours = wanted.intersection((process / "environ").read_bytes().split(b"\0")) or str(self.data).encode() in words
+                # A sandboxed program has neither.
+                ours = ours or (process / "cwd").readlink().is_relative_to(self.data)
                 name = (process / "comm").read_text().strip()
             except OSError:
                 continue  # the process exited

@@ -77,7 +77,7 @@ class Bank(Dujiang):
             directory = self.data / "dc" / home
             command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", directory / "keyring.json",
                        "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
-            return subprocess.check_output(command, text=True)
+            return subprocess.check_output(command, text=True, env={**os.environ, "RUST_LOG": "error"})
 
         with ThreadPoolExecutor() as pool:
             numbers = "".join(pool.map(seed, set(self._homes.values()))).splitlines(keepends=True)

@@ -106,5 +106,6 @@ class Peer:
         """Runs TPC-B and returns the number of transactions and their rate."""
         text = self._run("pgbench", "--builtin=tpcb-like", "--protocol=prepared", f"--client={clients}", "--jobs=2",
                          f"--time={max(1, round(seconds))}", "--no-vacuum", *self._at(PORT), "tpcb")
+        time.sleep(0.1)  # The CPU time of a backend counts once it is reaped.
         done = int(re.search(r"transactions actually processed: (\d+)", text).group(1))
         return done, float(re.search(r"tps = ([\d.]+) \(without", text).group(1))
