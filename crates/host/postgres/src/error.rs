@@ -66,6 +66,9 @@ pub enum PostgresError {
     /// The operation was cancelled.
     #[error("cancelled: {0}")]
     Cancelled(String),
+    /// The two ends of a logical replication may have different data, and waiting does not help.
+    #[error("{0}")]
+    Diverged(String),
     /// The replica is not in the state the action needs.
     #[error("{0}")]
     State(String),

@@ -28,6 +28,21 @@ ignored (name) AS (SELECT unnest(ARRAY[
     -- They belong to the installation.
     'extversion', 'extconfig', 'extcondition', 'collversion'
 ])),
+-- The columns with an expression or a list of them: its text, and the FROM clause that gives its variables a meaning.
+scalars (name, expression, scope) AS (VALUES
+    ('adbin', 'pg_get_expr(adbin, adrelid)', 'adrelid::regclass'),
+    ('conbin', 'pg_get_expr(conbin, conrelid)', $$coalesce(nullif(conrelid, 0)::regclass::text,
+        (SELECT format('(SELECT NULL::%s) AS domain (value)', format_type(typbasetype, typtypmod)) FROM pg_type WHERE oid = contypid))$$),
+    ('indexprs', 'pg_get_expr(indexprs, indrelid)', 'indrelid::regclass'),
+    ('indpred', 'pg_get_expr(indpred, indrelid)', 'indrelid::regclass'),
+    ('partexprs', 'pg_get_expr(partexprs, partrelid)', 'partrelid::regclass'),
+    ('polqual', 'pg_get_expr(polqual, polrelid)', 'polrelid::regclass'),
+    ('polwithcheck', 'pg_get_expr(polwithcheck, polrelid)', 'polrelid::regclass'),
+    ('proargdefaults', 'pg_get_expr(proargdefaults, 0)', 'NULL'),
+    ('stxexprs', 'pg_get_expr(stxexprs, stxrelid)', 'stxrelid::regclass'),
+    ('typdefaultbin', 'pg_get_expr(typdefaultbin, 0)', 'NULL'),
+    ('tgqual', $$substring(pg_get_triggerdef(oid), ' WHEN (.*) EXECUTE FUNCTION ')$$, $$format('%s AS old, %1$s AS new', tgrelid::regclass)$$)
+),
 special (name, expression) AS (VALUES
     -- Dropped columns and added labels leave gaps. A dump moves inherited columns to the front.
     ('attnum', 'CASE WHEN NOT bool_or(attinhcount > 0) OVER (PARTITION BY attrelid) THEN rank() OVER (PARTITION BY attrelid ORDER BY attnum) END'),
@@ -43,22 +58,12 @@ special (name, expression) AS (VALUES
     ('collcollate', 'CASE WHEN collprovider <> ''i'' THEN collcollate END'),
     ('collctype', 'CASE WHEN collprovider <> ''i'' THEN collctype END'),
     ('colliculocale', 'coalesce(substring(colliculocale, ''^[a-z]+''), ''und'')'),
-    -- Parse trees become SQL. One that is not listed contains OIDs, and so never compares equal.
-    ('adbin', 'pg_get_expr(adbin, adrelid)'),
-    ('conbin', 'pg_get_expr(conbin, conrelid)'),
-    ('indexprs', 'pg_get_expr(indexprs, indrelid)'),
-    ('indpred', 'pg_get_expr(indpred, indrelid)'),
-    ('partexprs', 'pg_get_expr(partexprs, partrelid)'),
-    ('polqual', 'pg_get_expr(polqual, polrelid)'),
-    ('polwithcheck', 'pg_get_expr(polwithcheck, polrelid)'),
-    ('proargdefaults', 'pg_get_expr(proargdefaults, 0)'),
+    -- Parse trees become statements for deparse.sql. One that is not listed contains OIDs, and so never compares equal.
     ('relpartbound', 'pg_get_expr(relpartbound, 0)'),
-    ('stxexprs', 'pg_get_expr(stxexprs, stxrelid)'),
-    ('typdefaultbin', 'pg_get_expr(typdefaultbin, 0)'),
-    ('prosqlbody', 'pg_get_function_sqlbody(oid)'),
-    ('tgqual', 'pg_get_triggerdef(oid)'),
-    ('ev_action', 'pg_get_ruledef(oid)'),
+    ('prosqlbody', 'CASE WHEN prosqlbody IS NOT NULL THEN pg_get_functiondef(oid) END'),
+    ('ev_action', $$CASE ev_type WHEN '1' THEN pg_get_viewdef(ev_class) ELSE pg_get_ruledef(oid) END$$),
     ('ev_qual', 'NULL::text')
+    UNION ALL SELECT name, format($$'SELECT ROW(' || %s || concat(') IS NULL AS result', ' FROM ' || %s)$$, expression, scope) FROM scalars
 ),
 -- The privileges that a null stands for.
 default_privileges (name, expression) AS (VALUES

@@ -28,8 +28,16 @@ pub(crate) enum Privileges {
     Ignored,
 }
 
-/// The value of each catalog column by its name, for each object by its type and name.
-type Inventory = BTreeMap<String, BTreeMap<String, Option<String>>>;
+/// The content of a catalog column.
+#[derive(PartialEq)]
+enum Attribute {
+    Value(Option<String>),
+    /// A parse tree as SQL. Servers can print the same tree differently.
+    Statement(String),
+}
+
+/// Each catalog column by its name, for each object by its type and name.
+type Inventory = BTreeMap<String, BTreeMap<String, Attribute>>;
 
 /// The queries that a server has written for its own catalogs. No other server may run them.
 pub(super) struct CatalogQueries {
@@ -76,14 +84,53 @@ async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventor
         let attributes = objects
             .entry(field(row, 0).unwrap_or_default())
             .or_default();
-        attributes.insert(field(row, 1).unwrap_or_default(), field(row, 2));
+        let attribute = match field::<String>(row, 2) {
+            Some(statement) if flag(row, 4) => Attribute::Statement(statement),
+            value => Attribute::Value(value),
+        };
+        attributes.insert(field(row, 1).unwrap_or_default(), attribute);
     }
 
     Ok(objects)
 }
 
+/// Whether two attributes are equal, or are statements that the subscriber parses into the same tree.
+async fn is_equivalent(
+    subscriber: &Session,
+    expected: &Attribute,
+    actual: &Attribute,
+) -> Result<bool, PostgresError> {
+    if expected == actual {
+        return Ok(true);
+    }
+    let (Attribute::Statement(expected), Attribute::Statement(actual)) = (expected, actual) else {
+        return Ok(false);
+    };
+
+    let operation = "compare two expressions";
+    let sql = format!(
+        "BEGIN;\n{} SELECT pg_temp.is_equivalent({}, {})",
+        include_str!("deparse.sql"),
+        literal(expected),
+        literal(actual)
+    );
+    let result = subscriber.row(operation, &sql).await;
+    subscriber.rows(operation, "ROLLBACK").await?;
+
+    match result {
+        Ok(row) => Ok(flag(&row, 0)),
+        // The publisher's statement is not valid here.
+        Err(error) if error.sqlstate().is_some() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Describes each object that differs. A catalog column that only one version has is skipped.
-fn differences(expected: &Inventory, actual: &Inventory) -> Vec<String> {
+async fn differences(
+    subscriber: &Session,
+    expected: &Inventory,
+    actual: &Inventory,
+) -> Result<Vec<String>, PostgresError> {
     let mut found = Vec::new();
     for (object, attributes) in expected {
         let Some(others) = actual.get(object) else {
@@ -92,7 +139,9 @@ fn differences(expected: &Inventory, actual: &Inventory) -> Vec<String> {
         };
 
         for (name, value) in attributes {
-            if others.get(name).is_some_and(|other| other != value) {
+            if let Some(other) = others.get(name)
+                && !is_equivalent(subscriber, value, other).await?
+            {
                 found.push(format!("{object} has another {name}"));
             }
         }
@@ -102,7 +151,7 @@ fn differences(expected: &Inventory, actual: &Inventory) -> Vec<String> {
         .keys()
         .filter(|object| !expected.contains_key(*object));
     found.extend(unexpected.map(|object| format!("{object} is unexpected")));
-    found
+    Ok(found)
 }
 
 async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i128, PostgresError> {
@@ -119,7 +168,8 @@ async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i1
     field(&row, 0).ok_or_else(|| PostgresError::State("the system catalogs are empty".to_owned()))
 }
 
-/// Fails with the objects in which two databases differ.
+/// Fails with the objects in which two databases differ. The publisher's SQL is parsed in the subscriber's session, which must
+/// not be a superuser's.
 ///
 /// The subscriber records a success as a marker. A repetition, such as that in a cutover, is therefore quick unless a catalog
 /// has changed on either side.
@@ -144,7 +194,7 @@ pub(crate) async fn compare_schemas(
         Box::pin(inventory(publisher, privileges)),
         Box::pin(inventory(subscriber, privileges))
     )?;
-    let found = differences(&expected, &actual);
+    let found = Box::pin(differences(subscriber, &expected, &actual)).await?;
     if !found.is_empty() {
         return Err(PostgresError::State(format!(
             "the schemas differ: {}",

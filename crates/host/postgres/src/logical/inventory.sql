@@ -1,4 +1,4 @@
--- Each attribute of each object: the object's name, the attribute's name, its value, and whether it is about roles.
+-- Each attribute of each object: the object's name, the attribute's name, its value, whether it is about roles, and whether it is SQL.
 -- It ends a WITH clause that defines `objects` (objects.sql) and `definitions` (catalogs.sql).
 
 -- Names by OID. The platform's roles act for the application, which has the name of the database.
@@ -30,14 +30,8 @@ attributes (object, name, kind, value) AS (
         'grant option', 'privilege', is_grantable::text
     FROM pg_database, aclexplode(datacl) WHERE datname = current_database()
 )
--- Versions quote different keywords. In expressions they also print different parentheses, casts, qualifiers and aliases, and so does
--- one version after it has parsed its own output. What remains are the names, keywords, operators and constants, in their order.
-SELECT replace(replace(object, '"', ''), 'pg_catalog.', ''), name, CASE kind
-    WHEN 'reference' THEN replace(translate(value, '\"', ''), 'pg_catalog.', '')
-    WHEN 'expression' THEN regexp_replace(value, $$(?x) ('[^']*')
-        | :: ("[^"]*"|[\w.])+ (\ varying|\ precision)? (\([\d,]+\))? (\ with(out)?\ time\ zone)? (\[\])?
-        | \ AS\ ("[^"]*"|[^\sA-Z(),;'"]+)
-        | ("[^"]*"|\m[[:alpha:]_]\w*) \.
-        | [\s()"] $$, '\1', 'g')
-    ELSE value END, kind = 'privilege'
+-- Versions quote different keywords in names.
+SELECT replace(replace(object, '"', ''), 'pg_catalog.', ''), name,
+    CASE kind WHEN 'reference' THEN replace(translate(value, '\"', ''), 'pg_catalog.', '') ELSE value END,
+    kind = 'privilege', kind = 'expression'
 FROM attributes

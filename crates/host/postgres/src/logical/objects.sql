@@ -1,8 +1,8 @@
 -- Begins a WITH clause. `objects` has the catalog and the OID of everything that the application has created.
 --
--- It starts from all that initdb has not created, whose OIDs begin at 16384, and subtracts what is known to be somebody else's. An
--- object of a kind that nobody has thought of is therefore included. The caller defines `created` (class, oid) before it.
-others (class, oid) AS (
+-- It starts from all that initdb has not created, whose OIDs begin at 16384, and subtracts the objects of the platform, the members of
+-- extensions and internal objects. An object of an unknown kind is therefore included. The caller defines `created` (class, oid) before it.
+excluded (class, oid) AS (
     SELECT tableoid, oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|pg_toast|information_schema$|dujiang$|dujiang_altered_)'
     UNION ALL SELECT tableoid, oid FROM pg_event_trigger WHERE evtfoid::regproc::text ~ '^dujiang[._]'
     UNION ALL SELECT tableoid, oid FROM pg_publication WHERE pubname = '_transfer'
@@ -16,10 +16,10 @@ others (class, oid) AS (
     UNION ALL SELECT tableoid, oid FROM pg_constraint WHERE contype = 'n' OR contype = 'f' AND conparentid <> 0
     -- What a failed CREATE INDEX CONCURRENTLY has left.
     UNION ALL SELECT c.tableoid, oid FROM pg_class AS c JOIN pg_index ON indexrelid = oid WHERE NOT indisvalid AND relkind = 'i'
-    UNION SELECT part.* FROM others, LATERAL (
+    UNION SELECT part.* FROM excluded, LATERAL (
         SELECT classid, objid FROM pg_depend WHERE (refclassid, refobjid) = (class, oid) AND objid >= 16384
             AND (deptype IN ('a', 'i') OR class = 'pg_namespace'::regclass) OFFSET 0) AS part
 ),
 objects (class, oid) AS MATERIALIZED (
-    TABLE created UNION SELECT tableoid, oid FROM pg_namespace WHERE nspname = 'public' EXCEPT TABLE others
+    TABLE created UNION SELECT tableoid, oid FROM pg_namespace WHERE nspname = 'public' EXCEPT TABLE excluded
 )

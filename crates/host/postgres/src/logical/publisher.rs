@@ -4,7 +4,7 @@ use dujiang_api::validation::join;
 use tokio::time::{Instant, sleep};
 
 use super::preflight::{check_replicable, set_full_identity, tables_without_identity};
-use super::stream::{NAME, SETUP_TIMEOUT, Table, relations_sql, tables};
+use super::stream::{NAME, SETUP_TIMEOUT, TRUNCATED_PARTITIONS, Table, relations_sql, tables};
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
 use crate::replica::Replica;
@@ -13,6 +13,9 @@ use crate::sql::{STATEMENT_TIMEOUT, Session};
 const DROP_PUBLICATION: &str =
     "DROP EVENT TRIGGER IF EXISTS dujiang_reject_ddl; DROP EVENT TRIGGER IF EXISTS dujiang_reject_drop;
     DROP EVENT TRIGGER IF EXISTS dujiang_mark_refresh; DROP PUBLICATION IF EXISTS _transfer";
+/// See [`TRUNCATED_PARTITIONS`].
+const RECORD_PARTITION_FILES: &str = "DO $$ BEGIN EXECUTE format('COMMENT ON PUBLICATION _transfer IS %L',
+    ARRAY(SELECT relfilenode FROM pg_class WHERE relispartition AND relkind = 'r' AND relfilenode <> oid)); END $$";
 /// Only the platform has the privilege to create these.
 const LOGICAL_SLOTS: &str = "FROM pg_replication_slots WHERE slot_type = 'logical'";
 
@@ -60,7 +63,7 @@ pub(crate) async fn publish(session: &Session) -> Result<(), PostgresError> {
     let mut members: Vec<String> = tables(session).await?.iter().map(Table::own_rows).collect();
     members.push("dujiang.markers".to_owned());
     let create = format!(
-        "CREATE PUBLICATION {NAME} FOR TABLE {} WITH (publish_via_partition_root = true)",
+        "CREATE PUBLICATION {NAME} FOR TABLE {} WITH (publish_via_partition_root = true); {RECORD_PARTITION_FILES}",
         join(members)
     );
     session
@@ -78,8 +81,17 @@ pub(crate) async fn publish(session: &Session) -> Result<(), PostgresError> {
     session.rows("publish the tables", "COMMIT").await.map(drop)
 }
 
-/// Fails if a table was created after the publication.
+/// Fails if a table was created, or a partition truncated, after the publication.
 pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresError> {
+    let truncated: Vec<String> = session
+        .column("find truncated partitions", TRUNCATED_PARTITIONS)
+        .await?;
+    if let Some(partition) = truncated.first() {
+        return Err(PostgresError::Diverged(format!(
+            "the partition {partition} was truncated or rewritten, so the data must be copied again; until the cutover, use DELETE instead"
+        )));
+    }
+
     let sql = format!(
         "SELECT c.oid::regclass FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition AND c.oid NOT IN (
             SELECT prrelid FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}')",

@@ -28,6 +28,9 @@ const ERRORS_MAX: u32 = 20;
 /// PostgreSQL counts neither a failed connection nor a lost slot as an error, and retries forever.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// A query for the partitions of a publisher whose rows may remain on its subscriber.
+pub(crate) const TRUNCATED_PARTITIONS: &str = include_str!("truncated.sql");
+
 /// SQL: the application's rows of `pg_class`.
 pub(crate) fn relations_sql() -> String {
     format!(
@@ -97,7 +100,7 @@ pub(crate) async fn slot_status(
     slot: &str,
 ) -> Result<Option<LinkStatus>, PostgresError> {
     let sql = format!(
-        "SELECT wal_status = 'lost', active, pg_current_wal_lsn() - confirmed_flush_lsn
+        "SELECT wal_status = 'lost' OR EXISTS ({TRUNCATED_PARTITIONS}), active, pg_current_wal_lsn() - confirmed_flush_lsn
          FROM pg_replication_slots WHERE slot_name = {}",
         literal(slot)
     );

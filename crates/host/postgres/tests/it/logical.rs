@@ -12,6 +12,10 @@ use crate::fixtures::primary;
 use crate::support::{set, temp_dir};
 
 const EVERY_OBJECT: &str = include_str!("every_object.sql");
+/// Expressions whose meaning depends on parentheses, a cast and a qualifier.
+const EXPRESSIONS: &str =
+    "CREATE TABLE terms (a numeric DEFAULT (1 + 2) * 3, b numeric DEFAULT 1::numeric / 2);
+    CREATE VIEW pairs AS SELECT x.a FROM terms AS x, terms AS y";
 
 /// A statement of the application, and what the preflight says about its result.
 const OBSTACLES: &[(&str, &str)] = &[
@@ -102,6 +106,18 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "CREATE OR REPLACE VIEW new_writes AS SELECT id, state FROM writes WHERE state <> 'new'",
         "new_writes has another ev_action",
+    ),
+    (
+        "ALTER TABLE terms ALTER a SET DEFAULT 1 + 2 * 3",
+        "terms.a has another adbin",
+    ),
+    (
+        "ALTER TABLE terms ALTER b SET DEFAULT 1 / 2",
+        "terms.b has another adbin",
+    ),
+    (
+        "CREATE OR REPLACE VIEW pairs AS SELECT y.a FROM terms AS x, terms AS y",
+        "pairs has another ev_action",
     ),
     // No query of the comparison mentions this kind.
     (
@@ -216,7 +232,7 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     source.replica.open_admission().await.unwrap();
     let app = source.connect().await.unwrap();
     let admin = target.connect_as("dujiang").await.unwrap();
-    run(&app, &[EVERY_OBJECT]).await;
+    run(&app, &[EVERY_OBJECT, EXPRESSIONS]).await;
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
     let catch_up = || Box::pin(target.replica.catch_up_with(&publisher));
@@ -233,6 +249,12 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     assert!(slot.lag_bytes.is_some());
     let report = target.replica.replication_report().await.unwrap();
     assert_eq!(report.subscription, Some(ReplicationState::Streaming));
+
+    run(&app, &["TRUNCATE open_alarms"]).await;
+    let error = catch_up().await.unwrap_err().chain();
+    assert!(error.contains("open_alarms was truncated"), "{error}");
+    let report = source.replica.replication_report().await.unwrap();
+    assert_eq!(report.slot.unwrap().state, ReplicationState::Failed);
 
     run(&admin, &["SET search_path = public"]).await;
     for (statement, _) in DIFFERENCES {
