@@ -289,6 +289,7 @@ impl Database {
         }
 
         fence.generation = generation;
+        fence.import = unit.status.import().cloned().map(Box::new);
         fence.admitted = admitted.to_vec();
 
         // A shadow has no slots, but keeps all its data.

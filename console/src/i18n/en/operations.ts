@@ -106,7 +106,7 @@ export const messages = {
     ],
     'import-database': ['The unit is closed while the source is copied and compared. The source is then sealed, and follows the unit until the import is finalized.'],
     'roll-back-import': ['The unit is closed and compared with its source, which then accepts writes again. No commit is lost.'],
-    'finalize-import': ['Replication with the source ends. After a rollback, the unit is emptied and reopened.'],
+    'finalize-import': ['Replication with the source ends. After a rollback, the unit reopens with the data that it had before the import.'],
     'import-dump': ['The requester’s dujiang db import uploads the dump, which is loaded in one transaction.'],
     'export-database': ['The requester’s dujiang db export downloads all data of the unit.'],
     'split-unit': [

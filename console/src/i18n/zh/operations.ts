@@ -106,7 +106,7 @@ export const messages = {
     ],
     'import-database': ['复制并比对源库期间，单元停止服务。随后源库停止写入，并跟随本单元，直至确认导入。'],
     'roll-back-import': ['单元停止服务并与源库比对，随后源库恢复写入，不丢失任何已提交事务。'],
-    'finalize-import': ['结束与源库的复制。如已回退，则清空单元并恢复服务。'],
+    'finalize-import': ['结束与源库的复制。如已回退，则单元还原为导入前的数据并恢复服务。'],
     'import-dump': ['由申请人的 dujiang db import 上传转储，并在一个事务中载入。'],
     'export-database': ['由申请人的 dujiang db export 下载本单元的全部数据。'],
     'split-unit': [

@@ -26,7 +26,7 @@ use dujiang_store::Txn;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
-use crate::{conditions, lineage};
+use crate::{conditions, import_adoption, lineage};
 
 pub(crate) const NAME: &str = "database-catalog";
 /// Scheduled backups raise no event.
@@ -269,6 +269,11 @@ async fn compare_fences(cluster: &Cluster, application: &str) -> ApiResult<()> {
         else {
             continue;
         };
+
+        if import_adoption::adopt(&mut unit, &fence, cluster.now()) {
+            cluster.save(unit).await?;
+            continue;
+        }
 
         match fence.mismatch(&unit) {
             None => conditions::set_fault(cluster, &unit, FENCE_MATCHES, None).await?,

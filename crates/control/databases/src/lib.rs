@@ -12,6 +12,7 @@ mod dump_relay;
 mod expiry;
 mod final_backup;
 mod handlers;
+mod import_adoption;
 mod import_source;
 mod lineage;
 mod lineage_objects;

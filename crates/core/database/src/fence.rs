@@ -1,6 +1,7 @@
 //! The slots according to a database's own fence, and how they can differ from the unit's record.
 
 use dujiang_api::SlotRange;
+use dujiang_api::database_import::DatabaseImport;
 use dujiang_api::ownership::expand;
 use dujiang_api::unit::Unit;
 use dujiang_api::validation::join;
@@ -18,6 +19,9 @@ pub struct FenceState {
     pub owned: Vec<SlotRange>,
     /// Whether rows of other slots remain from a split.
     pub needs_cleanup: bool,
+    /// The online import in the last record which it has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<Box<DatabaseImport>>,
 }
 
 /// A difference that applying the record does not remove.

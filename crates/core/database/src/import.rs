@@ -25,7 +25,7 @@ params! {
         /// The unit.
         pub database: UnitId,
     }
-    /// Removes what an import has created on its source. After a rollback, it also empties and reopens the unit.
+    /// Removes what an import has created on its source. After a rollback, it also reopens the unit with its earlier data.
     FinalizeImport = "finalize-import", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
@@ -81,7 +81,7 @@ pub enum ImportCommand {
     HandBack,
     /// Removes the import's objects from the source, and unseals it unless the unit serves.
     Release,
-    /// Drops what the import has copied into the closed unit.
+    /// Gives the closed unit the data that it had before the import.
     Discard,
 }
 

@@ -25,7 +25,9 @@ CREATE TABLE dujiang.slots (
     -- The slots that it has lost in splits. No record can bring them back.
     released int4multirange NOT NULL DEFAULT '{}',
     -- Whether the application's `prepare` hook has run, and its `cleanup` hook has not finished.
-    needs_cleanup boolean NOT NULL DEFAULT false
+    needs_cleanup boolean NOT NULL DEFAULT false,
+    -- The online import in the record of this generation. A restored control store learns of it from here.
+    import json
 );
 GRANT SELECT ON dujiang.slots TO PUBLIC;
 GRANT UPDATE (owned, released, needs_cleanup) ON dujiang.slots TO dujiang_maintenance;
@@ -34,6 +36,10 @@ GRANT UPDATE (owned, released, needs_cleanup) ON dujiang.slots TO dujiang_mainte
 CREATE TABLE dujiang.markers (token text PRIMARY KEY);
 -- Not TRIGGER: the application's code runs as this role, and a superuser writes the table too.
 GRANT SELECT, INSERT, DELETE ON dujiang.markers TO dujiang_maintenance;
+
+-- What an online import has replaced, until it is finalized: a plain dump, and statements that set the defaults of the application's role.
+CREATE TABLE dujiang.replaced_data (import text PRIMARY KEY, dump text, settings text);
+GRANT SELECT ON dujiang.replaced_data TO PUBLIC;
 
 -- The sync sets that commits may wait for: one current row, and several while the set changes. A replaced set
 -- stays valid for statements that began before the change. `names` is the value of synchronous_standby_names.

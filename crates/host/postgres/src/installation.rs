@@ -12,8 +12,8 @@ use dujiang_service::files;
 use dujiang_service::process::{ENV_RECORD, Priority};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Gid, Pid, Uid, User, chown};
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{ChildStderr, Command};
 use tokio::time::timeout;
 
 use crate::environment::remove_libpq_variables;
@@ -314,20 +314,17 @@ impl Installation {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let both = async { tokio::join!(feed, child.wait_with_output()).1 };
+        let errors = read_tail(child.stderr.take());
+        let all = async { tokio::join!(feed, errors, child.wait_with_output()) };
 
-        let Ok(result) = timeout(invocation.timeout, both).await else {
+        let Ok(((), stderr, result)) = timeout(invocation.timeout, all).await else {
             return Err(PostgresError::Tool {
                 program,
                 excerpt: format!("timed out after {:?}", invocation.timeout),
             });
         };
 
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = result.map_err(failed)?;
+        let Output { status, stdout, .. } = result.map_err(failed)?;
         if status.success() {
             Ok(String::from_utf8_lossy(&stdout).into_owned())
         } else {
@@ -367,6 +364,18 @@ impl Drop for KillOnDrop {
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
         }
     }
+}
+
+/// Keeps only the last [`EXCERPT_BYTES`], because a client prints every notice that its server sends.
+async fn read_tail(stderr: Option<ChildStderr>) -> Vec<u8> {
+    let mut tail = Vec::with_capacity(2 * EXCERPT_BYTES);
+    if let Some(mut stderr) = stderr {
+        while matches!(stderr.read_buf(&mut tail).await, Ok(1..)) {
+            let excess = tail.len().saturating_sub(EXCERPT_BYTES);
+            tail.drain(..excess);
+        }
+    }
+    tail
 }
 
 /// The end of a text, in one line, at most [`EXCERPT_BYTES`] long.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dujiang_api::SlotRange;
 use dujiang_api::hooks::SplitHooks;
 use dujiang_api::ownership::multirange;
 use dujiang_api::unit::Unit;
 use dujiang_api::validation::join;
+use dujiang_api::{SlotRange, tolerant};
 use dujiang_database::fence::FenceState;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,7 @@ impl Replica {
             )
         };
         let sql = format!(
-            "SELECT generation, {}, {}, needs_cleanup FROM dujiang.slots",
+            "SELECT generation, {}, {}, needs_cleanup, import FROM dujiang.slots",
             ranges("admitted"),
             ranges("owned")
         );
@@ -44,6 +44,9 @@ impl Replica {
             admitted: parse_ranges(row.get(1)),
             owned: parse_ranges(row.get(2)),
             needs_cleanup: flag(&row, 3),
+            import: row
+                .get(4)
+                .and_then(|json| tolerant::from_slice(json.as_bytes()).ok()),
         }))
     }
 
@@ -77,11 +80,17 @@ impl Replica {
             _ => {}
         }
 
+        let import = unit
+            .status
+            .import()
+            .and_then(|import| serde_json::to_string(import).ok());
+        let import = import.map_or_else(|| "NULL".to_owned(), |json| literal(&json));
         let update = format!(
-            "INSERT INTO dujiang.slots AS fence (generation, admitted, owned) VALUES ({generation}, {admitted}, {owned})
-             ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, admitted = excluded.admitted - fence.released,
+            "INSERT INTO dujiang.slots AS fence (generation, import, admitted, owned) VALUES ({generation}, {import}, {admitted}, {owned})
+             ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, import = excluded.import, admitted = excluded.admitted - fence.released,
                 owned = fence.owned + excluded.owned - fence.released
-             WHERE fence.generation < {generation}; {}",
+             WHERE fence.generation < {generation};
+             DELETE FROM dujiang.replaced_data USING dujiang.slots WHERE slots.import IS NULL; {}",
             self.login_sql()
         );
 

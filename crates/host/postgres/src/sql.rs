@@ -13,6 +13,7 @@ use std::time::Duration;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
 use tokio::net::UnixStream;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
@@ -71,6 +72,7 @@ pub(crate) struct Session {
     client: Client,
     /// Hashes of the statements that [`Session::prepared_rows`] has prepared.
     prepared: Mutex<BTreeSet<u64>>,
+    _guard: Option<oneshot::Sender<()>>,
 }
 
 impl Session {
@@ -79,6 +81,15 @@ impl Session {
         Self {
             client,
             prepared: Mutex::default(),
+            _guard: None,
+        }
+    }
+
+    /// Like [`Self::new`]. The receiver of `guard` learns when the session is dropped.
+    pub(crate) fn with_guard(client: Client, guard: oneshot::Sender<()>) -> Self {
+        Self {
+            _guard: Some(guard),
+            ..Self::new(client)
         }
     }
 

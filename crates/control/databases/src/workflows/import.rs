@@ -1,7 +1,7 @@
 //! The `import-database` workflow: copies an external database into a closed unit by logical replication, compares the two,
 //! seals the source and opens the unit (ADR 0100).
 //!
-//! Until the switch the source holds every commit, so any failure empties the unit and releases the source.
+//! Until the switch the source holds every commit, so any failure restores the unit's earlier data and releases the source.
 
 use std::net::IpAddr;
 

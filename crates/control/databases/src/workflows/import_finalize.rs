@@ -121,9 +121,7 @@ impl Workflow for FinalizeImportWorkflow {
                 operation.status.log("finalized", reason, app.now());
 
                 set_import(&mut unit, None);
-                if !is_switched {
-                    closure::reopen(&mut unit.status);
-                }
+                closure::reopen(&mut unit.status);
                 ctx.txn.save(&unit)?;
                 Ok(Progress::Done)
             }

@@ -90,7 +90,7 @@ impl Workflow for RollBackImportWorkflow {
             }
             RollbackStep::Switch => {
                 let reason = format!(
-                    "its import was rolled back; `dujiang db import finalize {}` empties and reopens it",
+                    "its import was rolled back; `dujiang db import finalize {}` reopens it with its earlier data",
                     unit.name()
                 );
                 if let Some(closed) = &mut unit.status.closed {

@@ -89,13 +89,21 @@ pub(super) fn require_import(unit: &Unit) -> ApiResult<&DatabaseImport> {
     })
 }
 
+/// Also raises the generation, so that the fence records the change.
 pub(super) fn set_import(unit: &mut Unit, import: Option<DatabaseImport>) {
-    unit.status.ownership.get_or_insert_default().import = import.map(Box::new);
+    let ownership = unit.status.ownership.get_or_insert_default();
+    ownership.import = import.map(Box::new);
+    ownership.generation += 1;
 }
 
 pub(super) fn set_stage(unit: &mut Unit, stage: DatabaseImportStage) {
-    if let Some(import) = &mut unit.status.ownership.get_or_insert_default().import {
-        import.stage = stage;
+    if let Some(import) = unit
+        .status
+        .import()
+        .filter(|import| import.stage != stage)
+        .cloned()
+    {
+        set_import(unit, Some(DatabaseImport { stage, ..import }));
     }
 }
 

@@ -147,12 +147,17 @@ impl Maintenance {
                 () = self.import_step_waits.notified() => None,
                 result = Box::pin(self.maintain_source(record)) => match result {
                     Ok(()) => break,
-                    Err(error) => Some(error.chain()),
+                    Err(error) => Some(error),
                 },
             };
 
-            if error.is_some() {
-                self.report_reverse(ReplicationState::Disconnected);
+            if let Some(error) = error {
+                self.report_reverse(match error {
+                    PostgresError::Diverged(_) => ReplicationState::Failed,
+                    _ => ReplicationState::Disconnected,
+                });
+
+                let error = Some(error.chain());
                 if error != last_error {
                     tracing::warn!(unit = %self.name(), error, "cannot update the source of the import");
                 }
@@ -168,6 +173,10 @@ impl Maintenance {
         let import = &record.import;
         let _exclusive = self.import_lock.lock().await;
         if import.stage != DatabaseImportStage::Switched {
+            // The fence records a rollback first, or a restored control store could open the unit beside its source.
+            if import.stage == DatabaseImportStage::RolledBack {
+                Box::pin(self.enforce_record()).await?;
+            }
             return self.replica.release_source(import).await;
         }
 

@@ -132,7 +132,7 @@ impl Maintenance {
     }
 
     /// Applies the latest record, and returns it. `None` means that the replica is not the serving primary.
-    async fn enforce_record(&self) -> Result<Option<Arc<Unit>>, PostgresError> {
+    pub(super) async fn enforce_record(&self) -> Result<Option<Arc<Unit>>, PostgresError> {
         let mut enforced = self.enforced.lock().await;
         let Some(unit) = self.serving_unit(&self.resources.borrow()) else {
             *lock(&self.fence) = None;
@@ -156,12 +156,15 @@ impl Maintenance {
             .apply_slots(&unit, self.split_hooks().as_ref())
             .await?;
         let fence = self.replica.fence_state().await?;
+        // The record of a restored control store may lack the import.
+        let is_importing = fence.as_ref().is_some_and(|fence| fence.import.is_some());
         *lock(&self.fence) = fence;
         rotated?;
 
         if status.ownership.is_some()
             && status.link().is_none()
             && status.import().is_none()
+            && !is_importing
             && before.is_none_or(|before| before.link().is_some() || before.import().is_some())
         {
             self.replica.end_replication().await?;

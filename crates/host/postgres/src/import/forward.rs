@@ -3,11 +3,12 @@
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
 use dujiang_api::validation::join;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
-use dujiang_service::files;
 
+use super::connection::SMALL_RESPONSE_BYTES;
+use super::replaced::{COPIED_SETTINGS, check_replaceable};
 use super::source::{WRITER_SETTINGS, is_claimed, seal};
 use crate::dump::{check_empty, restore};
-use crate::error::{PostgresError, file_error};
+use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
 use crate::logical::inventory::Privileges;
 use crate::logical::preflight::check_replicable;
@@ -18,18 +19,10 @@ use crate::options::compare_locales;
 use crate::replica::Replica;
 use crate::sql::{Session, field, literal};
 
-/// The settings that change what statements mean. They become defaults of the application's role.
-const COPIED_SETTINGS: [&str; 7] = [
-    "bytea_output",
-    "DateStyle",
-    "default_text_search_config",
-    "default_transaction_isolation",
-    "IntervalStyle",
-    "search_path",
-    "TimeZone",
-];
 const SETTINGS_SHOWN: usize = 20;
-const SCHEMA_FILE: &str = "import-schema.sql";
+const SCHEMA_FILE: &str = "schema.sql";
+const HAS_TRIGGERS: &str =
+    "SELECT FROM dujiang.import WHERE triggers_version = dujiang.triggers_version()";
 const COPY_IS_COMPLETE: &str =
     "SELECT WHERE NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')";
 
@@ -105,7 +98,9 @@ impl Replica {
         replace: bool,
     ) -> Result<Vec<String>, PostgresError> {
         let local = self.maintenance_session().await?;
-        let remote = self.connect_source(source, "dujiang_preflight").await?;
+        let remote = self
+            .connect_source(source, "dujiang_preflight", SMALL_RESPONSE_BYTES)
+            .await?;
 
         let checks = concat!(
             "SET search_path = pg_catalog, pg_temp;\n",
@@ -119,7 +114,9 @@ impl Replica {
                 obstacles.join("; ")
             )));
         }
-        if !replace {
+        if replace {
+            check_replaceable(&local).await?;
+        } else {
             check_empty(&local).await?;
         }
 
@@ -154,6 +151,9 @@ impl Replica {
         let remote = self.source_session(import).await?;
         self.stop_subscription().await?;
         self.drop_source_slots(&remote, id).await?;
+        if !is_repeated {
+            Box::pin(self.save_replaced(id, replace)).await?;
+        }
 
         if !is_claimed(&remote, id).await? {
             let claim = format!(
@@ -166,15 +166,13 @@ impl Replica {
         Box::pin(publish(&remote)).await?;
 
         let connection = self.source_conninfo(import)?;
-        let schema = self.files.dir().join(SCHEMA_FILE);
-        self.run_pg_dump(&connection, &["--schema-only"], &schema)
-            .await?;
+        let dir = self.import_scratch_dir()?;
+        let schema = dir.file(SCHEMA_FILE);
+        self.dump_external_schema(&connection, &schema).await?;
         let (settings, _) = source_settings(&remote).await?;
 
         let local = self.begin_replacement(replace || is_repeated).await?;
-        let restored = Box::pin(restore(&local, &schema)).await;
-        files::remove_file(&schema).map_err(file_error("remove", &schema))?;
-        let warnings = restored?;
+        let warnings = Box::pin(restore(&local, &schema)).await?;
         if !remote
             .exists(
                 "find schema public",
@@ -206,7 +204,7 @@ impl Replica {
         import: &DatabaseImport,
     ) -> Result<LinkStatus, PostgresError> {
         let remote = self
-            .connect_source(&import.source, "dujiang_monitor")
+            .connect_source(&import.source, "dujiang_monitor", SMALL_RESPONSE_BYTES)
             .await?;
         remote
             .rows("configure the session", WRITER_SETTINGS)
@@ -272,8 +270,25 @@ impl Replica {
             tokio::try_join!(self.source_session(import), self.maintenance_session())?;
         seal(&remote, &import.id).await?;
 
+        // Until the commit, the locks of the new triggers stop writes, and the last comparison does not see them.
+        let operation = "make the source's tables read-only";
         let token = cutover_token(import);
+        let locking = self.source_session(import).await?;
+        locking.rows(operation, "BEGIN").await?;
+        if !local
+            .exists("find the cutover's marker", &marker_sql(&token))
+            .await?
+        {
+            let create = format!("CALL dujiang.create_triggers({})", literal(&import.id));
+            locking.rows(operation, &create).await?;
+        } else if !locking.exists(operation, HAS_TRIGGERS).await? {
+            return Err(PostgresError::Diverged(
+                "the cutover was interrupted, so the source may have later commits; run the import again".to_owned(),
+            ));
+        }
+
         Box::pin(self.take_over_from(&remote, Privileges::Ignored, &token, None)).await?;
+        locking.rows(operation, "COMMIT").await?;
 
         // The source may have no outbox, so this follows the last comparison.
         let outbox = format!("{}; {}", self.as_application_sql(), self.outbox_sql());
@@ -292,24 +307,5 @@ impl Replica {
 
         self.discard_import(import).await?;
         Ok(DatabaseImportStage::Abandoned)
-    }
-
-    /// Ends replication, and leaves an empty database if this import has filled it.
-    pub async fn discard_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
-        self.stop_subscription().await?;
-        if !self.has_loaded_dump(&import.id).await? {
-            return Ok(());
-        }
-
-        let reset = COPIED_SETTINGS
-            .map(|name| format!("ALTER ROLE CURRENT_USER RESET {name};"))
-            .concat();
-        let session = self.begin_replacement(true).await?;
-        session
-            .commit_replicated(
-                "empty the database",
-                &format!("{reset} {}", self.outbox_sql()),
-            )
-            .await
     }
 }

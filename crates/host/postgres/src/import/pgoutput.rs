@@ -34,7 +34,7 @@ type Tuple = Vec<Option<String>>;
 pub(super) enum Event {
     /// A transaction begins, whose commit has this WAL position.
     Begin(u64),
-    /// Statements that repeat a change.
+    /// Statements that repeat a change. Each reports one row if it has had its effect.
     Change(String),
     Other,
 }
@@ -135,7 +135,10 @@ impl<'a> Decoder<'a> {
                 let mut statements = Vec::new();
                 for _ in 0..count {
                     let table = self.tables.get(&fields.int32()?)?;
-                    statements.push(format!("DELETE FROM {};", table.own_rows));
+                    statements.push(format!(
+                        "WITH deleted AS (DELETE FROM {}) SELECT;",
+                        table.own_rows
+                    ));
                 }
                 Some(Event::Change(statements.concat()))
             }

@@ -14,3 +14,8 @@ SELECT obstacle FROM (VALUES
         'it has a subscription, which would keep writing after the cutover'),
     (EXISTS (SELECT FROM pg_namespace WHERE nspname = 'dujiang'), 'it has a schema dujiang, so another import is not finalized')
 ) AS checks (applies, obstacle) WHERE applies
+-- The way back would repeat their effects.
+UNION ALL SELECT format('%s also fires on a replica (enable it without ALWAYS or REPLICA)', pg_describe_object(tableoid, oid, 0)) FROM (
+    SELECT tableoid, oid FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND tgname <> 'dujiang_seal'
+    UNION ALL SELECT tableoid, oid FROM pg_rewrite WHERE ev_enabled IN ('A', 'R') LIMIT 20
+) AS firing

@@ -10,13 +10,16 @@ use std::pin::pin;
 use dujiang_api::database_import::DatabaseImport;
 use dujiang_api::validation::join;
 use futures_util::{SinkExt as _, TryStreamExt as _};
+use tokio::time::timeout;
+use tokio_postgres::SimpleQueryMessage;
 
+use super::connection::SMALL_RESPONSE_BYTES;
 use super::pgoutput::{Decoder, Event, PublishedTable};
 use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS};
 use crate::error::PostgresError;
 use crate::logical::comparison::checksums;
 use crate::logical::publisher::drop_slots;
-use crate::logical::stream::{NAME, SCAN_TIMEOUT, tables};
+use crate::logical::stream::{NAME, SCAN_TIMEOUT, TRUNCATED_PARTITIONS, relations_sql, tables};
 use crate::logical::subscriber::copy_sequences;
 use crate::logical::views::refresh_materialized_views;
 use crate::replica::Replica;
@@ -34,6 +37,10 @@ const MARK_ALL_VIEWS: &str = "INSERT INTO dujiang.markers SELECT concat_ws(' ', 
 
 fn sql_error(operation: &'static str) -> impl Fn(tokio_postgres::Error) -> PostgresError + Copy {
     move |source| PostgresError::Sql { operation, source }
+}
+
+fn diverged(cause: &str) -> PostgresError {
+    PostgresError::Diverged(format!("the source no longer follows the unit: {cause}"))
 }
 
 async fn published_tables(
@@ -73,8 +80,13 @@ pub struct ReverseReplication {
 impl ReverseReplication {
     /// Begins a transaction on the source, and returns the position of the last commit that was replayed.
     async fn begin(&self) -> Result<u64, PostgresError> {
+        self.remote.rows("begin a transaction", "BEGIN").await?;
+        self.position_if_sealed().await
+    }
+
+    async fn position_if_sealed(&self) -> Result<u64, PostgresError> {
         let sql = format!(
-            "BEGIN; SELECT replayed - '0/0' FROM dujiang.import WHERE id = {}
+            "SELECT replayed - '0/0' FROM dujiang.import WHERE id = {} AND triggers_version = dujiang.triggers_version()
                 AND (SELECT datconnlimit = 0 FROM pg_database WHERE datname = current_database()) FOR UPDATE",
             literal(&self.id)
         );
@@ -84,12 +96,14 @@ impl ReverseReplication {
             .await?;
 
         positions.first().copied().ok_or_else(|| {
-            PostgresError::State("the source is no longer sealed, and may have commits of its own; use `dujiang db export`".to_owned())
+            PostgresError::Diverged("the seal of the source was lifted or altered, so it may have commits of its own; use `dujiang db export`".to_owned())
         })
     }
 
     /// The position commits with the changes, so none is replayed twice.
     async fn commit(&self, replayed: u64) -> Result<(), PostgresError> {
+        // The seal may have been altered during a long transaction.
+        self.position_if_sealed().await?;
         self.write(&format!(
             "UPDATE dujiang.import SET replayed = '0/0'::pg_lsn + {replayed}; COMMIT"
         ))
@@ -101,6 +115,58 @@ impl ReverseReplication {
             .rows_within(SCAN_TIMEOUT, "write to the source", sql)
             .await
             .map(drop)
+    }
+
+    /// Runs the statements of [`Event::Change`].
+    async fn apply(&self, changes: &str) -> Result<(), PostgresError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+
+        let operation = "write to the source";
+        let responses = timeout(SCAN_TIMEOUT, self.remote.client().simple_query(changes))
+            .await
+            .map_err(|_| PostgresError::Timeout(operation))?
+            .map_err(sql_error(operation))?;
+        if responses
+            .iter()
+            .any(|response| matches!(response, SimpleQueryMessage::CommandComplete(0)))
+        {
+            return Err(diverged("a changed row is missing there"));
+        }
+        Ok(())
+    }
+
+    /// Fails after a change of the unit that logical decoding omits.
+    async fn check_decodable(&self) -> Result<(), PostgresError> {
+        let operation = "look for changes that are not replicated";
+        for (query, cause) in [
+            (
+                TRUNCATED_PARTITIONS,
+                "a partition was truncated or rewritten",
+            ),
+            (
+                "SELECT FROM pg_largeobject_metadata",
+                "the unit has large objects",
+            ),
+        ] {
+            if self.admin.exists(operation, query).await? {
+                return Err(diverged(cause));
+            }
+        }
+
+        // Triggers may change the schema. The cutover has added the outbox.
+        let digest = format!(
+            "SELECT sum(hashtextextended(concat_ws(' ', nspname, relname, relispartition), 0))
+             FROM {} WHERE relkind IN ('r', 'p') AND nspname <> 'outbox'",
+            relations_sql()
+        );
+        let expected: Vec<String> = self.admin.column(operation, &digest).await?;
+        let actual: Vec<String> = self.remote.column(operation, &digest).await?;
+        if expected != actual {
+            return Err(diverged("a table was created, dropped or detached"));
+        }
+        Ok(())
     }
 
     async fn flushed(&self) -> Result<u64, PostgresError> {
@@ -115,7 +181,12 @@ impl ReverseReplication {
     }
 
     /// Replays what the unit has committed so far, in one transaction.
+    ///
+    /// # Errors
+    /// [`PostgresError::Diverged`] if that would not make the source equal to the unit.
     pub async fn replay(&self) -> Result<(), PostgresError> {
+        self.check_decodable().await?;
+
         let failed = sql_error("read the unit's changes");
         let start = self.begin().await?;
         let end = format!("'0/0'::pg_lsn + {}", self.flushed().await?);
@@ -147,11 +218,11 @@ impl ReverseReplication {
             }
 
             if batch.len() >= BATCH_BYTES {
-                self.write(&batch).await?;
+                self.apply(&batch).await?;
                 batch.clear();
             }
         }
-        self.write(&batch).await?;
+        self.apply(&batch).await?;
         self.commit(position).await?;
 
         let advance = format!("SELECT pg_replication_slot_advance('{NAME}', {end})");
@@ -223,7 +294,7 @@ impl ReverseReplication {
             expectations.push((table, expected));
         }
 
-        // A trigger that is enabled with ALWAYS may have changed any table.
+        // The copy is not trusted either.
         if has_copied {
             for (table, expected) in &expectations {
                 if checksums(&self.remote, table).await? != *expected {
@@ -307,7 +378,9 @@ impl Replica {
             .await?;
 
         // A view's rows can depend on the source's time zone.
-        let refreshing = self.connect_source(&import.source, &import.id).await?;
+        let refreshing = self
+            .connect_source(&import.source, &import.id, SMALL_RESPONSE_BYTES)
+            .await?;
         refreshing
             .rows("configure the session", WRITER_SETTINGS)
             .await?;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
 use dujiang_api::error::chain;
-use dujiang_pki::postgres::Tls;
 use dujiang_service::files;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_postgres::{Config, NoTls};
+use tokio_postgres::Config;
 
+use super::connection::{LARGE_RESPONSE_BYTES, connect};
 use crate::config::quote_conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::logical::publisher::unpublish;
@@ -17,7 +17,6 @@ use crate::replica::Replica;
 use crate::sql::{STATEMENT_TIMEOUT, Session, field, literal};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const KEEPALIVE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(2);
 const CA_FILE: &str = "import-ca.pem";
 
@@ -51,7 +50,7 @@ pub(super) async fn is_claimed(remote: &Session, id: &str) -> Result<bool, Postg
         && remote.exists(operation, &own).await?)
 }
 
-/// Ends all writes on the source.
+/// Ends the source's sessions. Only superusers can open new ones, which are read-only by default.
 pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError> {
     remote
         .rows(
@@ -60,7 +59,7 @@ pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError
         )
         .await?;
 
-    // Clients keep reconnecting, so only the sessions that were found are awaited. Later ones cannot write.
+    // Clients keep reconnecting, so only the sessions that were found are awaited.
     let operation = "end the source's sessions";
     let pids: Vec<i32> = remote.column(operation, TERMINATE_CLIENTS).await?;
     let remaining = format!(
@@ -114,41 +113,19 @@ impl Replica {
         &self,
         source: &DatabaseImportSource,
         name: &str,
+        response_bytes_max: usize,
     ) -> Result<Session, PostgresError> {
         let database = &source.database;
         let mut config = Config::new();
         config
-            .host(hostname(source))
-            .hostaddr(database.address.ip())
-            .port(database.address.port())
             .dbname(&database.name)
             .user(&database.user)
             .password(self.source_password(source)?)
-            .application_name(name)
-            .keepalives_idle(KEEPALIVE)
-            .keepalives_interval(KEEPALIVE);
-        let tls = database
-            .tls
-            .as_ref()
-            .map(|tls| Tls::external(&tls.ca_certificate))
-            .transpose()
-            .map_err(PostgresError::Identity)?;
+            .application_name(name);
 
-        // Errors of the connection surface through the client.
-        let connect = async {
-            if let Some(tls) = &tls {
-                let (client, connection) = dujiang_pki::postgres::connect(&config, tls).await?;
-                tokio::spawn(connection);
-                return Ok::<_, tokio_postgres::Error>(client);
-            }
-
-            let (client, connection) = config.connect(NoTls).await?;
-            tokio::spawn(connection);
-            Ok(client)
-        };
-
-        let cause = match timeout(CONNECT_TIMEOUT, Box::pin(connect)).await {
-            Ok(Ok(client)) => return Ok(Session::new(client)),
+        let connecting = Box::pin(connect(database, &config, response_bytes_max));
+        let cause = match timeout(CONNECT_TIMEOUT, connecting).await {
+            Ok(Ok(session)) => return Ok(session),
             Ok(Err(error)) => chain(&error),
             Err(_) => "timed out".to_owned(),
         };
@@ -162,7 +139,9 @@ impl Replica {
         &self,
         import: &DatabaseImport,
     ) -> Result<Session, PostgresError> {
-        let session = self.connect_source(&import.source, &import.id).await?;
+        let session = self
+            .connect_source(&import.source, &import.id, LARGE_RESPONSE_BYTES)
+            .await?;
         session
             .rows(
                 "configure the session",

@@ -6,6 +6,8 @@ CREATE TABLE dujiang.import (
     -- The database's settings before it was sealed; null while it is not.
     connection_limit integer,
     was_read_only boolean,
+    -- The result of triggers_version() at the cutover.
+    triggers_version numeric,
     -- The last commit of the unit that has been replayed here.
     replayed pg_lsn NOT NULL DEFAULT '0/0'
 );
@@ -28,17 +30,57 @@ BEGIN
 END
 $$;
 
-CREATE PROCEDURE dujiang.unseal() LANGUAGE plpgsql AS $$
+CREATE FUNCTION dujiang.reject_write() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION 'the database is sealed, because it has been imported into Dujiang' USING ERRCODE = 'read_only_sql_transaction';
+END
+$$;
+
+-- Changes for good when one of those triggers is disabled or dropped, or their function is replaced.
+CREATE FUNCTION dujiang.triggers_version() RETURNS numeric LANGUAGE sql AS $$
+    SELECT sum(hashtextextended(concat_ws(' ', p.xmin, t.oid, t.xmin), 0))
+    FROM pg_proc AS p LEFT JOIN pg_trigger AS t ON tgfoid = p.oid WHERE p.oid = 'dujiang.reject_write'::regproc
+$$;
+
+-- A superuser's BEGIN READ WRITE overrides the default, and some drivers always send it. The short deadlock_timeout cancels autovacuum.
+CREATE PROCEDURE dujiang.create_triggers(import_id text) LANGUAGE plpgsql SET deadlock_timeout = '10ms' AS $$
+DECLARE
+    relation regclass;
+BEGIN
+    FOR relation IN SELECT c.oid FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+        WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$|dujiang$)'
+    LOOP
+        EXECUTE format('CREATE TRIGGER dujiang_seal BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s
+            WHEN (current_setting(''application_name'') <> %L) EXECUTE FUNCTION dujiang.reject_write()', relation, import_id);
+        EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER dujiang_seal', relation);
+    END LOOP;
+
+    UPDATE dujiang.import SET triggers_version = dujiang.triggers_version() WHERE id = import_id AND connection_limit IS NOT NULL;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'the import has ended';
+    END IF;
+END
+$$;
+
+CREATE PROCEDURE dujiang.unseal() LANGUAGE plpgsql SET deadlock_timeout = '10ms' AS $$
 DECLARE
     saved dujiang.import;
+    relation regclass;
 BEGIN
+    -- The sessions of a sealed database would stay read-only, and their locks would keep the triggers from being dropped.
+    PERFORM pg_terminate_backend(pid) FROM pg_stat_activity, dujiang.import
+    WHERE connection_limit IS NOT NULL AND datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid();
+
     SELECT * INTO saved FROM dujiang.import FOR UPDATE;
+    FOR relation IN SELECT tgrelid FROM pg_trigger WHERE tgname = 'dujiang_seal' LOOP
+        EXECUTE format('DROP TRIGGER dujiang_seal ON %s', relation);
+    END LOOP;
     IF saved.connection_limit IS NOT NULL THEN
         EXECUTE format('ALTER DATABASE %I CONNECTION LIMIT %s', current_database(), saved.connection_limit);
     END IF;
     IF NOT saved.was_read_only THEN
         EXECUTE format('ALTER DATABASE %I RESET default_transaction_read_only', current_database());
     END IF;
-    UPDATE dujiang.import SET connection_limit = NULL, was_read_only = NULL;
+    UPDATE dujiang.import SET connection_limit = NULL, was_read_only = NULL, triggers_version = NULL;
 END
 $$;

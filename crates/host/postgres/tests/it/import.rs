@@ -9,6 +9,7 @@ use std::process::{Child, Command};
 use dujiang_api::Epoch;
 use dujiang_api::database_import::{
     DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
+    ExternalDatabaseTls,
 };
 use dujiang_postgres::{Installation, PostgresError, Replica};
 use dujiang_service::ports::free_address;
@@ -53,8 +54,14 @@ impl PlainServer {
             "--no-sync -U postgres -A scram-sha-256 --pwfile=password -E UTF8 --locale=C data",
         );
 
+        server.output(
+            "/usr/bin/openssl",
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout data/server.key -out data/server.crt \
+             -subj /CN=plain -addext subjectAltName=DNS:plain.example -addext basicConstraints=CA:FALSE",
+        );
+
         let options = format!(
-            "-D data -F -h {} --unix-socket-directories= --wal-level=logical --shared-buffers=16MB --log-min-messages=panic",
+            "-D data -F --ssl=on -h {} --unix-socket-directories= --wal-level=logical --shared-buffers=16MB --log-min-messages=panic",
             server.address.ip()
         );
         server.process = Some(server.command("postgres", &options).spawn().unwrap());
@@ -106,6 +113,13 @@ impl PlainServer {
         command
     }
 
+    fn tls(&self, hostname: &str) -> ExternalDatabaseTls {
+        ExternalDatabaseTls {
+            hostname: hostname.to_owned(),
+            ca_certificate: fs::read_to_string(self.dir.join("data/server.crt")).unwrap(),
+        }
+    }
+
     fn output(&self, program: &str, args: &str) -> String {
         let output = self.command(program, args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -141,12 +155,16 @@ async fn node_with_sidecars(dir: &Path) -> Node {
     Box::pin(node_with(settings)).await
 }
 
-fn import_from(address: SocketAddr, replica: &Replica) -> DatabaseImport {
+fn import_from(
+    address: SocketAddr,
+    tls: Option<ExternalDatabaseTls>,
+    replica: &Replica,
+) -> DatabaseImport {
     let database = ExternalDatabase {
         address,
         name: "shop".to_owned(),
         user: "postgres".to_owned(),
-        tls: None,
+        tls,
     };
     let settings = replica.settings();
     let key = settings.keyring().import_keys(&settings.unit).active();
@@ -164,7 +182,7 @@ fn import_from(address: SocketAddr, replica: &Replica) -> DatabaseImport {
 }
 
 #[track_caller]
-fn assert_fails(result: Result<Vec<String>, PostgresError>, expected: &str) {
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, PostgresError>, expected: &str) {
     let error = result.unwrap_err().chain();
     assert!(error.contains(expected), "{error}");
 }
@@ -183,9 +201,9 @@ async fn online_import_and_its_rollback_keep_every_write() {
     let replica = &node.replica;
     replica.open_admission().await.unwrap();
     let admin = node.connect_as("dujiang").await.unwrap();
-    let mut import = import_from(server.address, replica);
+    let mut import = import_from(server.address, Some(server.tls("plain.example")), replica);
 
-    let unreachable = import_from(free_address(), replica).source;
+    let unreachable = import_from(free_address(), None, replica).source;
     assert_fails(
         Box::pin(replica.check_import(&unreachable, false)).await,
         "cannot connect to the source",
@@ -279,6 +297,79 @@ async fn online_import_and_its_rollback_keep_every_write() {
     run(&keeper, &["SELECT record_write(5)"]).await;
     assert_writes(&keeper, 5).await;
     assert_holds(&keeper, IS_RELEASED).await;
+}
+
+#[tokio::test]
+async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let node = node_with_sidecars(dir.path()).await;
+    let _lease = Box::pin(promote(&node, 1, &set(0, &[]), TTL_LONG_MS)).await;
+    let replica = &node.replica;
+    replica.open_admission().await.unwrap();
+    let admin = node.connect_as("dujiang").await.unwrap();
+
+    let impostor = import_from(server.address, Some(server.tls("other.example")), replica);
+    assert_fails(
+        Box::pin(replica.check_import(&impostor.source, true)).await,
+        "certificate",
+    );
+
+    let earlier = "CREATE TABLE earlier AS SELECT 7 AS id; ALTER ROLE CURRENT_USER SET timezone = 'Asia/Tokyo'";
+    run(&node.connect().await.unwrap(), &[earlier]).await;
+    let import = import_from(server.address, None, replica);
+    Box::pin(replica.check_import(&import.source, true))
+        .await
+        .unwrap();
+    run(&admin, &[CLOSE_FENCE]).await;
+    Box::pin(replica.copy_import(&import, true)).await.unwrap();
+    replica.publish().await.unwrap();
+    Box::pin(replica.prepare_import_cutover(&import))
+        .await
+        .unwrap();
+    for _ in 0..2 {
+        Box::pin(replica.take_over_import(&import)).await.unwrap();
+    }
+
+    let source = server.connect("postgres", "shop").await.unwrap();
+    run(
+        &source,
+        &["SET default_transaction_read_only = off; SET session_replication_role = replica"],
+    )
+    .await;
+    for write in ["DELETE FROM works", "TRUNCATE closed_alarms"] {
+        assert_eq!(sqlstate(&source, write).await, Err("25006".to_owned()));
+    }
+
+    let unpublished = "ALTER PUBLICATION _transfer DROP TABLE public.remarks; INSERT INTO public.remarks VALUES (9);
+        ALTER PUBLICATION _transfer ADD TABLE public.remarks";
+    run(&admin, &["SET synchronous_commit = local", unpublished]).await;
+    for (change, expected) in [
+        ("DELETE FROM public.remarks", "row is missing"),
+        ("DROP TABLE public.open_alarms", "dropped"),
+        ("SELECT lo_creat(-1)", "large objects"),
+        ("TRUNCATE public.closed_alarms", "truncated"),
+    ] {
+        run(&admin, &[change]).await;
+        let reverse = Box::pin(replica.reverse_replication(&import))
+            .await
+            .unwrap();
+        assert_fails(Box::pin(reverse.replay()).await, expected);
+    }
+
+    let forced = "ALTER TABLE works DISABLE TRIGGER dujiang_seal; INSERT INTO works VALUES (9);
+        ALTER TABLE works ENABLE ALWAYS TRIGGER dujiang_seal";
+    run(&source, &[forced]).await;
+    assert_fails(
+        Box::pin(replica.check_import_rollback(&import)).await,
+        "commits of its own",
+    );
+
+    Box::pin(replica.discard_import(&import)).await.unwrap();
+    assert_holds(
+        &node.connect().await.unwrap(),
+        "id = 7 AND to_regclass('works') IS NULL AND current_setting('TimeZone') = 'Asia/Tokyo' FROM earlier",
+    ).await;
 }
 
 #[tokio::test]

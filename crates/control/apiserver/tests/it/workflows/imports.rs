@@ -258,3 +258,30 @@ async fn only_the_requester_receives_or_cancels_an_export() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_store_learns_of_an_import_from_the_fence() {
+    let ImportCase { server, hosts, .. } = Box::pin(setup("")).await;
+    let mut backup = unit(&server).status;
+
+    for (kind, params) in [
+        ("import-database", import_params(&server, SOURCE).await),
+        ("roll-back-import", json!({"database": UNIT})),
+        ("finalize-import", json!({"database": UNIT})),
+    ] {
+        hosts.run(&server, kind, params).await;
+        hosts.tick(&server).await;
+        let mut restored = unit(&server);
+        let latest = std::mem::replace(&mut restored.status, backup);
+        server.app().save(restored).await.unwrap();
+        server.settle().await;
+
+        hosts
+            .until(&server, kind, &|_| {
+                unit(&server).status.import() == latest.import()
+            })
+            .await;
+        backup = unit(&server).status;
+        assert_eq!(backup.closed.is_some(), latest.closed.is_some(), "{kind}");
+    }
+}

@@ -64,7 +64,7 @@ enum Command {
         #[command(flatten)]
         options: StartOptions,
     },
-    /// End an online import, and allow schema changes again; after a rollback, empty the unit
+    /// End an online import, and allow schema changes again; after a rollback, restore the unit's earlier data
     #[command(after_help = "Example:\n  dujiang db import finalize shop")]
     Finalize {
         /// The unit

@@ -1,0 +1,158 @@
+//! Saves what an online import replaces, and restores it if the import is discarded.
+//!
+//! Logical replication cannot fill a database in one transaction. The earlier content is kept as a dump in the database itself,
+//! where it survives a failover.
+
+use std::path::{Path, PathBuf};
+
+use dujiang_api::database_import::DatabaseImport;
+use dujiang_api::validation::join;
+use tokio::fs;
+
+use crate::dump::restore;
+use crate::error::{PostgresError, file_error};
+use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
+use crate::replica::Replica;
+use crate::sql::{Session, UNLOGGED_STATEMENTS, field, literal};
+
+/// The settings that change what statements mean. They become defaults of the application's role.
+pub(super) const COPIED_SETTINGS: [&str; 7] = [
+    "bytea_output",
+    "DateStyle",
+    "default_text_search_config",
+    "default_transaction_isolation",
+    "IntervalStyle",
+    "search_path",
+    "TimeZone",
+];
+/// The dump passes through the agent's memory.
+const REPLACED_MIB_MAX: u64 = 16;
+const DUMP_FILE: &str = "replaced.sql";
+
+fn check_size(bytes: u64) -> Result<(), PostgresError> {
+    if bytes <= REPLACED_MIB_MAX << 20 {
+        return Ok(());
+    }
+
+    Err(PostgresError::State(format!(
+        "the database has more than {REPLACED_MIB_MAX} MiB, which a failed online import could not restore; import into a new application, import a dump, or drop the tables first"
+    )))
+}
+
+/// Fails if the application's tables are too large to be saved.
+pub(super) async fn check_replaceable(session: &Session) -> Result<(), PostgresError> {
+    let sql = format!(
+        "SELECT sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)) FROM {} WHERE relkind = 'r'",
+        relations_sql()
+    );
+    let row = session.row("measure the tables", &sql).await?;
+    check_size(field(&row, 0).unwrap_or_default())
+}
+
+/// A directory for dumps, which is removed when a step ends or is cancelled.
+pub(super) struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Replica {
+    /// The steps of imports run one at a time, and so share one path.
+    pub(super) fn import_scratch_dir(&self) -> Result<ScratchDir, PostgresError> {
+        let path = self.files.dir().join("import");
+        self.settings.installation.create_dir(&path)?;
+        Ok(ScratchDir(path))
+    }
+
+    /// Saves the defaults of the application's role and, with `replace`, its objects and rows. The unit must be closed.
+    pub(super) async fn save_replaced(&self, id: &str, replace: bool) -> Result<(), PostgresError> {
+        let dump = if replace {
+            let dir = self.import_scratch_dir()?;
+            literal(&self.verified_dump(&dir.file(DUMP_FILE)).await?)
+        } else {
+            "NULL".to_owned()
+        };
+
+        let save = format!(
+            "DELETE FROM dujiang.replaced_data;
+             INSERT INTO dujiang.replaced_data SELECT {}, {dump}, string_agg(
+                format('SELECT pg_catalog.set_config(%L, %L, true); ALTER ROLE CURRENT_USER SET %1$s FROM CURRENT;', name, substring(setting, '=(.*)')), '')
+             FROM pg_db_role_setting JOIN pg_roles ON oid = setrole, unnest(setconfig) AS setting, split_part(setting, '=', 1) AS name
+             WHERE rolname = current_database() AND setdatabase = 0 AND name IN ({})",
+            literal(id),
+            join(COPIED_SETTINGS.map(literal))
+        );
+        let admin = self.new_session().await?;
+        admin
+            .rows("configure the session", UNLOGGED_STATEMENTS)
+            .await?;
+        admin
+            .rows_within(SETUP_TIMEOUT, "save the existing data", &save)
+            .await
+            .map(drop)
+    }
+
+    /// Dumps the database, and proves in a transaction that is rolled back that the dump can be loaded.
+    async fn verified_dump(&self, file: &Path) -> Result<String, PostgresError> {
+        Box::pin(self.export_dump(file)).await?;
+        check_size(
+            fs::metadata(file)
+                .await
+                .map_err(file_error("read", file))?
+                .len(),
+        )?;
+
+        let session = self.begin_replacement(true).await?;
+        Box::pin(restore(&session, file)).await.map_err(|error| {
+            PostgresError::State(format!(
+                "a failed import could not restore the unit's existing objects, so drop them first: {}",
+                error.chain()
+            ))
+        })?;
+        session.rows("end the test restore", "ROLLBACK").await?;
+
+        fs::read_to_string(file)
+            .await
+            .map_err(file_error("read", file))
+    }
+
+    /// Ends replication. If this import has changed the database, restores what it contained before.
+    pub async fn discard_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+        self.stop_subscription().await?;
+        if !self.has_loaded_dump(&import.id).await? {
+            return Ok(());
+        }
+
+        let read = format!(
+            "SELECT dump, settings FROM (SELECT) AS one_row LEFT JOIN dujiang.replaced_data ON import = {}",
+            literal(&import.id)
+        );
+        let session = self.begin_replacement(true).await?;
+        let saved = session.row("read the replaced data", &read).await?;
+        if let Some(dump) = field::<String>(&saved, 0) {
+            let dir = self.import_scratch_dir()?;
+            let file = dir.file(DUMP_FILE);
+            self.settings.installation.write_private(&file, &dump)?;
+            Box::pin(restore(&session, &file)).await?;
+        }
+
+        let reset = COPIED_SETTINGS
+            .map(|name| format!("ALTER ROLE CURRENT_USER RESET {name};"))
+            .concat();
+        let settings: String = field(&saved, 1).unwrap_or_default();
+        session
+            .commit_replicated(
+                "restore the replaced data",
+                &format!("{} {reset} {settings}", self.outbox_sql()),
+            )
+            .await
+    }
+}
