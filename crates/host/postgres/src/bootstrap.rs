@@ -23,6 +23,7 @@ use crate::installation::{Installation, Invocation as Tool};
 use crate::lifecycle::POLL;
 use crate::losses::UNDECLARED;
 use crate::monitor::Monitor;
+use crate::origins;
 use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::Replica;
 use crate::settings::ROLE_AGENT;
@@ -78,6 +79,7 @@ impl Replica {
         self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT)
             .await?;
         files::remove_file(&password).map_err(file_error("remove", &password))?;
+        origins::configure(&staging, &self.settings.installation)?;
 
         // Single-user mode would assign the OIDs of system objects, whose changes logical replication silently omits.
         let args = [

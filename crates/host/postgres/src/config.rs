@@ -13,6 +13,7 @@ use dujiang_service::{files, lock};
 use crate::drift::{self, DriftLog, PINNED};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Installation;
+use crate::origins::{self, ORIGINS_MAX};
 use crate::settings::{
     ListenMode, ROLE_AGENT, ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION, Settings,
 };
@@ -248,6 +249,10 @@ impl ConfigFiles {
     pub(crate) fn options(&self, settings: &Settings) -> Vec<String> {
         let mut values = parameters(settings, &State::default(), self, "");
         values.retain(|(name, _)| PINNED.contains(name));
+        values.push((
+            origins::parameter(files::parent(&self.auto)),
+            ORIGINS_MAX.to_string(),
+        ));
         values.insert(0, ("config_file", self.main().display().to_string()));
         values
             .into_iter()
@@ -435,7 +440,7 @@ fn parameters(
         // A long query must not take several CPUs from transactional traffic.
         ("max_parallel_workers_per_gather", "0".to_owned()),
         ("max_wal_senders", "16".to_owned()),
-        ("max_replication_slots", "16".to_owned()),
+        ("max_replication_slots", ORIGINS_MAX.to_string()),
         ("wal_keep_size", format!("{}MB", tuning.wal_keep_mb)),
         // An absent standby must not fill the primary's disk; it is cloned again instead.
         (

@@ -92,7 +92,44 @@ BEGIN
 END
 $$;
 
--- The last statement before the COMMIT of a write. Saves the WAL position for after_commit.
+-- The commit proof (ADR 0103). For a session with a replication origin, PostgreSQL records two values at every commit:
+-- the end of the commit record, and a number that the session has chosen before, here called its commit counter. Only
+-- a superuser can change either. There are more origins than connections (origins.rs).
+DO $$ BEGIN
+    PERFORM pg_replication_origin_create(name)
+    FROM generate_series(1, 352) AS number, concat('dujiang_session_', number) AS name
+    WHERE pg_replication_origin_oid(name) IS NULL;
+END $$;
+
+-- The counter of the session's last commit. It runs after every read through a sidecar, so it has no wrapper.
+CREATE FUNCTION dujiang.commit_counter(flush boolean) RETURNS pg_lsn
+    LANGUAGE internal STRICT AS 'pg_replication_origin_session_progress';
+
+-- Gives the session an origin, and returns its counter, which any later commit raises.
+CREATE FUNCTION dujiang.track_commits() RETURNS pg_lsn
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    number integer := 0;
+    counter pg_lsn;
+BEGIN
+    -- The lowest free one, because after_commit reads all that have ever been used.
+    WHILE NOT pg_replication_origin_session_is_setup() LOOP
+        number := number + 1;
+        BEGIN
+            PERFORM pg_replication_origin_session_setup('dujiang_session_' || number);
+        EXCEPTION WHEN object_in_use THEN
+            NULL;
+        END;
+    END LOOP;
+    counter := pg_replication_origin_session_progress(false);
+    -- Counters start far apart, so that a counter identifies its origin.
+    PERFORM pg_replication_origin_xact_setup(coalesce(counter + 1, (to_hex(pg_backend_pid()) || '/0')::pg_lsn), now());
+    RETURN counter;
+END
+$$;
+
+-- The last statement before the COMMIT of a write. It refuses a commit that would be visible before it is replicated,
+-- and saves the counter for after_commit.
 -- DJ002: as above. DJ003: synchronous_standby_names is not a value that the agent has set.
 CREATE FUNCTION dujiang.before_commit() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -100,10 +137,7 @@ BEGIN
     IF current_setting('synchronous_commit') <> 'on' THEN
         RAISE EXCEPTION 'synchronous_commit must be on' USING ERRCODE = 'DJ002';
     END IF;
-    -- A cancelled wait for the sync set is reported by a warning, which the session must not suppress.
-    PERFORM set_config('client_min_messages', 'warning', true), set_config('dujiang.commit_after',
-        CASE WHEN required_acks > 0 AND pg_current_xact_id_if_assigned() IS NOT NULL
-            THEN pg_current_wal_insert_lsn()::text ELSE '' END, false)
+    PERFORM set_config('dujiang.commit_counter', concat(dujiang.track_commits()), false)
     FROM dujiang.sync_sets
     WHERE names = current_setting('synchronous_standby_names') AND statement_timestamp() <= valid_until;
     IF NOT FOUND THEN
@@ -112,38 +146,37 @@ BEGIN
 END
 $$;
 
--- The first statement after that COMMIT. A reload that weakens synchronous_standby_names releases waiting commits
--- without a warning, so this function compares WAL positions instead of trusting the wait.
--- DJ004: the commit is not proven to be on the sync set; its outcome is unknown.
-CREATE FUNCTION dujiang.after_commit() RETURNS void
+-- Returns the counter once the sync set has flushed the session's commits since the counter was `proven`. It does not
+-- trust PostgreSQL's own wait, which a setting can skip, and a cancellation or a reload can end.
+-- DJ004: a commit is not proven to be on the sync set; its outcome is unknown.
+CREATE FUNCTION dujiang.after_commit(
+    proven pg_lsn DEFAULT nullif(current_setting('dujiang.commit_counter', true), '')::pg_lsn
+) RETURNS pg_lsn
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- SQL cannot read the position of the commit record, but it lies between these two.
-    lower_bound pg_lsn := nullif(current_setting('dujiang.commit_after'), '');
-    upper_bound pg_lsn := pg_current_wal_flush_lsn();
+    -- This also flushes an asynchronous commit, which could not be sent otherwise.
+    counter pg_lsn := pg_replication_origin_session_progress(true);
+    commit_end pg_lsn;
 BEGIN
-    IF lower_bound IS NULL THEN
-        RETURN;
+    IF counter IS NULL OR counter = proven THEN
+        RETURN counter;
     END IF;
-    -- Without a recent reload the wait used the setting that before_commit checked. The upper bound is not required
-    -- then: it includes later commits of other sessions, and waiting for them would add latency.
-    IF pg_conf_load_time() < statement_timestamp() - interval '10 seconds' AND EXISTS (
-        SELECT FROM pg_stat_get_wal_senders() WHERE sync_priority > 0 AND flush_lsn > lower_bound
-    ) THEN
-        RETURN;
-    END IF;
+    SELECT max(local_lsn), pg_replication_origin_xact_setup(counter + 1, now()) INTO commit_end
+    FROM pg_show_replication_origin_status() WHERE remote_lsn = counter;
     -- The pauses grow from 1 ms and add up to about four seconds.
     FOR attempt IN 1..180 LOOP
         IF EXISTS (SELECT FROM dujiang.sync_sets WHERE valid_until = 'infinity' AND required_acks <= (
             SELECT count(DISTINCT application_name)
             FROM pg_stat_get_wal_senders() AS sender, pg_stat_get_activity(sender.pid)
-            WHERE application_name = ANY (members) AND flush_lsn >= upper_bound
+            WHERE application_name = ANY (members) AND flush_lsn >= commit_end
         )) THEN
-            RETURN;
+            RETURN counter;
         END IF;
+        -- An older snapshot would not show that a sync set has been replaced.
+        EXIT WHEN current_setting('transaction_isolation') <> 'read committed';
         PERFORM pg_sleep(attempt * 0.00025), pg_stat_clear_snapshot();
     END LOOP;
-    RAISE EXCEPTION 'the sync set has not flushed WAL up to %', upper_bound USING ERRCODE = 'DJ004';
+    RAISE EXCEPTION 'the sync set has not flushed WAL up to %', commit_end USING ERRCODE = 'DJ004';
 END
 $$;
 
@@ -161,4 +194,5 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.before_commit, dujiang.after_commit, dujiang.is_replicated TO PUBLIC;
+GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.commit_counter, dujiang.track_commits, dujiang.before_commit,
+    dujiang.after_commit, dujiang.is_replicated TO PUBLIC;

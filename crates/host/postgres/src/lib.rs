@@ -27,6 +27,7 @@ mod metrics;
 mod monitor;
 mod observe;
 mod options;
+mod origins;
 mod partial_segments;
 mod passwords;
 mod primary;

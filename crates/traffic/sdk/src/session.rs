@@ -3,17 +3,27 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use dujiang_pki::postgres::{Connection, Tls};
 use dujiang_service::lock;
+use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_postgres::error::Severity;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessage, Statement};
+
+/// Prepared in SQL, so that they can share a message, and its response, with `BEGIN` or `COMMIT`.
+const PREPARE_FENCE: &str = "PREPARE dujiang_enter (bigint, int4multirange) AS SELECT dujiang.enter($1, $2); \
+    PREPARE dujiang_before_commit AS SELECT dujiang.before_commit(); \
+    PREPARE dujiang_after_commit AS SELECT dujiang.after_commit()";
+const VERIFIED_COMMIT: &str = "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit";
+/// The statements of [`VERIFIED_COMMIT`] up to and including `COMMIT`.
+const STATEMENTS_TO_COMMIT: usize = 2;
 
 /// One statement with its parameters.
 pub struct BoundStatement<'a> {
@@ -60,12 +70,15 @@ impl Session {
             dujiang_pki::postgres::connect_over(stream, address, config, tls).await?;
         let warnings = Arc::new(AtomicU64::new(0));
         let driver = tokio::spawn(drive(connection, Arc::clone(&warnings)));
-        Ok(Self {
+        let session = Self {
             client,
             warnings,
             statements: Mutex::default(),
             driver,
-        })
+        };
+
+        session.batch(PREPARE_FENCE).await?;
+        Ok(session)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -84,14 +97,23 @@ impl Session {
 
     /// Commits a write between the fence's two checks, in one round trip. Returns the result of the commit and the
     /// result of the replication check.
-    ///
-    /// Deferred triggers run first, so they cannot change a setting after it was checked. The second check is a separate
-    /// protocol message because a backend applies a configuration reload only between messages.
     pub(crate) async fn commit_verified(&self) -> (Result<(), Error>, Result<(), Error>) {
-        tokio::join!(
-            self.batch("SET CONSTRAINTS ALL IMMEDIATE; SELECT dujiang.before_commit(); COMMIT"),
-            self.batch("SELECT dujiang.after_commit()")
-        )
+        let mut completed = 0;
+        let exchange = async {
+            let mut responses = pin!(self.client.simple_query_raw(VERIFIED_COMMIT).await?);
+            while let Some(response) = responses.try_next().await? {
+                completed +=
+                    usize::from(matches!(response, SimpleQueryMessage::CommandComplete(_)));
+            }
+            Ok::<(), Error>(())
+        };
+
+        let result = exchange.await;
+        if completed < STATEMENTS_TO_COMMIT {
+            (result, Ok(()))
+        } else {
+            (Ok(()), result)
+        }
     }
 
     pub(crate) async fn prepare(&self, sql: &'static str) -> Result<Statement, Error> {
@@ -109,16 +131,13 @@ impl Session {
         self.client.query(&statement, &call.params).await
     }
 
-    /// Prepares the statements, using the cache.
+    /// Prepares the statements that are not in the cache, pipelined.
     pub(crate) async fn prepare_all(
         &self,
         calls: &[BoundStatement<'_>],
     ) -> Result<Vec<Statement>, Error> {
-        let mut statements = Vec::with_capacity(calls.len());
-        for call in calls {
-            statements.push(self.prepare(call.sql).await?);
-        }
-        Ok(statements)
+        let prepared = join_all(calls.iter().map(|call| self.prepare(call.sql))).await;
+        prepared.into_iter().collect()
     }
 
     /// Executes the statements in order, pipelined.

@@ -102,6 +102,8 @@ const CONFIGURATION: &str = "
 listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
 max_connections = 60
+# Each session has a replication origin.
+max_replication_slots = 60
 # Each server gets its own certificate files.
 ssl = on
 ssl_min_protocol_version = 'TLSv1.3'
@@ -543,6 +545,13 @@ fn make_template(path: &Path) {
 
     run(program("initdb").arg("-D").arg(&data).args(options));
     append(&data.join("postgresql.conf"), CONFIGURATION);
+    let major = std::fs::read_to_string(data.join("PG_VERSION")).unwrap();
+    if major.trim().parse::<u32>().unwrap() >= 18 {
+        append(
+            &data.join("postgresql.conf"),
+            "max_active_replication_origins = 60\n",
+        );
+    }
     write_identity(&data);
     bootstrap(&data);
     std::fs::write(data.join("pg_hba.conf"), OPEN).unwrap();

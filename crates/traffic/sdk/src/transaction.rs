@@ -63,7 +63,7 @@ fn trace_tag_sql() -> String {
     let name = |trace: Trace| {
         let id = trace.id();
         format!(
-            "set_config('application_name', '{id} ' || current_setting('application_name'), true), "
+            "SELECT set_config('application_name', '{id} ' || current_setting('application_name'), true); "
         )
     };
     Trace::current().map(name).unwrap_or_default()
@@ -151,7 +151,7 @@ impl Transaction {
             ""
         };
         let begin = format!(
-            "BEGIN{read_only}; SELECT {}dujiang.enter({epoch}, {})",
+            "BEGIN{read_only}; {}EXECUTE dujiang_enter({epoch}, {})",
             trace_tag_sql(),
             unit.slots_sql
         );

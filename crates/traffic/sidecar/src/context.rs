@@ -14,7 +14,7 @@ use dujiang_api::{Epoch, Revision, UnitId};
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
 use dujiang_service::{files, lock};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
 
 /// Longer than a gateway holds a request for a newer table.
@@ -37,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) mesh: SocketAddr,
     pub(crate) routes: watch::Sender<Routes>,
     pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
+    /// Notified after a commit of the program has been proven.
+    pub(crate) commits: Notify,
     gateway: SocketAddr,
     bindings: PathBuf,
     /// The number of requests that the program has not responded to, by the epoch in which they were routed.
@@ -65,6 +67,7 @@ impl Context {
             client: client.map_err(io::Error::other)?,
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
+            commits: Notify::new(),
             bindings: path,
             in_flight: Mutex::default(),
             identity,

@@ -238,7 +238,7 @@ impl Replica {
              DELETE FROM pg_subscription_rel WHERE srsubstate <> 'r'; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_AGENT};
              DROP SUBSCRIPTION {NAME}; REASSIGN OWNED BY {ROLE_MAINTENANCE} TO {};
              DROP EVENT TRIGGER IF EXISTS dujiang_protect_subscription;
-             SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin",
+             SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin WHERE roname ~ '^pg_'",
             identifier(self.settings.application.as_str())
         );
         session

@@ -147,6 +147,38 @@ async fn sync_set_override_blocks_acknowledgements() {
 }
 
 #[tokio::test]
+async fn proof_covers_exactly_the_commits_of_its_session() {
+    let dir = temp_dir();
+    let Pair { a, b, app, .. } = &Box::pin(pair(dir.path())).await;
+    let reader = &a.connect().await.unwrap();
+    // At this level the proof fails without waiting.
+    let setup = [
+        "SET default_transaction_isolation = 'repeatable read'",
+        "SELECT set_config('dujiang.commit_counter', concat(dujiang.track_commits()), false)",
+    ];
+    let hidden = "CREATE FUNCTION hidden() RETURNS text LANGUAGE sql
+        AS $$ INSERT INTO t VALUES (1) RETURNING set_config('synchronous_commit', 'off', true) $$";
+    let prove = "SELECT dujiang.after_commit()";
+    run(app, &[hidden]).await;
+    run(reader, &setup).await;
+    b.replica.detach().await.unwrap();
+
+    for sql in [
+        "SELECT hidden()",
+        "DECLARE at_commit CURSOR WITH HOLD FOR SELECT hidden()",
+        "DO $$ BEGIN PERFORM hidden(); COMMIT; END $$",
+    ] {
+        run(app, &setup).await;
+        run(app, &[prove, sql]).await;
+        assert_eq!(sqlstate(app, prove).await.unwrap_err(), "DJ004", "{sql}");
+        run(reader, &["TABLE t", prove]).await;
+    }
+
+    let escape = "SELECT pg_replication_origin_session_reset()";
+    assert_eq!(sqlstate(app, escape).await.unwrap_err(), "42501");
+}
+
+#[tokio::test]
 async fn sync_set_change_is_not_drift() {
     let dir = temp_dir();
     let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;

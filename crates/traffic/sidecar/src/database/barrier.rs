@@ -1,7 +1,7 @@
 //! Proves that everything committed so far on a primary is on its sync set.
 //!
-//! The proof uses a session of its own, so nothing that an application sets in its sessions can weaken it. One proof
-//! serves all transactions that ended before it began.
+//! It uses a session of its own, for the commits that cannot be proven in their client's session. One proof serves all
+//! transactions that ended before it began.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,8 +31,7 @@ const SETTINGS: [[&str; 2]; 9] = [
 ];
 const IS_REPLICATED: &str = "SELECT dujiang.is_replicated()";
 /// WAL is replicated in order, so a replicated commit proves all earlier ones.
-const REPLICATED_COMMIT: &str = "BEGIN; SELECT pg_logical_emit_message(true, 'dujiang', ''); SELECT dujiang.before_commit(); \
-    COMMIT; SELECT dujiang.after_commit()";
+const EMPTY_WRITE: &str = "SELECT pg_logical_emit_message(true, 'dujiang', '')";
 
 /// Opens a session for the sidecar's own statements.
 pub(super) async fn open_own_session(
@@ -43,15 +42,16 @@ pub(super) async fn open_own_session(
     Box::pin(ServerSession::open(context, primary, options.as_bytes())).await
 }
 
-async fn replicate(session: &mut ServerSession) -> Result<(), Fatal> {
+/// Returns once everything that has been committed on the primary is on its sync set.
+pub(super) async fn replicate(session: &mut ServerSession) -> Result<(), Fatal> {
     if session.query(IS_REPLICATED).await? != [["t"]] {
-        session.query(REPLICATED_COMMIT).await?;
+        session.commit(EMPTY_WRITE).await?;
     }
     Ok(())
 }
 
 pub(super) struct Barrier {
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     pub(super) primary: Primary,
     /// The number of proofs that have begun.
     begun: AtomicU64,

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::barrier::Barrier;
 use super::cancellation::{Backend, CancelTargets, Registration};
+use super::forecast::Forecast;
 use super::protocol::{
     ENCRYPTION_REFUSED, STATUS_IDLE, authentication, backend, frontend, sqlstate,
 };
@@ -155,6 +156,7 @@ impl Endpoint {
             received: BytesMut::new(),
             sendable: BytesMut::new(),
             state: ObservedState::default(),
+            forecast: Forecast::default(),
         };
         let result = self.run_session(&mut client).await;
 
@@ -418,7 +420,7 @@ impl Endpoint {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::tracker::Tracker;
+    use super::super::proof::Proof;
     use super::super::wire::Message;
     use super::*;
 
@@ -432,14 +434,15 @@ mod tests {
 
         #[test]
         fn arbitrary_messages_do_not_panic(messages in prop::collection::vec(("[QPBESHFdcfCZGVs]", any::<Vec<u8>>()), 0..20)) {
-            let mut tracker = Tracker::default();
+            let mut proof = Proof::default();
+            let mut forecast = Forecast::default();
             let mut state = ObservedState::default();
             for (kind, body) in messages {
                 let message = Message::take(&mut frame(kind.bytes().next(), &body)).unwrap().unwrap();
                 Startup::parse(&body);
                 state.on_request(&message);
-                tracker.on_request(message.kind());
-                tracker.on_response(message.kind(), message.body());
+                proof.on_request(&message, &mut forecast, &mut BytesMut::new());
+                proof.on_response(&message, &mut BytesMut::new());
             }
         }
     }

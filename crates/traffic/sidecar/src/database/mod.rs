@@ -6,7 +6,9 @@
 mod barrier;
 mod cancellation;
 mod endpoint;
+mod forecast;
 mod outbox;
+mod proof;
 mod protocol;
 mod relay;
 mod server;

@@ -9,6 +9,8 @@ pub(super) const STATUS_IDLE: &[u8] = b"I";
 
 /// The types of the messages that a client sends.
 pub(super) mod frontend {
+    pub(crate) const BIND: u8 = b'B';
+    pub(crate) const CLOSE: u8 = b'C';
     pub(crate) const COPY_DATA: u8 = b'd';
     pub(crate) const COPY_DONE: u8 = b'c';
     pub(crate) const COPY_FAIL: u8 = b'f';
@@ -32,6 +34,7 @@ pub(super) mod backend {
     pub(crate) const FUNCTION_CALL_RESPONSE: u8 = b'V';
     pub(crate) const NEGOTIATE_PROTOCOL_VERSION: u8 = b'v';
     pub(crate) const NOTICE_RESPONSE: u8 = b'N';
+    pub(crate) const NOTIFICATION_RESPONSE: u8 = b'A';
     pub(crate) const PARAMETER_STATUS: u8 = b'S';
     pub(crate) const PORTAL_SUSPENDED: u8 = b's';
     pub(crate) const READY_FOR_QUERY: u8 = b'Z';

@@ -9,10 +9,11 @@ use tokio::sync::watch;
 
 use super::barrier::Barrier;
 use super::cancellation::CancelTargets;
+use super::forecast::Forecast;
+use super::proof::Proof;
 use super::protocol::{backend, frontend, sqlstate};
 use super::server::{Primary, ServerSession};
 use super::session_state::{ObservedState, not_restored};
-use super::tracker::Tracker;
 use super::wire::{Fatal, Message, fill};
 use crate::context::Routes;
 
@@ -27,6 +28,7 @@ pub(super) struct ClientSession {
     /// Complete messages that the client may see.
     pub(super) sendable: BytesMut,
     pub(super) state: ObservedState,
+    pub(super) forecast: Forecast,
 }
 
 /// Why relaying has ended without an error.
@@ -46,21 +48,24 @@ pub(super) async fn relay(
     cancel_targets: &CancelTargets,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
-    let mut tracker = Tracker::default();
+    let mut proof = Proof::new(server.tracking);
     let mut requests = BytesMut::new();
     let mut needs_flush = false;
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
-        let (responses, implies_commit) =
-            take_responses(&mut server.buffer, &mut tracker, &client.state)?;
-        if implies_commit {
-            tokio::select! {
-                proof = barrier.wait() => proof.map_err(|error| unknown_outcome(&error.message))?,
-                _ = routes.wait_for(|routes| has_ended(routes, &barrier.primary)) => return Err(lost(false, FAILED_OVER)),
-            }
+        let proven = proof.proven();
+        while let Some(message) = Message::take(&mut server.buffer)? {
+            check_response(&message, &proof, &client.state)?;
+            proof.on_response(&message, &mut client.sendable);
         }
-        client.sendable.unsplit(responses);
+        if proof.proven() != proven {
+            barrier.context.commits.notify_one();
+        }
+        if !proof.advance(&mut requests, &mut client.sendable) {
+            Box::pin(wait_for_barrier(barrier, routes)).await?;
+            proof.release(&mut client.sendable);
+        }
 
         let (is_moving, has_ended) = {
             let routes = routes.borrow_and_update();
@@ -72,30 +77,30 @@ pub(super) async fn relay(
             )
         };
         if has_ended {
-            return Err(lost(tracker.is_quiet(), FAILED_OVER));
+            return Err(lost(proof.tracker.is_quiet(), FAILED_OVER));
         }
         while client
             .received
             .first()
-            .is_some_and(|kind| !is_moving || tracker.is_needed(*kind))
+            .is_some_and(|kind| !is_moving || proof.tracker.is_needed(*kind))
         {
             let Some(message) = Message::take(&mut client.received)? else {
                 break;
             };
-            if message.kind() == frontend::TERMINATE && tracker.is_quiet() {
+            if message.kind() == frontend::TERMINATE && proof.tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
 
-            tracker.on_request(message.kind());
             client.state.on_request(&message);
 
             let message = cancel_targets
                 .translate(&message, barrier.primary.location.address)
                 .unwrap_or(message);
-            requests.extend_from_slice(&message.0);
-            needs_flush = true;
+            proof.on_request(&message, &mut client.forecast, &mut requests);
         }
-        if is_moving && tracker.is_idle() && !needs_flush && client.sendable.is_empty() {
+
+        needs_flush |= !requests.is_empty();
+        if is_moving && proof.tracker.is_idle() && !needs_flush && client.sendable.is_empty() {
             return Ok(End::Released);
         }
 
@@ -103,8 +108,8 @@ pub(super) async fn relay(
             && client
                 .received
                 .first()
-                .is_some_and(|kind| !tracker.is_needed(*kind));
-        let server_failed = |error: io::Error| lost(tracker.is_quiet(), &error.to_string());
+                .is_some_and(|kind| !proof.tracker.is_needed(*kind));
+        let server_failed = |error: io::Error| lost(proof.tracker.is_quiet(), &error.to_string());
         tokio::select! {
             biased;
             result = to_client.write_buf(&mut client.sendable), if !client.sendable.is_empty() => {
@@ -126,39 +131,48 @@ pub(super) async fn relay(
     }
 }
 
-/// Removes the complete messages from the server's buffer. Returns them, and whether one implies a commit.
-fn take_responses(
-    buffer: &mut BytesMut,
-    tracker: &mut Tracker,
-    state: &ObservedState,
-) -> Result<(BytesMut, bool), Fatal> {
-    let mut responses = BytesMut::new();
-    let mut implies_commit = false;
-    while let Some(message) = Message::take(buffer)? {
-        if message.kind() == backend::ERROR_RESPONSE {
-            let cause = Fatal::decode(message.body());
-            if is_fatal(message.body()) {
-                return Err(if tracker.is_quiet() && !implies_commit {
-                    cause
-                } else {
-                    unknown_outcome(&cause.message)
-                });
-            }
-
-            // Closing must not hide a commit, in which case the client gets the server's own error.
-            if state.is_caused_by_move(message.body())
-                && !implies_commit
-                && !tracker.has_queued_requests()
-            {
-                return Err(not_restored(&cause.message));
-            }
-        }
-
-        implies_commit |= tracker.on_response(message.kind(), message.body());
-        responses.extend_from_slice(&message.0);
+async fn wait_for_barrier(
+    barrier: &Barrier,
+    routes: &mut watch::Receiver<Routes>,
+) -> Result<(), Fatal> {
+    tokio::select! {
+        result = barrier.wait() => result.map_err(|error| unknown_outcome(&error.message))?,
+        _ = routes.wait_for(|routes| has_ended(routes, &barrier.primary)) => return Err(lost(false, FAILED_OVER)),
     }
 
-    Ok((responses, implies_commit))
+    barrier.context.commits.notify_one();
+    Ok(())
+}
+
+/// Fails if a server's message ends the session.
+fn check_response(message: &Message, proof: &Proof, state: &ObservedState) -> Result<(), Fatal> {
+    if message.kind() == backend::COPY_IN_RESPONSE && proof.tracker.next_check().is_some() {
+        return Err(unknown_outcome(
+            "a prepared statement has unexpectedly started a COPY",
+        ));
+    }
+    if message.kind() != backend::ERROR_RESPONSE {
+        return Ok(());
+    }
+
+    let cause = Fatal::decode(message.body());
+    if is_fatal(message.body()) {
+        return Err(if proof.tracker.is_quiet() && !proof.is_holding() {
+            cause
+        } else {
+            unknown_outcome(&cause.message)
+        });
+    }
+
+    // Closing must not hide a commit, in which case the client gets the server's own error.
+    if state.is_caused_by_move(message.body())
+        && !proof.is_holding()
+        && !proof.tracker.has_queued_requests()
+    {
+        return Err(not_restored(&cause.message));
+    }
+
+    Ok(())
 }
 
 const FAILED_OVER: &str = "the database has failed over";
@@ -190,14 +204,15 @@ fn unknown_outcome(cause: &str) -> Fatal {
     )
 }
 
-/// Writes some bytes, or flushes once all are written. Returns whether there is more to do. Cancel-safe.
+/// Writes some bytes, and flushes once all are written. Returns whether there is more to do. Cancel-safe.
 async fn write_some(
     stream: &mut (impl AsyncWrite + Unpin),
     bytes: &mut BytesMut,
 ) -> io::Result<bool> {
+    stream.write_buf(bytes).await?;
     if bytes.has_remaining() {
-        stream.write_buf(bytes).await.map(|_| true)
-    } else {
-        stream.flush().await.map(|()| false)
+        return Ok(true);
     }
+
+    stream.flush().await.map(|()| false)
 }

@@ -1,12 +1,13 @@
 //! Opens fenced sessions on a primary, with the application's certificate and password.
 
 use std::io;
+use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dujiang_api::bindings::{DRAIN_SESSION_NAME, DatabaseRoute};
 use dujiang_api::ownership::multirange;
-use dujiang_api::{Epoch, UnitId};
+use dujiang_api::{Epoch, Lsn, UnitId};
 use dujiang_pki::{AGENT_DATABASE_ROLE, Connector};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
@@ -14,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use super::proof::CommitTracking;
 use super::protocol::{ENCRYPTION_ACCEPTED, authentication, backend, frontend, sqlstate};
 use super::wire::{Fatal, Message, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid};
 use crate::context::{Context, Routes};
@@ -51,6 +53,7 @@ pub(super) struct ServerSession {
     pub(super) key: Bytes,
     /// Whether the agent was already draining the primary, and may therefore not wait for this session.
     pub(super) is_late: bool,
+    pub(super) tracking: CommitTracking,
 }
 
 impl ServerSession {
@@ -109,17 +112,29 @@ impl ServerSession {
     }
 
     async fn enter(&mut self, primary: &Primary) -> Result<(), Fatal> {
-        // The fence insists on `synchronous_commit`. The client may still choose any value, because the barrier proves its commits.
+        // The fence insists on `synchronous_commit`. The client may still choose any value, because the proof does not rely on it.
         let sql = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SELECT dujiang.enter({}, '{}');
-             SELECT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
+             SELECT 'dujiang.commit_counter'::pg_catalog.regproc::pg_catalog.oid,
+                'dujiang.after_commit'::pg_catalog.regproc::pg_catalog.oid, coalesce(dujiang.track_commits(), '0/0'),
+                EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
                 WHERE application_name = '{DRAIN_SESSION_NAME}' AND usesysid = pg_catalog.to_regrole('{AGENT_DATABASE_ROLE}')); COMMIT",
             primary.epoch,
             multirange(&primary.location.slots)
         );
 
         let rows = self.query(sql).await?;
-        self.is_late = rows.last().is_some_and(|row| *row == ["t"]);
+        let Some([commit_counter, after_commit, counter, is_late]) = rows.last().map(Vec::as_slice)
+        else {
+            return Err(invalid("the fence returned no row").into());
+        };
+
+        self.is_late = is_late == "t";
+        self.tracking = CommitTracking {
+            commit_counter: parse(commit_counter)?,
+            after_commit: parse(after_commit)?,
+            proven: parse::<Lsn>(counter)?.0,
+        };
         Ok(())
     }
 
@@ -144,6 +159,7 @@ impl ServerSession {
             parameters: Vec::new(),
             key: Bytes::new(),
             is_late: false,
+            tracking: CommitTracking::default(),
         })
     }
 
@@ -191,6 +207,18 @@ impl ServerSession {
         .await
     }
 
+    /// Runs statements in one transaction, and returns their rows once its commit is proven.
+    pub(super) async fn commit(&mut self, sql: &str) -> Result<Vec<Vec<Bytes>>, Fatal> {
+        const ROWS_OF_CHECKS: usize = 2;
+
+        let sql = format!(
+            "BEGIN; {sql}; SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()"
+        );
+        let mut rows = self.query(sql).await?;
+        rows.truncate(rows.len().saturating_sub(ROWS_OF_CHECKS));
+        Ok(rows)
+    }
+
     /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL
     /// reports a commit that was not replicated.
     async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
@@ -218,4 +246,9 @@ impl ServerSession {
     pub(super) async fn close(mut self) {
         let _ = self.send(&frame(Some(frontend::TERMINATE), b"")).await;
     }
+}
+
+fn parse<T: FromStr>(column: &[u8]) -> io::Result<T> {
+    let value = String::from_utf8_lossy(column).parse();
+    value.map_err(|_| invalid("the fence returned an invalid value"))
 }

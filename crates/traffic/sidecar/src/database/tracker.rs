@@ -4,12 +4,32 @@ use std::collections::VecDeque;
 
 use super::protocol::{STATUS_IDLE, backend, frontend};
 
+/// The command tags of the statements that change rows. Each ends with their number.
+const WRITE_TAGS: [&[u8]; 4] = [b"INSERT", b"UPDATE", b"DELETE", b"MERGE"];
+
+/// A request of the sidecar in a client's session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    /// Reads the session's commit counter.
+    Counter,
+    /// Also waits until its commits are replicated.
+    Replication,
+}
+
+/// A message to which the server responds with `ReadyForQuery`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Request {
+    /// The client's, with its type.
+    Client(u8),
+    Check(Check),
+}
+
 /// The protocol state of one session.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Tracker {
-    /// The types of the client's messages whose `ReadyForQuery` is outstanding.
-    awaiting: VecDeque<u8>,
+    /// The requests whose `ReadyForQuery` is outstanding.
+    awaiting: VecDeque<Request>,
     /// Whether extended-query messages were sent since the last `Sync`.
     is_unsynced: bool,
     /// Whether the last `ReadyForQuery` reported an open transaction.
@@ -18,6 +38,14 @@ pub(super) struct Tracker {
     in_block: bool,
     /// Whether a command has completed outside a block, so that the next `ReadyForQuery` may imply its commit.
     may_autocommit: bool,
+    /// Whether the transaction's writes have changed a row; `None` without a write.
+    has_changed_rows: Option<bool>,
+    /// Whether the server waits for the client to end a `COPY`.
+    is_copying: bool,
+    /// Whether a running `COPY` is assumed to consume a `Sync`, which it does unless it fails first.
+    has_ignored_sync: bool,
+    /// Whether the server may have skipped a request, so that `awaiting` can be wrong from then on.
+    is_ambiguous: bool,
 }
 
 impl Tracker {
@@ -28,7 +56,41 @@ impl Tracker {
 
     /// Whether the server has further requests after the current one, which it runs even if that fails.
     pub(super) fn has_queued_requests(&self) -> bool {
-        self.awaiting.len() + usize::from(self.is_unsynced) > 1
+        let requests = self
+            .awaiting
+            .iter()
+            .filter(|request| matches!(request, Request::Client(_)));
+        requests.count() + usize::from(self.is_unsynced) > 1
+    }
+
+    /// Whether the responses to a further check could be told from those to the client.
+    pub(super) fn is_reliable(&self) -> bool {
+        !self.is_ambiguous && !self.has_ignored_sync
+    }
+
+    /// The check to which the server responds next.
+    pub(super) fn running_check(&self) -> Option<Check> {
+        match self.awaiting.front()? {
+            Request::Check(check) => Some(*check),
+            Request::Client(_) => None,
+        }
+    }
+
+    /// Whether a check is running, or follows the running request.
+    pub(super) fn is_check_due(&self) -> bool {
+        self.next_check().is_some_and(|position| position <= 1)
+    }
+
+    /// The number of requests before the first outstanding check.
+    pub(super) fn next_check(&self) -> Option<usize> {
+        self.awaiting
+            .iter()
+            .position(|request| matches!(request, Request::Check(_)))
+    }
+
+    /// Whether the transaction has run writes, none of which has changed a row.
+    pub(super) fn is_empty_write(&self) -> bool {
+        self.has_changed_rows == Some(false)
     }
 
     /// Whether the session can be closed without ending a transaction.
@@ -45,14 +107,24 @@ impl Tracker {
             || self.awaiting.is_empty() && self.in_transaction
     }
 
+    pub(super) fn on_check(&mut self, check: Check) {
+        self.awaiting.push_back(Request::Check(check));
+    }
+
     /// Records a client's message.
     pub(super) fn on_request(&mut self, kind: u8) {
         match kind {
             frontend::QUERY | frontend::SYNC | frontend::FUNCTION_CALL => {
-                self.awaiting.push_back(kind);
+                // After an error in an extended query, the server skips everything up to a Sync.
+                self.is_ambiguous |= self.is_copying || self.is_unsynced && kind != frontend::SYNC;
+                self.awaiting.push_back(Request::Client(kind));
                 self.is_unsynced = false;
             }
-            frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL | frontend::FLUSH => {}
+            frontend::COPY_DONE | frontend::COPY_FAIL => {
+                self.is_ambiguous |= !self.is_copying && !self.is_quiet();
+                self.is_copying = false;
+            }
+            frontend::COPY_DATA | frontend::FLUSH => {}
             _ => self.is_unsynced = true,
         }
     }
@@ -60,35 +132,63 @@ impl Tracker {
     /// Records a server's message. Returns whether the client could conclude from it that something was committed.
     pub(super) fn on_response(&mut self, kind: u8, body: &[u8]) -> bool {
         match kind {
-            // ROLLBACK TO SAVEPOINT has the tag ROLLBACK too, which only costs a needless check.
-            backend::COMMAND_COMPLETE => {
-                match body {
-                    b"BEGIN\0" | b"START TRANSACTION\0" => self.in_block = true,
-                    b"COMMIT\0" | b"ROLLBACK\0" => self.in_block = false,
-                    _ => {}
-                }
-                self.may_autocommit |= !self.in_block;
-                !self.in_block
-            }
+            backend::COMMAND_COMPLETE => self.on_command_complete(body),
             // FunctionCallResponse and PortalSuspended complete work without a tag.
             backend::FUNCTION_CALL_RESPONSE | backend::PORTAL_SUSPENDED => {
                 self.may_autocommit |= !self.in_block;
-                false
+                !self.in_block && kind == backend::FUNCTION_CALL_RESPONSE
             }
             backend::READY_FOR_QUERY => {
                 self.awaiting.pop_front();
                 self.in_transaction = body != STATUS_IDLE;
                 self.in_block = self.in_transaction;
+                self.is_copying = false;
+                if !self.in_transaction {
+                    self.has_changed_rows = None;
+                }
                 std::mem::take(&mut self.may_autocommit)
             }
-            // The server ignores a Sync that was sent with the COPY command.
-            backend::COPY_IN_RESPONSE if self.awaiting.front() == Some(&frontend::SYNC) => {
-                self.awaiting.pop_front();
-                self.is_unsynced = true;
+            backend::COPY_IN_RESPONSE => {
+                self.is_ambiguous |= self.has_queued_requests();
+                self.is_copying = true;
+
+                // The server ignores a Sync that was sent with the COPY command.
+                if self.awaiting.front() == Some(&Request::Client(frontend::SYNC)) {
+                    self.awaiting.pop_front();
+                    self.is_unsynced = true;
+                    self.has_ignored_sync = true;
+                }
+                false
+            }
+            backend::ERROR_RESPONSE => {
+                self.is_ambiguous |= self.has_ignored_sync;
                 false
             }
             _ => false,
         }
+    }
+
+    fn on_command_complete(&mut self, tag: &[u8]) -> bool {
+        self.has_ignored_sync = false;
+        match tag {
+            b"BEGIN\0" | b"START TRANSACTION\0" => self.in_block = true,
+            b"COMMIT\0" => self.in_block = false,
+            // ROLLBACK TO SAVEPOINT has this tag too, which at worst costs a needless proof.
+            b"ROLLBACK\0" => {
+                self.in_block = false;
+                return false;
+            }
+            _ => {}
+        }
+
+        if WRITE_TAGS.iter().any(|write| tag.starts_with(write)) {
+            self.has_changed_rows = self.has_changed_rows.max(Some(!tag.ends_with(b" 0\0")));
+        }
+        self.may_autocommit |= !self.in_block;
+
+        // An extended query commits at its Sync, which the client has not sent yet.
+        let is_open = tag.starts_with(b"SELECT") && self.awaiting.is_empty() && self.is_reliable();
+        !self.in_block && !is_open
     }
 }
 

@@ -1,0 +1,162 @@
+//! Predicts from a client's SQL which requests end a transaction, so that their proof can be pipelined behind them.
+//!
+//! A prediction only saves a round trip. Whether a response needs a proof follows from the server's messages alone.
+
+use std::collections::HashMap;
+
+use super::protocol::frontend;
+use super::wire::{Message, strings};
+
+/// Beyond this many prepared statements, all are forgotten.
+const STATEMENTS_MAX: usize = 2_048;
+/// PostgreSQL ignores the rest of a name.
+const NAME_BYTES_MAX: usize = 63;
+
+/// What a statement does to its transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Statement {
+    Read,
+    Write,
+    Begin,
+    Commit,
+    Rollback,
+    Unknown,
+}
+
+const KEYWORDS: [(&str, Statement); 15] = [
+    ("SELECT", Statement::Read),
+    ("WITH", Statement::Read),
+    ("EXECUTE", Statement::Read),
+    ("SET", Statement::Read),
+    ("SHOW", Statement::Read),
+    ("INSERT", Statement::Write),
+    ("UPDATE", Statement::Write),
+    ("DELETE", Statement::Write),
+    ("MERGE", Statement::Write),
+    ("CALL", Statement::Write),
+    ("BEGIN", Statement::Begin),
+    ("START", Statement::Begin),
+    ("COMMIT", Statement::Commit),
+    ("END", Statement::Commit),
+    ("ROLLBACK", Statement::Rollback),
+];
+
+impl Statement {
+    fn of(sql: &[u8]) -> Self {
+        let sql = sql.trim_ascii();
+        let sql = sql.strip_suffix(b";").unwrap_or(sql);
+        let length = sql
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphabetic())
+            .count();
+        let (word, rest) = sql.split_at(length);
+        let known = KEYWORDS
+            .iter()
+            .find(|(keyword, _)| word.eq_ignore_ascii_case(keyword.as_bytes()));
+
+        match known {
+            // AND CHAIN and TO SAVEPOINT leave a transaction open.
+            Some((_, Self::Commit | Self::Rollback)) if !rest.is_empty() => Self::Unknown,
+            Some((_, statement)) if !rest.contains(&b';') => *statement,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The kind of transaction that a request is expected to end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Ending {
+    Read,
+    Write,
+}
+
+/// The expected state of a session after the requests that have been sent.
+#[derive(Debug, Default)]
+pub(super) struct Forecast {
+    prepared: HashMap<Vec<u8>, Statement>,
+    /// `None` after an unknown statement.
+    in_block: Option<bool>,
+    /// `None` if the current request has run nothing that could commit.
+    ending: Option<Ending>,
+}
+
+impl Forecast {
+    /// Replaces the prediction by the state that the server has reported after its last request.
+    pub(super) fn correct(&mut self, in_block: bool) {
+        self.in_block = Some(in_block);
+    }
+
+    /// Records a client's message. Returns a value if it completes a request after which no transaction is open.
+    pub(super) fn on_request(&mut self, message: &Message) -> Option<Ending> {
+        let mut fields = strings(message.body());
+        let mut field = || fields.next().unwrap_or_default();
+
+        match message.kind() {
+            frontend::PARSE => {
+                let name = field();
+                self.prepare(name, Statement::of(field()));
+            }
+            frontend::BIND => {
+                let _portal = field();
+                let statement = self.prepared.get(field()).copied();
+                self.run(statement.unwrap_or(Statement::Unknown));
+            }
+            frontend::CLOSE => {
+                if let Some(name) = field().strip_prefix(b"S") {
+                    self.prepared.remove(name);
+                }
+            }
+            frontend::QUERY => self.run(Statement::of(field())),
+            _ => {}
+        }
+
+        if !matches!(message.kind(), frontend::QUERY | frontend::SYNC) {
+            return None;
+        }
+        self.ending.take().filter(|_| self.in_block == Some(false))
+    }
+
+    fn prepare(&mut self, name: &[u8], statement: Statement) {
+        if self.prepared.len() >= STATEMENTS_MAX {
+            self.prepared.clear();
+        }
+        if name.len() <= NAME_BYTES_MAX {
+            self.prepared.insert(name.to_vec(), statement);
+        }
+    }
+
+    fn run(&mut self, statement: Statement) {
+        self.in_block = match statement {
+            Statement::Read | Statement::Write => self.in_block,
+            Statement::Begin => self.in_block.and(Some(true)),
+            Statement::Commit | Statement::Rollback => self.in_block.and(Some(false)),
+            Statement::Unknown => None,
+        };
+        self.ending = self.ending.max(match statement {
+            Statement::Read => Some(Ending::Read),
+            Statement::Write | Statement::Commit => Some(Ending::Write),
+            Statement::Begin | Statement::Rollback | Statement::Unknown => None,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn classifies_only_single_plain_statements() {
+        for (sql, expected) in [
+            (" select(1);\n", Statement::Read),
+            ("END;", Statement::Commit),
+            ("BEGIN READ ONLY", Statement::Begin),
+            ("COMMIT AND CHAIN", Statement::Unknown),
+            ("ROLLBACK TO a", Statement::Unknown),
+            ("SELECT 1; BEGIN", Statement::Unknown),
+            ("COPY t FROM STDIN", Statement::Unknown),
+            ("", Statement::Unknown),
+        ] {
+            assert_eq!(Statement::of(sql.as_bytes()), expected, "{sql}");
+        }
+    }
+}
