@@ -79,7 +79,9 @@ CREATE TRIGGER officer_orders_no_delete BEFORE DELETE OR TRUNCATE ON officer_ord
 -- Part of every digest, so that a record is valid only in its own unit's journal.
 CREATE TABLE journal_id (
     only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
-    id text NOT NULL DEFAULT gen_random_uuid()::text
+    id text NOT NULL DEFAULT gen_random_uuid()::text,
+    -- Shared by the units that were split from one.
+    family text NOT NULL DEFAULT gen_random_uuid()::text
 );
 INSERT INTO journal_id DEFAULT VALUES;
 CREATE TRIGGER journal_id_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON journal_id

@@ -2,7 +2,7 @@
 --
 -- Both units of a split start with all data. Each deletes the customers and accounts of the other's slots. No entry is
 -- changed: the old unit keeps all of them in its general ledger, and the new one keeps those of its accounts for statements
--- and reversals, outside its general ledger. The units then share a journal ID, and are audited together.
+-- and reversals, outside its general ledger. The units then share `journal_id.family`, and are audited together.
 
 CREATE TABLE splits (
     split integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -58,6 +58,8 @@ $$;
 -- Runs while requests are held. It leaves each pending message and order to exactly one unit.
 CREATE FUNCTION prepare_split(kept int4multirange, lost int4multirange, is_new boolean) RETURNS void LANGUAGE plpgsql
     SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    inherited journal_id;
 BEGIN
     IF EXISTS (SELECT FROM business_day WHERE closing IS NOT NULL) OR EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
         RAISE EXCEPTION 'end-of-day processing or the cleanup of an earlier split is running; split the unit afterwards';
@@ -73,6 +75,11 @@ BEGIN
     IF is_new THEN
         TRUNCATE turnovers, gl_aggregates;
         UPDATE business_day SET aggregated_through = inherited_through();
+
+        -- The old unit continues the journal. The ID of the new one is the same if a restore repeats the split.
+        SELECT * INTO inherited FROM journal_id;
+        TRUNCATE journal, journal_id;
+        INSERT INTO journal_id (id, family) VALUES (md5(inherited.id || kept::text)::uuid, inherited.family);
     END IF;
 END
 $$;

@@ -279,6 +279,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     UNION ALL SELECT 'payment_file', account || '/' || message_id, to_jsonb(payment_files) FROM payment_files WHERE received_at >= since
     UNION ALL SELECT 'closed_day', day::text, to_jsonb(closed_days) FROM closed_days WHERE closed_at >= since
     UNION ALL SELECT 'action', number::text, to_jsonb(journal) FROM journal WHERE number >= (SELECT min(number) FROM journal WHERE at >= since)
+    UNION ALL SELECT 'journal_id', id, NULL FROM journal_id
     UNION ALL SELECT 'history', NULL, jsonb_object_agg(relation, count) || jsonb_build_object('since', since) FROM history_before(since, slots)
     UNION ALL SELECT 'restores', NULL, to_jsonb(restores) FROM restores WHERE at >= since
     UNION ALL SELECT 'discarded_records', NULL, to_jsonb(discarded_records) FROM discarded_records JOIN restores USING (restore) WHERE at >= since
@@ -294,6 +295,7 @@ DECLARE
 BEGIN
     IF request ->> 'stage' = 'check' THEN
         RETURN QUERY SELECT * FROM transit_sums(request, true);
+        RETURN QUERY SELECT 'legacy_number', number, to_jsonb(account) FROM legacy_numbers WHERE account_slot(account) <@ slots;
         RETURN;
     END IF;
 
@@ -666,7 +668,7 @@ BEGIN
 
     -- The chain continues, so its numbers are not issued again and published checkpoints stay valid. The records emit no events.
     INSERT INTO journal SELECT kept.* FROM discarded_records AS discarded, jsonb_populate_record(NULL::journal, record - 'event') AS kept
-    WHERE restore = operation AND discarded.kind = 'action' AND EXISTS (
+    WHERE restore = operation AND discarded.kind = 'action' AND EXISTS (SELECT FROM restore_facts JOIN journal_id ON kind = 'journal_id' AND key = id) AND EXISTS (
         SELECT FROM discarded_records LEFT JOIN (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS head ON true
         WHERE restore = operation AND kind = 'action' AND coalesce(record -> 'previous' = to_jsonb(head.digest), key = '1'));
 
@@ -749,6 +751,9 @@ BEGIN
         SELECT md5(string_agg(difference, ' ' ORDER BY difference))::uuid, operation, 'mismatch'
         FROM transit_differences(request, false) AS difference HAVING count(*) > 0
         ON CONFLICT DO NOTHING;
+        IF FOUND AND request ->> 'purpose' = 'test' THEN
+            RAISE EXCEPTION 'the units disagree about older transfers, so a restore would suspend them; see `dujiang verify`';
+        END IF;
 
         IF request ->> 'purpose' = 'clone' THEN
             PERFORM return_pending_payments(operation);

@@ -5,7 +5,7 @@
 -- still pending. Units exchange these sums by bucket, and each bucket has few pending messages.
 --
 -- A difference since the day before the restored time fails the restore. An older one becomes a discrepancy that suspends the unit,
--- because what a forced failover lost long ago must not prevent every later restore.
+-- because what a forced failover lost long ago must not prevent every later restore. It does fail a test restore.
 
 -- The member that resolves an account's discrepancies. The centre does if the account is unknown.
 CREATE FUNCTION responsible_member(of_account text) RETURNS text LANGUAGE sql STABLE AS $$
@@ -15,6 +15,11 @@ CREATE FUNCTION responsible_member(of_account text) RETURNS text LANGUAGE sql ST
         '0000')
 $$;
 
+-- The payer's account and the payee's, from either side of a transfer.
+CREATE FUNCTION transfer_parties(kind text, account text, to_account text, details jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE kind WHEN 'transfer_in' THEN (details ->> 'debtor_account') || ' ' || account ELSE account || ' ' || to_account END
+$$;
+
 -- The unit's side of transfers and recalls. `sign` is 1 for one that it received, -1 if it settled it, and 0 while it is pending.
 CREATE FUNCTION transit_legs(own_slots int4multirange)
     RETURNS TABLE (transfer uuid, is_recall boolean, sign integer, amount_minor bigint, currency text, parties text, created_at timestamptz)
@@ -22,7 +27,7 @@ CREATE FUNCTION transit_legs(own_slots int4multirange)
     -- After a split, both units can have a copy of a posting.
     WITH own AS NOT MATERIALIZED (
         SELECT posting, kind, state, peer_posting, reverses, amount_minor, currency, created_at, first_entry, last_entry,
-            CASE kind WHEN 'transfer_in' THEN (details ->> 'debtor_account') || account ELSE account || to_account END AS parties
+            account AS holder, transfer_parties(kind, account, to_account, details) AS parties
         FROM postings
         WHERE kind IN ('transfer_out', 'transfer_in', 'reversal')
             AND coalesce(account_slot(account) <@ own_slots, first_entry > (SELECT inherited_through()))
@@ -32,10 +37,15 @@ CREATE FUNCTION transit_legs(own_slots int4multirange)
     FROM own WHERE kind <> 'reversal' AND NOT EXISTS (SELECT FROM postings WHERE reverses = own.posting AND kind = 'transit_return')
     UNION ALL
     SELECT coalesce((SELECT peer_posting FROM postings WHERE posting = own.reverses), reverses), true, sign(leg.amount_minor)::integer,
-        abs(leg.amount_minor), leg.currency, NULL, created_at
+        abs(leg.amount_minor), leg.currency, (
+            -- Null unless the payee was debited, or the payer refunded.
+            SELECT named FROM postings, transfer_parties(kind, account, to_account, details) AS named
+            WHERE posting = own.reverses AND holder = split_part(named, ' ', CASE WHEN leg.amount_minor > 0 THEN 2 ELSE 1 END)
+        ), created_at
     FROM own, entries_between(first_entry, last_entry) AS leg WHERE kind = 'reversal' AND leg.posting = own.posting AND account = 'in_transit'
     UNION ALL
-    SELECT posting, true, 0, amount_minor, currency, NULL, recalls.created_at FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending'
+    SELECT posting, true, 0, amount_minor, currency, transfer_parties(kind, account, to_account, details), recalls.created_at
+    FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending'
 $$;
 
 -- The unit's sums of recent transfers, or of the older ones.
@@ -50,10 +60,11 @@ DECLARE
 BEGIN
     -- A leg whose ID does not tell its time has a bucket of its own. It is a recall, or its sender knows only a legacy number.
     RETURN QUERY SELECT 'sum', bucket, jsonb_build_object('total', sum(sign * fingerprint), 'is_recent', bool_or(CASE WHEN is_timed THEN of_recent ELSE created_at >= since END),
+        'sent_to', min(split_part(parties, ' ', 2)) FILTER (WHERE NOT is_timed AND sign <= 0),
         'pending', coalesce(array_agg(fingerprint) FILTER (WHERE sign = 0), '{}'))
     FROM (
-        SELECT sign, created_at, is_timed,
-            hashtextextended(concat_ws(' ', transfer, amount_minor, currency, CASE WHEN is_timed THEN parties END) COLLATE "C", 0) >> 1 AS fingerprint,
+        SELECT sign, created_at, is_timed, parties,
+            hashtextextended(concat_ws(' ', transfer, amount_minor, currency, CASE WHEN is_timed OR is_recall THEN parties END) COLLATE "C", 0) >> 1 AS fingerprint,
             CASE WHEN is_timed THEN 'transfers in bucket ' || (uuid_hash(transfer) & (buckets - 1))
                 WHEN is_recall THEN 'recall of ' || transfer ELSE 'transfer ' || transfer END AS bucket
         FROM transit_legs((request ->> 'own_slots')::int4multirange),
@@ -106,6 +117,12 @@ BEGIN
     FROM postings, entries_between(first_entry, last_entry) AS leg
     WHERE details ->> 'replayed_by' = request ->> 'operation' AND leg.posting = postings.posting
         AND leg.balance_after IS NOT NULL AND leg.account <> postings.account;
+
+    RETURN QUERY SELECT format('posting %s credits an account that its legacy number does not name', posting)
+    FROM postings JOIN restore_facts AS sent ON sent.kind = 'sum' AND sent.key = 'transfer ' || peer_posting
+    WHERE details ->> 'replayed_by' = request ->> 'operation' AND account NOT IN ('bank', body ->> 'sent_to')
+        AND NOT EXISTS (SELECT FROM legacy_numbers WHERE number = body ->> 'sent_to' AND account = postings.account)
+        AND NOT EXISTS (SELECT FROM restore_facts WHERE kind = 'legacy_number' AND key = sent.body ->> 'sent_to' AND body #>> '{}' = account);
 
     RETURN QUERY SELECT id || CASE WHEN queued.id IS NULL THEN ' is in transit, but not queued' ELSE ' is queued, but not in transit' END
     FROM (

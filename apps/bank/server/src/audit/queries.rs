@@ -110,7 +110,7 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
 ];
 /// What a unit shares with those that it was split from or into: their ID, and one slot of each.
 pub(super) const FAMILY: &str = "
-    SELECT id, ARRAY(SELECT lower(lost) FROM splits) AS slots, EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) AS is_splitting
+    SELECT family AS id, ARRAY(SELECT lower(lost) FROM splits) AS slots, EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) AS is_splitting
     FROM journal_id";
 /// Immutable entries of closed days. Parameters: last day, entry cursor, limit.
 pub const AUDIT_ENTRIES_QUERY: &str =

@@ -274,7 +274,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
     ledger.family = primary
         .value(
             "the splits",
-            "SELECT (SELECT id FROM journal_id WHERE EXISTS (SELECT FROM splits))",
+            "SELECT (SELECT family FROM journal_id WHERE EXISTS (SELECT FROM splits))",
             &[],
         )
         .await?;

@@ -18,7 +18,7 @@ const TABLES: &str = "
     CREATE SCHEMA dujiang;
     CREATE TABLE dujiang.fence (unit text, epoch bigint);
     INSERT INTO dujiang.fence VALUES ('u', 1);
-    CREATE TABLE journal_id (id text);
+    CREATE TABLE journal_id (family text);
     CREATE TABLE splits ();
     CREATE TABLE discrepancies (kind text, amount_minor bigint, currency text, resolution text, correction uuid);
     CREATE TABLE customers (customer text, name text);

@@ -11,6 +11,9 @@ WHERE is_own AND pg_has_role(sequenceowner, 'USAGE')
 UNION ALL
 SELECT format(query, since) FROM request, LATERAL (VALUES
     ('public', 'dujiang_idempotency', is_own, $$
+        SELECT 'dujiang.older_requests', NULL, jsonb_build_object('first', min(created_at), 'last', max(created_at), 'count', count(*))
+        FROM public.dujiang_idempotency WHERE created_at < %L AND request_hash <> '' GROUP BY created_at::date $$),
+    ('public', 'dujiang_idempotency', is_own, $$
         SELECT 'dujiang.request', key, to_jsonb(stored) FROM public.dujiang_idempotency AS stored WHERE created_at >= %L $$),
     ('public', 'dujiang_outbox', NOT is_live, $$
         SELECT 'dujiang.pending', message, to_jsonb(sent) FROM public.dujiang_outbox AS sent WHERE state = 'pending' $$),

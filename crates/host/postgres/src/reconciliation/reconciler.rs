@@ -107,7 +107,8 @@ impl Reconciler<'_> {
         let begin = format!(
             "{INDEX_FACTS}; BEGIN;
              CREATE TEMPORARY TABLE restore_report (outcome text, kind text, count bigint) ON COMMIT DROP;
-             {}{}",
+             {}{}{}",
+            include_str!("overlap.sql"),
             include_str!("sequences.sql"),
             include_str!("messages.sql")
         );

@@ -144,6 +144,11 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         "{error}"
     );
 
+    let backdated = "INSERT INTO dujiang_idempotency VALUES ('early', 'hash', 201, '{}', now() - interval '1 hour')";
+    later.batch_execute(backdated).await.unwrap();
+    let error = replica.reconcile(&plan, &declared).await.unwrap_err();
+    assert!(error.chain().contains("a clock was wrong"), "{error}");
+
     // Without the replaced database, any value within the margin may have been issued.
     let none = HooksSpec::default();
     plan.peers.clear();
