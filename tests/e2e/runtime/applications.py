@@ -149,11 +149,11 @@ def job_runs(count):
 
 
 def outbox_insert(body, path="/message"):
-    return ["INSERT INTO outbox.messages (service, path, body) VALUES ('stock', %s, %s) RETURNING id", path, body]
+    return ["INSERT INTO outbox.messages (destination, path, body) VALUES ('stock', %s, %s) RETURNING id", path, body]
 
 
 def pending_messages():
-    return shop().sql("SELECT id, attempts, next_attempt_at, last_error FROM outbox.messages WHERE NOT is_job")
+    return shop().sql("SELECT id, attempts, next_attempt_at, last_error FROM outbox.pending WHERE destination = 'stock'")
 
 
 def receipts(tag):

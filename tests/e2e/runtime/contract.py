@@ -277,7 +277,7 @@ class Contract(RuntimeTestCase):
 
     def test_outbox_refuses_a_route_that_does_not_deduplicate(self):
         sender, _, tag = shop(), stock(), unique("order")
-        self.addCleanup(sender.sql, "DELETE FROM outbox.messages WHERE NOT is_job")
+        self.addCleanup(sender.sql, "DELETE FROM outbox.messages WHERE destination = 'stock'")
         sender.sql(outbox_insert(json.dumps({"tag": tag}), "/lenient/message"))
         wait_for("the refusal", pending_messages, lambda rows: "deduplicates: true" in str(rows))
         self.assertEqual(receipts(tag), [])

@@ -116,7 +116,7 @@ class Failures(RuntimeTestCase):
             return {instance for _, _, instance in receipts(tag)}
 
         self.addCleanup(subscriber.deploy)
-        self.addCleanup(sender.sql, "DELETE FROM outbox.messages WHERE NOT is_job")
+        self.addCleanup(sender.sql, "DELETE FROM outbox.messages WHERE destination = 'stock'")
         old = wait_for("the first delivery", refill)
         with ThreadPoolExecutor(1) as executor:
             rollout = executor.submit(subscriber.deploy, env={"RELEASE": tag})

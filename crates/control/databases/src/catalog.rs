@@ -23,6 +23,7 @@ use dujiang_database::kinds::{
 use dujiang_database::lineage::begin_period;
 use dujiang_database::series::Series;
 use dujiang_store::Txn;
+use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
@@ -84,6 +85,7 @@ impl Controller for Catalog {
             cluster.commit(txn).await?;
         }
 
+        fence_senders(cluster, id).await?;
         count_unresolved(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
@@ -259,6 +261,22 @@ fn observe_current(cluster: &Cluster, unit: &Unit, database: &mut Database) -> O
     }
 
     lineage::observe(database, unit, agents::current_report(cluster, unit)?)
+}
+
+/// Tells an application's units of a forced promotion, and a new unit of earlier ones and of restores.
+async fn fence_senders(cluster: &Cluster, application: &str) -> ApiResult<()> {
+    let units = lineage::units(&cluster.cache(), application);
+    let epochs = sender_epochs::required(&units);
+
+    for mut unit in units {
+        // A workflow or a failover is writing the other records.
+        let is_steady = unit.status.phase == Phase::Serving && !unit.status.holds();
+        if is_steady && sender_epochs::enforce(&mut unit.status, &epochs) {
+            cluster.save(unit).await?;
+        }
+    }
+
+    Ok(())
 }
 
 /// Shows each fence of an application that differs from its record, and then fails, which raises an alert.

@@ -1,5 +1,7 @@
 //! The state of a slot transfer between two units, by which a major upgrade or a split replaces a database (ADR 0063).
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -32,6 +34,9 @@ pub struct Ownership {
     /// The online import that is not finalized.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Box<DatabaseImport>>,
+    /// For each unit that has discarded commits, the first epoch whose messages this unit accepts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sender_epochs: BTreeMap<UnitId, Epoch>,
 }
 
 /// The cutover of a major upgrade or its rollback, in which a unit and its shadow have exchanged their databases (ADR 0080).

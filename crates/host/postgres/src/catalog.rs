@@ -185,7 +185,7 @@ impl Replica {
         let outbox = self.settings.has_sidecars.then(|| {
             format!(
                 "CREATE SCHEMA outbox AUTHORIZATION {app}; SET ROLE {app};\n{}\nRESET ROLE;\n\n",
-                include_str!("outbox.sql")
+                dujiang_outbox::SCHEMA
             )
         });
         let declared = format!(

@@ -24,6 +24,8 @@ CREATE TABLE dujiang.slots (
     owned int4multirange NOT NULL,
     -- The slots that it has lost in splits. No record can bring them back.
     released int4multirange NOT NULL DEFAULT '{}',
+    -- For each unit that has discarded commits, the first epoch whose messages the application may accept.
+    sender_epochs jsonb,
     -- Whether the application's `prepare` hook has run, and its `cleanup` hook has not finished.
     needs_cleanup boolean NOT NULL DEFAULT false,
     -- The online import in the record of this generation. A restored control store learns of it from here.

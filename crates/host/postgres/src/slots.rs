@@ -85,10 +85,15 @@ impl Replica {
             .import()
             .and_then(|import| serde_json::to_string(import).ok());
         let import = import.map_or_else(|| "NULL".to_owned(), |json| literal(&json));
+        let ownership = unit.status.ownership.as_ref();
+        let senders = serde_json::to_string(&ownership.map(|ownership| &ownership.sender_epochs));
+        let senders = literal(&senders.map_err(|error| PostgresError::State(error.to_string()))?);
+
         let update = format!(
-            "INSERT INTO dujiang.slots AS fence (generation, import, admitted, owned) VALUES ({generation}, {import}, {admitted}, {owned})
+            "INSERT INTO dujiang.slots AS fence (generation, import, admitted, owned, sender_epochs)
+             VALUES ({generation}, {import}, {admitted}, {owned}, {senders})
              ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, import = excluded.import, admitted = excluded.admitted - fence.released,
-                owned = fence.owned + excluded.owned - fence.released
+                owned = fence.owned + excluded.owned - fence.released, sender_epochs = excluded.sender_epochs
              WHERE fence.generation < {generation};
              DELETE FROM dujiang.replaced_data USING dujiang.slots WHERE slots.import IS NULL; {}",
             self.login_sql()

@@ -1,14 +1,14 @@
 //! The trait that an application implements to be served by the SDK.
 
 use axum::Router;
-use dujiang_api::Slot;
 use dujiang_api::import::AliasTarget;
 use prometheus_client::registry::Registry;
 
 use crate::bearer::Claims;
 use crate::context::UnitContext;
 use crate::failure::Failure;
-use crate::message::{Message, MessageOutcome};
+use crate::incoming::Incoming;
+use crate::message::{Message, MessageOutcome, RelayToken};
 use crate::migrate::Migration;
 use crate::transaction::Transaction;
 use crate::units::Unit;
@@ -59,7 +59,8 @@ pub trait Application: Send + Sync + 'static {
     fn openapi(&self) -> utoipa::openapi::OpenApi;
 
     /// Applies a message from another unit, or rejects it permanently with [`Failure::Rejected`]. May be
-    /// retried, but its effects commit exactly once.
+    /// retried, but its effects commit exactly once. For a message that a batch has applied without an inbox row, it must
+    /// succeed without effect.
     fn receive(
         &self,
         tx: &Transaction,
@@ -67,40 +68,41 @@ pub trait Application: Send + Sync + 'static {
         message: &Message,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// The slot of a message's receiver, if [`Application::receive_batch`] can apply the message.
-    fn batch_slot(message: &Message) -> Option<Slot> {
-        let _ = message;
-        None
-    }
-
-    /// Applies new messages in one transaction, and returns one outcome for each. `None` means that the message had no
-    /// effect; it is then delivered alone.
+    /// Applies messages that were sent with a slot. Returns for each whether it is durably applied, now or earlier. The others
+    /// must have had no effect, and are delivered alone: only [`Application::receive`] rejects.
+    ///
+    /// The transaction must run an [`crate::InboxCheck`]. It recognizes duplicates in the application's own tables, or else
+    /// writes [`crate::InboxRecords`]. A message may belong to another unit.
     fn receive_batch(
         &self,
-        tx: &Transaction,
-        unit: &Unit,
-        messages: &[&Message],
-    ) -> impl Future<Output = Result<Vec<Option<MessageOutcome>>, Failure>> + Send {
-        let _ = (tx, unit);
-        std::future::ready(Ok(vec![None; messages.len()]))
+        unit: &UnitContext,
+        messages: Vec<Incoming>,
+    ) -> impl Future<Output = Result<Vec<bool>, Failure>> + Send {
+        let _ = unit;
+        std::future::ready(Ok(vec![false; messages.len()]))
     }
 
-    /// Like [`Application::settle`], for messages of a batch that were all applied.
-    fn settle_applied(
+    /// Whether the sender has to act when a batched message of this kind was applied. Otherwise only the cursor moves, and the
+    /// SQL function `outbox.is_pending(id)` tells its state.
+    fn needs_settlement(kind: &str) -> bool {
+        let _ = kind;
+        false
+    }
+
+    /// Completes such messages, in a transaction that runs [`RelayToken::check`]. Returns for each whether it is durably
+    /// settled; the others go to [`Application::settle`]. Both may be called again for a message that this has settled.
+    fn settle_batch(
         &self,
-        tx: &Transaction,
-        messages: &[&Message],
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
-        async move {
-            for message in messages {
-                self.settle(tx, message, &MessageOutcome::Applied).await?;
-            }
-            Ok(())
-        }
+        unit: &UnitContext,
+        messages: Vec<Message>,
+        relay: RelayToken,
+    ) -> impl Future<Output = Result<Vec<bool>, Failure>> + Send {
+        let _ = (unit, relay);
+        std::future::ready(Ok(vec![false; messages.len()]))
     }
 
     /// Completes or compensates a sent message once its outcome is known. Its effects commit exactly once.
-    /// Must not reject.
+    /// Must not reject. For a batched message that was applied, see [`Application::needs_settlement`].
     fn settle(
         &self,
         tx: &Transaction,

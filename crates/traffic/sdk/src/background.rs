@@ -13,9 +13,9 @@ use crate::application::Application;
 use crate::context::LayerState;
 use crate::failure::Failure;
 use crate::migrate::{MigrationError, migrate};
-use crate::relay::Relay;
 use crate::session::{BoundStatement, Session};
 use crate::units::Unit;
+use crate::{housekeeping, relay};
 
 const UNITS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of checks whether the local replica has become the primary. A failed request triggers one sooner.
@@ -154,22 +154,16 @@ async fn run_on_primary<A: Application>(
     }
 
     tracing::info!(unit = %unit.name(), %epoch, "relaying the unit's messages");
-    let relay = Relay {
-        app: Arc::clone(app),
-        unit: Arc::clone(unit),
-        epoch,
-        units: state.units.clone(),
-        metrics: Arc::clone(&state.metrics),
-        http: http.clone(),
-    };
+    let context = state.context(Arc::clone(unit), epoch);
 
     // The relay outlives the application's task. Both stop when the lock's session closes.
     let background = async {
-        app.background(state.context(Arc::clone(unit), epoch)).await;
+        app.background(context.clone()).await;
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        relayed = Arc::new(relay).run(&session) => relayed,
+        relayed = relay::run(&**app, &context, http, &session) => relayed,
+        never = housekeeping::run(&context) => match never {},
         () = background => Ok(()),
     }
 }

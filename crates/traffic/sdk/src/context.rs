@@ -309,7 +309,9 @@ impl UnitContext {
         await_other_unit(post(
             self.gateway()?,
             &self.units,
-            message,
+            &self.sender(),
+            message.id,
+            &message.to,
             body,
             Trace::current(),
         ))
@@ -321,6 +323,11 @@ impl UnitContext {
     pub async fn resolve_alias(&self, alias: &str) -> Result<AliasTarget, Failure> {
         check_destination(alias)?;
         await_other_unit(get_alias(self.gateway()?, &self.units, alias)).await
+    }
+
+    /// The value of the sender's header in a delivery.
+    pub(crate) fn sender(&self) -> String {
+        format!("{}/{}", self.unit.name(), self.epoch)
     }
 
     fn gateway(&self) -> Result<&reqwest::Client, Failure> {

@@ -5,8 +5,9 @@ use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
+use uuid::Uuid;
 
-use crate::message::{HEADER_SIGNATURE, Message};
+use crate::message::{HEADER_SENDER, HEADER_SIGNATURE, signed_bytes};
 use crate::trace::{TRACEPARENT, Trace};
 use crate::units::Units;
 
@@ -24,27 +25,26 @@ pub(crate) enum DeliveryError {
     Body(#[from] serde_json::Error),
 }
 
-/// Sends a body to the receiver of `first`.
+/// Sends a body to the owner of the routing key `to`.
 pub(crate) async fn post<T: DeserializeOwned>(
     http: &reqwest::Client,
     units: &Units,
-    first: &Message,
+    sender: &str,
+    id: Uuid,
+    to: &str,
     body: String,
     parent: Option<Trace>,
 ) -> Result<T, DeliveryError> {
-    let signature = units.secret().sign(body.as_bytes());
-    let url = format!(
-        "{}/v1/messages/{}",
-        units.mesh().trim_end_matches('/'),
-        first.to
-    );
+    let signature = units.secret().sign(&signed_bytes(sender, body.as_bytes()));
+    let url = format!("{}/v1/messages/{to}", units.mesh().trim_end_matches('/'));
     let request = http.post(url).header(CONTENT_TYPE, "application/json");
-    let mut request = request.header(HEADER_IDEMPOTENCY_KEY, first.id.to_string());
+    let mut request = request.header(HEADER_IDEMPOTENCY_KEY, id.to_string());
     if let Some(parent) = parent {
         request = request.header(TRACEPARENT, parent.to_string());
     }
 
     let response = request
+        .header(HEADER_SENDER, sender)
         .header(HEADER_SIGNATURE, signature)
         .body(body)
         .send()

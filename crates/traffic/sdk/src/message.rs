@@ -1,23 +1,17 @@
-//! Messages between units and the transactional outbox.
+//! Messages between units, their senders and their outcomes.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::failure::Failure;
 use crate::session::BoundStatement;
-use crate::trace::Trace;
-use crate::transaction::Transaction;
 
-/// Header with the signature of a message's body.
+/// Header with the sending unit and its epoch, as `UNIT/EPOCH`.
+pub(crate) const HEADER_SENDER: &str = "dujiang-sender";
+/// Header with the signature of a delivery's sender, a line feed, and its body.
 pub const HEADER_SIGNATURE: &str = "dujiang-signature";
 /// The destination becomes a path segment.
 const DESTINATION_LEN_MAX: usize = 64;
-
-const SEND_ALL: &str = "
-    INSERT INTO dujiang_outbox (message, destination, kind, payload, traceparent)
-    SELECT * FROM unnest($1::uuid[], $2::text[], $3::text[], $4::jsonb[], $5::text[])";
-const SEND: &str = "
-    INSERT INTO dujiang_outbox (message, destination, kind, payload, traceparent) VALUES ($1, $2, $3, $4, $5)";
 
 /// A message from one unit to another. It does not name its sender, because a split can change that between two attempts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,8 +27,6 @@ pub struct Message {
     pub payload: serde_json::Value,
 }
 
-/// Most messages in one delivery.
-pub(crate) const BATCH_MESSAGES_MAX: usize = 500;
 /// Most bytes of one delivery.
 pub(crate) const DELIVERY_BYTES_MAX: usize = 1 << 20;
 /// A day less than the inbox keeps its records, to allow for clock skew.
@@ -70,21 +62,40 @@ pub enum MessageOutcome {
     },
 }
 
-impl Transaction {
-    /// Writes a message that is sent once this transaction is committed and durable.
-    pub async fn send(
-        &self,
-        id: Uuid,
-        to: &str,
-        kind: &str,
-        payload: &serde_json::Value,
-    ) -> Result<(), Failure> {
-        check_destination(to)?;
-        let trace = Trace::current().map(|trace| trace.to_string());
-        self.query(SEND, &[&id, &to, &kind, &payload, &trace])
-            .await?;
-        self.wake_relay_after_commit();
-        Ok(())
+/// The unit that has sent a delivery, and the epoch in which it has read the messages.
+#[derive(Debug)]
+pub(crate) struct Sender {
+    pub(crate) unit: String,
+    pub(crate) epoch: i64,
+}
+
+impl Sender {
+    /// Parses the value of [`HEADER_SENDER`].
+    pub(crate) fn parse(header: &str) -> Option<Self> {
+        let (unit, epoch) = header.split_once('/')?;
+        Some(Self {
+            unit: unit.to_owned(),
+            epoch: epoch.parse().ok()?,
+        })
+    }
+}
+
+/// What [`HEADER_SIGNATURE`] covers.
+pub(crate) fn signed_bytes(sender: &str, body: &[u8]) -> Vec<u8> {
+    [sender.as_bytes(), body].join(&b'\n')
+}
+
+/// Names the database session of the relay that has received an outcome. A restore ends that session, and may discard the
+/// receiver's side, so an outcome counts only while it lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RelayToken {
+    pub(crate) pid: i32,
+}
+
+impl RelayToken {
+    /// A statement that fails with `unit.moved` if the session has ended. A transaction that acts on an outcome must run it.
+    pub fn check(&self) -> BoundStatement<'_> {
+        BoundStatement::new("SELECT dujiang_check_relay($1)", &[&self.pid])
     }
 }
 
@@ -96,54 +107,4 @@ pub(crate) fn check_destination(to: &str) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// Messages to be inserted with one statement.
-#[derive(Debug, Default)]
-pub struct Outbox {
-    ids: Vec<Uuid>,
-    to: Vec<String>,
-    kinds: Vec<&'static str>,
-    payloads: Vec<serde_json::Value>,
-    traces: Vec<Option<String>>,
-}
-
-impl Outbox {
-    /// Adds a message, with the trace of the request that caused it.
-    pub fn add(
-        &mut self,
-        id: Uuid,
-        to: String,
-        kind: &'static str,
-        payload: serde_json::Value,
-        trace: Option<Trace>,
-    ) -> Result<(), Failure> {
-        check_destination(&to)?;
-        self.ids.push(id);
-        self.to.push(to);
-        self.kinds.push(kind);
-        self.payloads.push(payload);
-        self.traces.push(trace.map(|trace| trace.to_string()));
-        Ok(())
-    }
-
-    /// The insert statement, or `None` if there are no messages.
-    pub fn send(&self) -> Option<BoundStatement<'_>> {
-        let Self {
-            ids,
-            to,
-            kinds,
-            payloads,
-            traces,
-        } = self;
-        (!ids.is_empty())
-            .then(|| BoundStatement::new(SEND_ALL, &[ids, to, kinds, payloads, traces]))
-    }
-
-    /// Wakes the relay after the transaction commits.
-    pub fn notify_relay(&self, tx: &Transaction) {
-        if !self.ids.is_empty() {
-            tx.wake_relay_after_commit();
-        }
-    }
 }

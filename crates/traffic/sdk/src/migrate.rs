@@ -39,11 +39,18 @@ impl From<tokio_postgres::Error> for MigrationError {
     }
 }
 
-const SDK: &[Migration] = &[Migration {
-    component: "sdk",
-    version: 1,
-    sql: include_str!("sql/001_baseline.sql"),
-}];
+const SDK: &[Migration] = &[
+    Migration {
+        component: "sdk",
+        version: 1,
+        sql: include_str!("sql/001_baseline.sql"),
+    },
+    Migration {
+        component: "sdk",
+        version: 2,
+        sql: dujiang_outbox::SCHEMA,
+    },
+];
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS dujiang_migrations (
     component text NOT NULL,

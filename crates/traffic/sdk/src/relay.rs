@@ -1,76 +1,58 @@
-//! Outbox relay: delivers a unit's messages until their outcome is known.
-//!
-//! An outbox row can be visible before it is replicated, and a receiver must never act on an effect that a
-//! failover can lose. Messages are therefore sent only after the later commit that claims them has reached
-//! the sync set.
+//! Connects the outbox's relay to a unit's database, to the other units and to the application's settlement.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::{DcId, Epoch};
+use dujiang_api::DcId;
+use dujiang_api::error::chain;
+use dujiang_outbox::{
+    Attempt, Backend, Backlog, Envelope, LAST_POSITION, Queues, RelayError, Settings,
+};
 use dujiang_pki::{AllowedPeers, Identity, Role};
-use dujiang_routing::slot_of;
-use dujiang_service::lock;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
-use tokio_postgres::Row;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tokio_postgres::types::{FromSqlOwned, Json};
 use uuid::Uuid;
 
 use crate::application::Application;
-use crate::delivery::post;
-use crate::delivery_queue::{Claimed, DeliveryQueue, Lane};
+use crate::context::UnitContext;
+use crate::delivery::{DeliveryError, post};
+use crate::destinations::is_batched;
 use crate::failure::Failure;
-use crate::housekeeping::{self, Statement};
-use crate::message::{Message, MessageOutcome};
-use crate::metrics::{DeliveryLabels, Metrics};
-use crate::poll_interval::PollInterval;
-use crate::session::Session;
+use crate::housekeeping::Statement;
+use crate::idempotency::FORCE_COMMIT_RECORD;
+use crate::message::{Message, MessageOutcome, RelayToken};
+use crate::metrics::{DeliveryLabels, UnitLabels};
+use crate::session::{BoundStatement, Session};
 use crate::startup::StartError;
-use crate::transaction::{self, Mode, Transaction, TransactionBody};
-use crate::units::{Unit, Units};
+use crate::trace::Trace;
+use crate::transaction::{Transaction, TransactionBody};
 
-/// Messages per claim.
-const CLAIM_MAX: usize = 2_000;
-/// Between two claims under load. A delivery costs three commits, which this spreads over more messages.
-const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
-/// Polling finds retries and messages written by other instances.
-const POLL_MIN: Duration = Duration::from_millis(250);
-const POLL_MAX: Duration = Duration::from_secs(1);
 /// Longer than the receiver's statement and commit timeouts.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// Claims messages for 25 s, longer than `DELIVERY_TIMEOUT`. A due time further ahead means that the clock
-/// was set back, so it counts as due.
-const CLAIM: &str = "
-    UPDATE dujiang_outbox SET attempts = attempts + 1, next_attempt = now() + interval '25 seconds'
-    WHERE message = ANY(ARRAY(
-        SELECT message FROM dujiang_outbox
-        WHERE state = 'pending' AND (next_attempt <= now() OR next_attempt > now() + interval '25 seconds')
-        ORDER BY next_attempt LIMIT $1
-    )) AND state || '' = 'pending'
-    RETURNING message, destination, kind, payload, traceparent";
-/// Releases the claims of the previous relay.
-const RELEASE: &str = "UPDATE dujiang_outbox SET next_attempt = now() WHERE state = 'pending' AND next_attempt > now()";
-/// Exponential backoff from 200 ms to about 6 s; the usual cause is a moving unit.
-const POSTPONE: &str = "
-    UPDATE dujiang_outbox SET next_attempt = now() + interval '100 milliseconds' * 2 ^ least(attempts, 6)
-    WHERE message = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state || '' = 'pending'";
-/// The expression on `state` keeps the planner from scanning the index of all pending messages.
-const SETTLE: &str = "
-    UPDATE dujiang_outbox SET state = 'done', outcome = $2
-    WHERE message = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state || '' = 'pending' RETURNING message";
+const SETTINGS: Settings = Settings {
+    is_batched,
+    // Each takes a session in the receiver, and then one here.
+    singles_max: 6,
+    waiting_max: 4_096,
+    // The usual cause is a moving unit.
+    retry_min_ms: 200,
+    retry_max_ms: 6_400,
+    // The reconciliation after a restore reads them.
+    retention_s: 30 * 86_400,
+    takes_jobs: false,
+    measures_backlog: true,
+};
 
-/// Relay of one unit under one epoch.
-pub(crate) struct Relay<A> {
-    pub(crate) app: Arc<A>,
-    pub(crate) unit: Arc<Unit>,
-    pub(crate) epoch: Epoch,
-    pub(crate) units: Units,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) http: reqwest::Client,
-}
+/// Its commit needs no proof: losing it only repeats deliveries.
+const CHECKPOINT: &str =
+    "SELECT outbox.checkpoint($1::text::jsonb)::text FROM dujiang.enter($2::text::bigint)";
+const SETTLE: &str = "SELECT WHERE outbox.settle($1, $2)";
 
 /// Builds the relay's HTTP client, which trusts only the local gateway.
 pub(crate) fn http_client(identity: &Identity, dc: &DcId) -> Result<reqwest::Client, StartError> {
@@ -82,299 +64,325 @@ pub(crate) fn http_client(identity: &Identity, dc: &DcId) -> Result<reqwest::Cli
         .build()?)
 }
 
-/// Reports the end of a unit's congestion when its relay stops.
-struct Congestion<'a>(&'a Unit);
-
-impl Drop for Congestion<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.congested).clear();
+impl From<RelayError> for Failure {
+    fn from(error: RelayError) -> Self {
+        match error {
+            RelayError::Timeout => Self::unavailable(&error.to_string(), None),
+            RelayError::Malformed(_) => Self::internal(error.to_string()),
+        }
     }
 }
 
-impl<A: Application> Relay<A> {
-    /// Runs until the connection is lost or the epoch changes. `session` holds the unit's advisory lock.
-    pub(crate) async fn run(self: Arc<Self>, session: &Session) -> Result<(), Failure> {
-        self.write(&Statement(RELEASE)).await?;
-        tokio::select! {
-            result = self.relay(session) => result,
-            never = housekeeping::run(&self.unit, self.epoch, &self.metrics) => match never {},
-        }
+/// Relays a unit's messages until the connection is lost or the epoch changes. `session` holds the unit's advisory lock.
+pub(crate) fn run<'a, A: Application>(
+    app: &'a A,
+    context: &'a UnitContext,
+    http: &'a reqwest::Client,
+    session: &'a Session,
+) -> BoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        let pid = scalar(session, BoundStatement::new("SELECT pg_backend_pid()", &[])).await?;
+        let backend = UnitRelay {
+            app,
+            context,
+            http,
+            session,
+            token: RelayToken { pid },
+            labels: UnitLabels {
+                unit: context.unit.name().to_string(),
+            },
+        };
+
+        let queues = Arc::new(Queues::new(SETTINGS));
+        context
+            .unit
+            .destinations
+            .set_queues(Some(Arc::clone(&queues)));
+        dujiang_outbox::relay(&backend, &queues, Box::pin(std::future::pending())).await
+    })
+}
+
+async fn scalar<T: FromSqlOwned>(
+    session: &Session,
+    statement: BoundStatement<'_>,
+) -> Result<T, Failure> {
+    let row = session.query(statement).await?.pop();
+    let row = row.ok_or_else(|| Failure::internal("a statement returned no result"))?;
+    Ok(row.try_get(0)?)
+}
+
+/// The relay of one unit under one epoch.
+struct UnitRelay<'a, A> {
+    app: &'a A,
+    context: &'a UnitContext,
+    http: &'a reqwest::Client,
+    session: &'a Session,
+    token: RelayToken,
+    labels: UnitLabels,
+}
+
+impl<A> Drop for UnitRelay<'_, A> {
+    /// Neither congestion nor the gauges may outlive a move.
+    fn drop(&mut self) {
+        self.context.unit.destinations.set_queues(None);
+        self.context.metrics.backlog.remove(&self.labels);
+        self.context.metrics.backlog_age.remove(&self.labels);
+    }
+}
+
+impl<A: Application> Backend for UnitRelay<'_, A> {
+    type Error = Failure;
+
+    fn last_position(&self) -> BoxFuture<'_, Result<i64, Failure>> {
+        Box::pin(scalar(
+            self.session,
+            BoundStatement::new(LAST_POSITION, &[]),
+        ))
     }
 
-    async fn relay(self: &Arc<Self>, session: &Session) -> Result<(), Failure> {
-        let mut queue = DeliveryQueue::default();
-        let mut in_flight = JoinSet::new();
-        let congestion = Congestion(&self.unit);
-        let mut claimed_at = Instant::now();
-        let mut next_claim = Instant::now();
-        let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
+    fn checkpoint(&self, request: String) -> BoxFuture<'_, Result<String, Failure>> {
+        Box::pin(async move {
+            let epoch = self.context.epoch.to_string();
+            scalar(
+                self.session,
+                BoundStatement::new(CHECKPOINT, &[&request, &epoch]),
+            )
+            .await
+        })
+    }
 
-        while !session.is_closed() {
-            if Instant::now() >= next_claim {
-                claimed_at = Instant::now();
-                let claimed = self.write(&Claim).await?;
+    fn replicate(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            self.context
+                .write(&Statement(FORCE_COMMIT_RECORD))
+                .await
+                .map(drop)
+        })
+    }
 
-                // A full claim means that there may be more.
-                next_claim = if claimed.len() == CLAIM_MAX {
-                    claimed_at
+    fn deliver<'a>(&'a self, envelope: &'a Envelope) -> BoxFuture<'a, Attempt> {
+        Box::pin(async move {
+            let body = serde_json::to_string(&Encoded::of(envelope));
+            let outcome = match self.send(std::slice::from_ref(envelope), body).await {
+                Ok(outcome) => outcome,
+                Err(error) => return self.fail(&error, 1),
+            };
+
+            let is_complete = outcome == MessageOutcome::Applied
+                && is_batched(&envelope.destination)
+                && !A::needs_settlement(kind(envelope));
+            if !is_complete && let Err(error) = self.settle(envelope, &outcome).await {
+                if matches!(error, Failure::Internal { .. } | Failure::Rejected(_)) {
+                    tracing::error!(id = %envelope.id, error = &error as &dyn std::error::Error, "cannot settle");
+                }
+                return self.fail(&error, 1);
+            }
+
+            let is_rejected = matches!(outcome, MessageOutcome::Rejected { .. });
+            self.count(if is_rejected { "rejected" } else { "applied" }, 1);
+            Attempt::Delivered
+        })
+    }
+
+    fn deliver_batch<'a>(&'a self, envelopes: &'a [Envelope]) -> BoxFuture<'a, Vec<Attempt>> {
+        Box::pin(async move {
+            let body =
+                serde_json::to_string(&envelopes.iter().map(Encoded::of).collect::<Vec<_>>());
+            let applied = match self.send::<Vec<bool>>(envelopes, body).await {
+                Ok(applied) if applied.len() == envelopes.len() => applied,
+                Ok(_) => return vec![Attempt::Deferred; envelopes.len()],
+                Err(error) => return vec![self.fail(&error, envelopes.len()); envelopes.len()],
+            };
+
+            let settled = self.settle_batch(envelopes, &applied).await;
+            let mut attempts = Vec::with_capacity(envelopes.len());
+            let mut delivered = 0;
+            for (envelope, is_applied) in envelopes.iter().zip(applied) {
+                if is_applied
+                    && (!A::needs_settlement(kind(envelope)) || settled.contains(&envelope.id))
+                {
+                    delivered += 1;
+                    attempts.push(Attempt::Delivered);
                 } else {
-                    claimed_at + poll.after(!claimed.is_empty())
-                };
-
-                let starts: Vec<u16> = self.units.slots().values().map(|slot| slot.get()).collect();
-                for claimed in claimed {
-                    let slot = A::batch_slot(&claimed.message);
-                    // Without a slot, the hash at least spreads the messages over the lanes.
-                    let key = slot
-                        .unwrap_or_else(|| slot_of(claimed.message.to.as_bytes()))
-                        .get();
-                    queue.push(Lane::new(key, &starts, slot.is_some()), claimed);
+                    attempts.push(Attempt::Deferred);
                 }
             }
 
-            while let Some((lane, batch)) = queue.take() {
-                let relay = Arc::clone(self);
-                let ids = batch
-                    .iter()
-                    .map(|claimed| claimed.message.id)
-                    .collect::<Vec<_>>();
-                in_flight.spawn(async move { (lane, ids, relay.deliver(lane, batch).await) });
-            }
+            self.count("applied", delivered);
+            attempts
+        })
+    }
 
-            *lock(&congestion.0.congested) = queue.congested();
-            tokio::select! {
-                Some(finished) = in_flight.join_next() => {
-                    let (lane, ids, singles) = finished.map_err(|error| Failure::internal(format!("a delivery failed: {error}")))?;
-                    queue.finish(lane, &ids, singles, std::time::Instant::now());
-                }
-                () = self.unit.wake.notified() => next_claim = next_claim.min(claimed_at + CLAIM_INTERVAL),
-                () = sleep_until(next_claim) => {}
+    fn observe(&self, backlogs: &[Backlog]) {
+        let count: i64 = backlogs.iter().map(|backlog| backlog.count).sum();
+        let age_s = backlogs
+            .iter()
+            .map(|backlog| backlog.age_s)
+            .fold(0, i64::max);
+
+        let metrics = &self.context.metrics;
+        metrics.backlog.get_or_create(&self.labels).set(count);
+        metrics.backlog_age.get_or_create(&self.labels).set(age_s);
+    }
+}
+
+impl<A: Application> UnitRelay<'_, A> {
+    /// Posts the body of at least one message.
+    async fn send<T: DeserializeOwned>(
+        &self,
+        envelopes: &[Envelope],
+        body: serde_json::Result<String>,
+    ) -> Result<T, DeliveryError> {
+        let mut spans = Vec::new();
+        for envelope in envelopes {
+            if let Some(trace) = trace(envelope) {
+                spans.push((trace.begin(), format!("message {}", kind(envelope))));
             }
         }
 
-        Ok(())
+        // Each attempt is routed by another message, so that one without a route does not hold its batch back.
+        let attempts = usize::try_from(envelopes[0].attempts).unwrap_or_default();
+        let routed = &envelopes[attempts % envelopes.len()];
+        let parent = spans.first().map(|(span, _)| span.context);
+        let sender = self.context.sender();
+        let response = post(
+            self.http,
+            &self.context.units,
+            &sender,
+            routed.id,
+            &routed.path,
+            body?,
+            parent,
+        )
+        .await;
+
+        for (span, name) in spans {
+            tracing::info_span!("message", unit = %self.labels.unit).in_scope(|| span.end(&name));
+        }
+        response
     }
 
-    async fn write<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
-        transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await
+    async fn settle(&self, envelope: &Envelope, outcome: &MessageOutcome) -> Result<(), Failure> {
+        let message = decode(envelope).map_err(|error| Failure::internal(error.to_string()))?;
+        let work = Settle {
+            app: self.app,
+            token: self.token,
+            message,
+            outcome,
+        };
+        self.context.write(&work).await
+    }
+
+    /// Returns the applied messages that needed a settlement and have got it.
+    async fn settle_batch(&self, envelopes: &[Envelope], applied: &[bool]) -> HashSet<Uuid> {
+        let mut messages = Vec::new();
+        for (envelope, is_applied) in envelopes.iter().zip(applied) {
+            if *is_applied
+                && A::needs_settlement(kind(envelope))
+                && let Ok(message) = decode(envelope)
+            {
+                messages.push(message);
+            }
+        }
+        if messages.is_empty() {
+            return HashSet::new();
+        }
+
+        let ids: Vec<Uuid> = messages.iter().map(|message| message.id).collect();
+        let results = self
+            .app
+            .settle_batch(self.context, messages, self.token)
+            .await;
+        ids.into_iter()
+            .zip(results.unwrap_or_default())
+            .filter_map(|(id, is_settled)| is_settled.then_some(id))
+            .collect()
+    }
+
+    fn fail(&self, error: &dyn std::error::Error, messages: usize) -> Attempt {
+        self.count("unknown", messages);
+        Attempt::retry(chain(error))
     }
 
     fn count(&self, outcome: &'static str, messages: usize) {
         let labels = DeliveryLabels {
-            unit: self.unit.name().to_string(),
+            unit: self.labels.unit.clone(),
             outcome,
         };
-        self.metrics
+        self.context
+            .metrics
             .deliveries
             .get_or_create(&labels)
             .inc_by(messages as u64);
     }
-
-    /// One attempt: sends, and settles the outcomes that are known. Returns the messages that must be delivered alone.
-    async fn deliver(&self, lane: Lane, batch: Vec<Claimed>) -> Vec<Claimed> {
-        let spans: Vec<_> = batch
-            .iter()
-            .filter_map(|claimed| {
-                Some((
-                    claimed.trace?.begin(),
-                    format!("message {}", claimed.message.kind),
-                ))
-            })
-            .collect();
-
-        let parent = spans.first().map(|(span, _)| span.context);
-        let attempt = if lane.is_batched {
-            let body = format!(
-                "[{}]",
-                batch
-                    .iter()
-                    .map(|claimed| claimed.body.as_str())
-                    .collect::<Vec<_>>()
-                    .join(",")
-            );
-            post::<Vec<Option<MessageOutcome>>>(
-                &self.http,
-                &self.units,
-                &batch[0].message,
-                body,
-                parent,
-            )
-            .await
-        } else {
-            post(
-                &self.http,
-                &self.units,
-                &batch[0].message,
-                batch[0].body.clone(),
-                parent,
-            )
-            .await
-            .map(|outcome| vec![Some(outcome)])
-        };
-
-        let singles = match attempt {
-            Ok(outcomes) if outcomes.len() == batch.len() => self.settle(batch, outcomes).await,
-            failed => {
-                tracing::debug!(to = batch[0].message.to, error = ?failed.err(), "delivery failed; retrying");
-                self.postpone(batch.iter().map(|claimed| claimed.message.id).collect())
-                    .await;
-                Vec::new()
-            }
-        };
-        for (span, name) in spans {
-            tracing::info_span!("message", unit = %self.unit.name()).in_scope(|| span.end(&name));
-        }
-
-        singles
-    }
-
-    /// Settles the applied messages together, and each other outcome alone, so that one failure affects no other message.
-    async fn settle(
-        &self,
-        batch: Vec<Claimed>,
-        outcomes: Vec<Option<MessageOutcome>>,
-    ) -> Vec<Claimed> {
-        let mut applied = Vec::new();
-        let mut others = Vec::new();
-        let mut singles = Vec::new();
-        for (claimed, outcome) in batch.into_iter().zip(outcomes) {
-            match outcome {
-                Some(MessageOutcome::Applied) => applied.push(claimed.message),
-                Some(outcome) => others.push((claimed.message, outcome)),
-                None => singles.push(claimed),
-            }
-        }
-
-        if applied.len() > 1
-            && self
-                .write(&Settle {
-                    app: &*self.app,
-                    messages: &applied,
-                    outcome: &MessageOutcome::Applied,
-                })
-                .await
-                .is_ok()
-        {
-            self.count("applied", applied.len());
-        } else {
-            others.extend(
-                applied
-                    .into_iter()
-                    .map(|message| (message, MessageOutcome::Applied)),
-            );
-        }
-
-        for (message, outcome) in others {
-            match self
-                .write(&Settle {
-                    app: &*self.app,
-                    messages: std::slice::from_ref(&message),
-                    outcome: &outcome,
-                })
-                .await
-            {
-                Ok(()) => self.count(
-                    if matches!(outcome, MessageOutcome::Rejected { .. }) {
-                        "rejected"
-                    } else {
-                        "applied"
-                    },
-                    1,
-                ),
-                Err(error) => {
-                    if matches!(error, Failure::Internal { .. } | Failure::Rejected(_)) {
-                        tracing::error!(message = %message.id, error = &error as &dyn std::error::Error, "cannot settle");
-                    }
-                    self.postpone(vec![message.id]).await;
-                }
-            }
-        }
-
-        singles
-    }
-
-    async fn postpone(&self, ids: Vec<Uuid>) {
-        self.count("unknown", ids.len());
-        // If this also fails, the claims expire.
-        if let Err(error) = self.write(&Postpone(ids)).await {
-            tracing::debug!(%error, "messages not postponed");
-        }
-    }
 }
 
-struct Claim;
+/// A [`Message`] with the stored bytes of its payload, so that every attempt has the same fingerprint.
+#[derive(Serialize)]
+struct Encoded<'a> {
+    id: Uuid,
+    to: &'a str,
+    kind: &'a str,
+    payload: &'a RawValue,
+}
 
-impl Claim {
-    fn message(row: &Row) -> Result<Claimed, Failure> {
-        let message = Message {
-            id: row.try_get(0)?,
-            to: row.try_get(1)?,
-            kind: row.try_get(2)?,
-            payload: row.try_get(3)?,
-        };
-        let body = serde_json::to_string(&message)
-            .map_err(|error| Failure::internal(error.to_string()))?;
-
-        Ok(Claimed {
-            message,
-            body,
-            trace: row
-                .try_get::<_, Option<&str>>(4)?
-                .and_then(|trace| trace.parse().ok()),
+impl<'a> Encoded<'a> {
+    /// `None` if the body is not JSON. The receiver then refuses only this message.
+    fn of(envelope: &'a Envelope) -> Option<Self> {
+        Some(Self {
+            id: envelope.id,
+            to: &envelope.path,
+            kind: kind(envelope),
+            payload: serde_json::from_str(&envelope.body).ok()?,
         })
     }
 }
 
-impl TransactionBody for Claim {
-    type Output = Vec<Claimed>;
-    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        tx.query(CLAIM, &[&i64::try_from(CLAIM_MAX).unwrap_or(i64::MAX)])
-            .await?
-            .iter()
-            .map(Self::message)
-            .collect()
-    }
+fn kind(envelope: &Envelope) -> &str {
+    envelope.kind.as_deref().unwrap_or_default()
 }
 
-struct Postpone(Vec<Uuid>);
-
-impl TransactionBody for Postpone {
-    type Output = ();
-    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        tx.query(POSTPONE, &[&self.0]).await.map(drop)
-    }
+fn decode(envelope: &Envelope) -> serde_json::Result<Message> {
+    Ok(Message {
+        id: envelope.id,
+        to: envelope.path.clone(),
+        kind: kind(envelope).to_owned(),
+        payload: serde_json::from_str(&envelope.body)?,
+    })
 }
 
-/// Settles one message, or several that were applied. Those that are already settled are skipped.
+fn trace(envelope: &Envelope) -> Option<Trace> {
+    #[derive(Deserialize)]
+    struct Headers {
+        traceparent: Option<String>,
+    }
+
+    let headers: Headers = serde_json::from_str(&envelope.headers).ok()?;
+    headers.traceparent?.parse().ok()
+}
+
+/// Records an outcome and lets the application act on it, unless the message is already settled.
 struct Settle<'a, A> {
     app: &'a A,
-    messages: &'a [Message],
+    token: RelayToken,
+    message: Message,
     outcome: &'a MessageOutcome,
 }
 
 impl<A: Application> TransactionBody for Settle<'_, A> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let outcome = serde_json::to_value(self.outcome)
-            .map_err(|error| Failure::internal(error.to_string()))?;
-        let ids: Vec<Uuid> = self.messages.iter().map(|message| message.id).collect();
-        let pending = tx
-            .query(SETTLE, &[&ids, &outcome])
-            .await?
-            .iter()
-            .map(|row| row.try_get(0))
-            .collect::<Result<HashSet<Uuid>, _>>()?;
-
-        let messages: Vec<&Message> = self
-            .messages
-            .iter()
-            .filter(|message| pending.contains(&message.id))
-            .collect();
-        match messages[..] {
-            [] => Ok(()),
-            [message] => self.app.settle(tx, message, self.outcome).await,
-            _ => self.app.settle_applied(tx, &messages).await,
+        let outcome = Json(self.outcome);
+        let statements = [
+            self.token.check(),
+            BoundStatement::new(SETTLE, &[&self.message.id, &outcome]),
+        ];
+        let [_, settled] = tx.batch(&statements).await?;
+        if settled.is_empty() {
+            return Ok(());
         }
+
+        self.app.settle(tx, &self.message, self.outcome).await
     }
 }
 

@@ -1,15 +1,17 @@
 //! Fenced transactions, whose commit succeeds only when it is known to be replicated.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Epoch;
-use tokio::sync::Notify;
+use dujiang_outbox::{Envelope, Queues};
+use dujiang_service::lock;
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 
+use crate::destinations::Destinations;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
 use crate::pool::PooledSession;
@@ -52,8 +54,10 @@ pub struct Transaction {
     mode: Mode,
     /// A statement failed or was cancelled. COMMIT would then roll back but report success.
     broken: AtomicBool,
-    wake_wanted: AtomicBool,
-    wake: Arc<Notify>,
+    pub(crate) destinations: Arc<Destinations>,
+    /// The relay from before the fence was checked. A later one could be that of a database which lacks this commit.
+    relay: Option<Arc<Queues>>,
+    messages: Mutex<Vec<Envelope>>,
 }
 
 /// SQL that prefixes `application_name` with the first sampled trace ID, so that PostgreSQL's log includes
@@ -139,8 +143,9 @@ impl Transaction {
             session: Some(session),
             mode,
             broken: AtomicBool::new(false),
-            wake_wanted: AtomicBool::new(false),
-            wake: Arc::clone(&unit.wake),
+            destinations: Arc::clone(&unit.destinations),
+            relay: unit.destinations.queues(),
+            messages: Mutex::default(),
         };
         let session = tx.session()?;
         let statements = session.prepare_all(opening).await?;
@@ -245,12 +250,12 @@ impl Transaction {
         self.session()?.batch("ROLLBACK TO SAVEPOINT work").await?;
         pending.disarm();
         self.broken.store(false, Ordering::Release);
-        self.wake_wanted.store(false, Ordering::Release);
+        lock(&self.messages).clear();
         Ok(())
     }
 
-    pub(crate) fn wake_relay_after_commit(&self) {
-        self.wake_wanted.store(true, Ordering::Release);
+    pub(crate) fn relay_after_commit(&self, messages: Vec<Envelope>) {
+        lock(&self.messages).extend(messages);
     }
 
     /// Sends the last statements and COMMIT in one round trip.
@@ -316,8 +321,11 @@ impl Transaction {
         replicated.map_err(Failure::unreplicated)?;
         // The session goes back to the pool.
         self.session = None;
-        if self.wake_wanted.load(Ordering::Acquire) {
-            self.wake.notify_one();
+        let messages = std::mem::take(&mut *lock(&self.messages));
+        if let Some(relay) = &self.relay
+            && !messages.is_empty()
+        {
+            relay.offer(messages);
         }
 
         Ok(())

@@ -1,7 +1,6 @@
 //! Tracks the agent's units file and maintains a connection pool per local replica.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -16,14 +15,14 @@ use dujiang_service::lock;
 use tokio::sync::{Notify, watch};
 
 use crate::bearer::Verifier;
+use crate::destinations::Destinations;
 use crate::pool::Pool;
 
 /// A unit and its sessions.
 pub struct Unit {
     entry: LocalUnit,
     pub(crate) pool: Pool,
-    /// Wakes the unit's background task after an outbox write, a missing schema or a move to this data
-    /// center.
+    /// Wakes the unit's background task after a missing schema or a move to this data center.
     pub(crate) wake: Arc<Notify>,
     /// Set if this release's migrations conflict with the database. Requests are then rejected.
     pub(crate) schema_error: OnceLock<String>,
@@ -31,8 +30,7 @@ pub struct Unit {
     pub(crate) slots_sql: String,
     /// Set when the database has refused a transaction, possibly because the entry is outdated.
     pub(crate) needs_refresh: AtomicBool,
-    /// The destination slots for which this instance's relay has a full backlog.
-    pub(crate) congested: Mutex<Vec<RangeInclusive<u16>>>,
+    pub(crate) destinations: Arc<Destinations>,
 }
 
 impl Unit {
@@ -50,7 +48,7 @@ impl Unit {
             schema_error,
             slots_sql,
             needs_refresh: AtomicBool::new(false),
-            congested: Mutex::default(),
+            destinations: Arc::default(),
         }
     }
 
@@ -77,9 +75,9 @@ impl Unit {
     /// Whether so many messages wait for the owner of a slot that new ones should be refused. Only the instance that runs the
     /// unit's relay knows.
     pub fn is_congested(&self, destination: Slot) -> bool {
-        dujiang_service::lock(&self.congested)
-            .iter()
-            .any(|slots| slots.contains(&destination.get()))
+        self.destinations
+            .queues()
+            .is_some_and(|queues| queues.is_congested(&self.destinations.batched(destination)))
     }
 
     /// True if the unit owns the slot.
@@ -185,6 +183,11 @@ impl Units {
 
         let before = self.table();
         let after = Arc::new(before.updated(file, |entry| self.unit_of(entry)));
+        let first_slots = after.first_slots();
+        for unit in after.units.values() {
+            unit.destinations.set_units(&first_slots);
+        }
+
         *inner.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
         before.close_removed_pools(&after);
         *loaded = current;
@@ -242,19 +245,7 @@ impl Units {
 
     /// One slot of each unit of the application, local or remote, for addressing messages.
     pub fn slots(&self) -> BTreeMap<UnitId, Slot> {
-        let table = self.table();
-        let local = table
-            .units
-            .iter()
-            .filter_map(|(name, unit)| Some((name.clone(), unit.first_slot()?)));
-        local
-            .chain(
-                table
-                    .remote_units
-                    .iter()
-                    .map(|(name, slot)| (name.clone(), *slot)),
-            )
-            .collect()
+        self.table().first_slots()
     }
 
     /// Base URL of the local gateway's mesh listener.
@@ -277,6 +268,14 @@ impl Units {
 }
 
 impl Table {
+    fn first_slots(&self) -> BTreeMap<UnitId, Slot> {
+        let local = self
+            .units
+            .iter()
+            .filter_map(|(name, unit)| Some((name.clone(), unit.first_slot()?)));
+        local.chain(self.remote_units.clone()).collect()
+    }
+
     /// Builds the table for a new file, reusing unchanged units and the pools of unchanged databases.
     fn updated(&self, file: UnitsFile, make: impl Fn(LocalUnit) -> Unit) -> Self {
         let units = file.units.into_iter().map(|entry| {

@@ -198,7 +198,7 @@ async fn serve_without_requests(
         () = &mut outbox, if process_type == ProcessType::Worker => return Ok(None),
     };
 
-    // An unfinished delivery is repeated when its claim expires.
+    // An unfinished delivery is repeated by the next relay.
     stop.send_replace(true);
     let _ = timeout(STOP_TIMEOUT_MIN, outbox).await;
     result

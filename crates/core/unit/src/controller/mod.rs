@@ -15,6 +15,7 @@ mod moves;
 mod promotion;
 mod recovery;
 mod restored;
+pub mod sender_epochs;
 mod standby_restart;
 mod suspension;
 mod sync_set;

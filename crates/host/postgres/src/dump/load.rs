@@ -34,22 +34,23 @@ impl From<DumpError> for PostgresError {
 /// Fails if the application has created anything but extensions, or has a message in its outbox.
 pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> {
     let operation = "look for existing objects";
+    let outbox = dujiang_outbox::OBJECTS.map(literal).join(", ");
     let sql = format!(
         "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend JOIN pg_namespace AS n ON (n.tableoid, n.oid) = (refclassid, refobjid)
          WHERE {IS_APPLICATION_SCHEMA} AND classid NOT IN ('pg_extension'::regclass, 'pg_default_acl'::regclass)
             AND (classid, objid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
-            AND objid IS DISTINCT FROM to_regclass('outbox.messages') AND objid IS DISTINCT FROM to_regclass('outbox.jobs')
+            AND NOT (nspname = 'outbox' AND substring((pg_identify_object(classid, objid, 0)).identity FROM '[^(]*') IN ({outbox}))
          UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata LIMIT 1"
     );
     let mut found: Vec<String> = session.column(operation, &sql).await?;
 
-    if session
-        .exists(
-            operation,
-            "SELECT WHERE to_regclass('outbox.messages') IS NOT NULL",
-        )
-        .await?
-        && session.exists(operation, "TABLE outbox.messages").await?
+    // An imported database may have a table of its own with this name.
+    let relation = "SELECT name FROM coalesce(to_regclass('outbox.pending'), to_regclass('outbox.messages')) AS name WHERE name IS NOT NULL";
+    let relations: Vec<String> = session.column(operation, relation).await?;
+    if let Some(name) = relations.first()
+        && session
+            .exists(operation, &format!("SELECT FROM {name} LIMIT 1"))
+            .await?
     {
         found.push("a message in its outbox".to_owned());
     }
@@ -200,8 +201,8 @@ impl Replica {
         }
 
         let block = format!(
-            "BEGIN IF to_regclass('outbox.messages') IS NULL THEN CREATE SCHEMA IF NOT EXISTS outbox;\n{}\nEND IF; END",
-            include_str!("../outbox.sql")
+            "BEGIN IF to_regclass('outbox.messages') IS NULL THEN\n{}\nEND IF; END",
+            dujiang_outbox::SCHEMA
         );
         format!("DO {};", literal(&block))
     }

@@ -29,9 +29,6 @@ use crate::sql::{Session, field, flag, identifier, literal};
 const BATCH_BYTES: usize = 256 << 10;
 /// A slow source makes a session of the unit wait.
 const READER_SETTINGS: &str = "SET tcp_user_timeout = 0";
-/// The tables that the cutover creates after the publication.
-const OUTBOX_MESSAGES: &str = "outbox.messages";
-const OUTBOX_JOBS: &str = "outbox.jobs";
 /// Has [`refresh_materialized_views`] refresh all of them.
 const MARK_ALL_VIEWS: &str = "INSERT INTO dujiang.markers SELECT concat_ws(' ', 'refresh', gen_random_uuid(), schemaname, matviewname) FROM pg_matviews";
 
@@ -270,11 +267,11 @@ impl ReverseReplication {
                 .values()
                 .find(|published| published.name == table.name)
             else {
-                let is_dispensable = table.name == OUTBOX_JOBS
-                    || table.name == OUTBOX_MESSAGES
-                        && !local
-                            .exists("read the outbox", "TABLE outbox.messages")
-                            .await?;
+                // The cutover creates the outbox after the publication.
+                let is_dispensable = dujiang_outbox::OBJECTS.contains(&table.name.as_str())
+                    && !local
+                        .exists("read the outbox", "SELECT FROM outbox.pending LIMIT 1")
+                        .await?;
                 if is_dispensable {
                     continue;
                 }

@@ -11,15 +11,15 @@ BEGIN
         WHERE request_hash = '' AND body = (SELECT current_setting('dujiang.restore')::jsonb ->> 'operation')
         UNION ALL
         SELECT 'discarded', 'message', count(*) FROM pg_temp.restore_facts
-        WHERE kind = 'dujiang.sent' AND NOT EXISTS (SELECT FROM public.dujiang_outbox WHERE message::text = key);
+        WHERE kind = 'dujiang.sent' AND NOT EXISTS (SELECT FROM outbox.messages WHERE id::text = key);
     END IF;
 
-    IF to_regclass('outbox.messages') IS NOT NULL AND to_regclass('outbox.jobs') IS NOT NULL THEN
+    IF to_regclass('outbox.cursors') IS NOT NULL THEN
         INSERT INTO pg_temp.restore_report
         SELECT 'discarded', 'message', count(key) FROM pg_temp.restore_facts
         WHERE kind = 'dujiang.undelivered' AND NOT EXISTS (SELECT FROM outbox.messages WHERE id::text = key)
         UNION ALL
-        SELECT 'discarded', 'withheld delivery', count(*) FROM outbox.messages
+        SELECT 'discarded', 'withheld delivery', count(*) FROM outbox.pending
         WHERE last_error = 'withheld by ' || (current_setting('dujiang.restore')::jsonb ->> 'operation');
     END IF;
 END

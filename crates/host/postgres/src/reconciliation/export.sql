@@ -15,15 +15,15 @@ SELECT format(query, since) FROM request, LATERAL (VALUES
         FROM public.dujiang_idempotency WHERE created_at < %L AND request_hash <> '' GROUP BY created_at::date $$),
     ('public', 'dujiang_idempotency', is_own, $$
         SELECT 'dujiang.request', key, to_jsonb(stored) FROM public.dujiang_idempotency AS stored WHERE created_at >= %L $$),
-    ('public', 'dujiang_outbox', NOT is_live, $$
-        SELECT 'dujiang.pending', message, to_jsonb(sent) FROM public.dujiang_outbox AS sent WHERE state = 'pending' $$),
-    ('public', 'dujiang_outbox', is_own, $$
-        SELECT 'dujiang.sent', message, NULL FROM public.dujiang_outbox WHERE created_at >= %L $$),
+    ('outbox', 'cursors', NOT is_live, $$
+        SELECT 'dujiang.pending', id, to_jsonb(sent) FROM outbox.pending AS sent WHERE kind IS NOT NULL $$),
+    ('outbox', 'cursors', is_own, $$
+        SELECT 'dujiang.sent', id, to_jsonb(destination) FROM outbox.messages WHERE kind IS NOT NULL AND created_at >= %L $$),
     ('public', 'dujiang_inbox', NOT has_hooks, $$
         SELECT 'dujiang.received', key, NULL FROM public.dujiang_inbox WHERE created_at >= %L AND request_hash <> '' $$),
     -- The row without a key shows that the table was read.
-    ('outbox', 'messages', is_own, $$
-        SELECT 'dujiang.undelivered', id, NULL FROM outbox.messages UNION ALL SELECT 'dujiang.undelivered', NULL, NULL $$),
+    ('outbox', 'cursors', is_own, $$
+        SELECT 'dujiang.undelivered', id, NULL FROM outbox.pending WHERE kind IS NULL UNION ALL SELECT 'dujiang.undelivered', NULL, NULL $$),
     ('outbox', 'jobs', is_own, $$
         SELECT 'dujiang.job', path, to_jsonb(scheduled_at) FROM outbox.jobs $$)
 ) AS exports (schema, relation, is_wanted, query)

@@ -24,7 +24,7 @@ BEGIN
     SELECT key, '', 409, request ->> 'operation' FROM (
         SELECT key FROM pg_temp.restore_facts WHERE kind = 'dujiang.pending' AND role <> 'restored'
         EXCEPT SELECT key FROM pg_temp.restore_facts WHERE kind = 'dujiang.pending' AND role = 'restored'
-        EXCEPT SELECT message::text FROM public.dujiang_outbox WHERE state = 'pending'
+        EXCEPT SELECT id::text FROM outbox.pending
     ) AS discarded
     ON CONFLICT DO NOTHING;
 
@@ -33,13 +33,16 @@ BEGIN
         WITH received AS (
             SELECT key FROM pg_temp.restore_facts WHERE kind = 'dujiang.received' AND role IN ('live', 'restored')
         )
-        SELECT FROM public.dujiang_outbox
+        SELECT FROM outbox.history
         WHERE created_at >= (request ->> 'to')::timestamptz - interval '30 seconds' AND outcome ->> 'outcome' = 'applied'
-            AND NOT EXISTS (SELECT FROM received WHERE key = message::text)
-            AND NOT EXISTS (SELECT FROM public.dujiang_inbox WHERE key = message::text)
+            AND NOT EXISTS (SELECT FROM received WHERE key = id::text)
+            AND NOT EXISTS (SELECT FROM public.dujiang_inbox WHERE key = id::text)
         UNION ALL
         SELECT FROM pg_temp.restore_facts AS sent JOIN received USING (key)
-        WHERE sent.kind = 'dujiang.sent' AND NOT EXISTS (SELECT FROM public.dujiang_outbox WHERE message::text = key)
+        WHERE sent.kind = 'dujiang.sent' AND NOT EXISTS (SELECT FROM outbox.messages WHERE id::text = key)
+        -- Only the application knows whether it has received a batched message.
+        UNION ALL
+        SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.sent' AND body #>> '{}' NOT LIKE 'unbatched/%'
     ) THEN
         RAISE EXCEPTION 'a message between units would take effect on one side only; declare hooks.reconcile, or restore all units to another time';
     END IF;
@@ -50,21 +53,25 @@ DO $$
 DECLARE
     request CONSTANT jsonb := current_setting('dujiang.restore');
 BEGIN
-    IF to_regclass('outbox.messages') IS NULL OR to_regclass('outbox.jobs') IS NULL THEN
+    IF to_regclass('outbox.cursors') IS NULL THEN
         RETURN;
     END IF;
 
     IF request ->> 'purpose' = 'clone' THEN
-        UPDATE outbox.messages SET next_attempt_at = NULL, last_error = 'restored from another environment';
+        INSERT INTO outbox.deliveries (id, destination, last_error)
+        SELECT id, destination, 'restored from another environment' FROM outbox.pending WHERE kind IS NULL
+        ON CONFLICT (id) DO UPDATE SET next_attempt_at = NULL, last_error = excluded.last_error;
         UPDATE outbox.jobs SET scheduled_at = greatest(scheduled_at, now());
     END IF;
 
     -- Most likely these were delivered, and perhaps longer ago than their receiver remembers keys. Those to the application
     -- itself are delivered again, because their effect is discarded.
-    UPDATE outbox.messages SET next_attempt_at = NULL, last_error = 'withheld by ' || (request ->> 'operation')
-    WHERE next_attempt_at IS NOT NULL AND NOT is_job AND service NOT IN (request ->> 'application', current_user::text)
+    INSERT INTO outbox.deliveries (id, destination, last_error)
+    SELECT id, destination, 'withheld by ' || (request ->> 'operation') FROM outbox.pending
+    WHERE next_attempt_at IS NOT NULL AND kind IS NULL AND destination NOT IN ('(jobs)', request ->> 'application', current_user::text)
         AND EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered')
-        AND NOT EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered' AND key = id::text);
+        AND NOT EXISTS (SELECT FROM pg_temp.restore_facts WHERE kind = 'dujiang.undelivered' AND key = id::text)
+    ON CONFLICT (id) DO UPDATE SET next_attempt_at = NULL, last_error = excluded.last_error;
 
     UPDATE outbox.jobs SET scheduled_at = greatest(scheduled_at, (body #>> '{}')::timestamptz)
     FROM pg_temp.restore_facts WHERE kind = 'dujiang.job' AND key = path;

@@ -10,20 +10,19 @@ use tokio_postgres::Client;
 use crate::support::{Node, set, temp_dir};
 
 const AT_BACKUP: &str = concat!(
-    "CREATE SCHEMA outbox;",
-    include_str!("../../src/outbox.sql"),
+    include_str!("../../../../common/outbox/src/schema.sql"),
     include_str!("../../../../traffic/sdk/src/sql/001_baseline.sql"),
     r#"CREATE SEQUENCE "it's 100%"; CREATE SEQUENCE descending INCREMENT -5; CREATE SEQUENCE restarted;
     CREATE SEQUENCE narrow MAXVALUE 100; CREATE SEQUENCE cyclic MAXVALUE 10 CYCLE;
     SELECT setval('restarted', 500), setval('cyclic', 9);
-    INSERT INTO outbox.messages (id, service, path) SELECT md5(path)::uuid, 'mail', path FROM unnest('{/delivered,/pending}'::text[]) AS path;
-    INSERT INTO outbox.messages (service, path) VALUES ('app', '/own');"#
+    INSERT INTO outbox.messages (id, destination, path) SELECT md5(path)::uuid, 'mail', path FROM unnest('{/delivered,/pending}'::text[]) AS path;
+    INSERT INTO outbox.messages (destination, path) VALUES ('app', '/own');"#
 );
 const SINCE_BACKUP: &str = r#"
     SELECT setval('"it''s 100%"', 70), setval('descending', -21), setval('cyclic', 2);
     ALTER SEQUENCE restarted RESTART;
-    DELETE FROM outbox.messages WHERE path <> '/pending';
-    INSERT INTO outbox.messages (service, path) VALUES ('mail', '/discarded');
+    SELECT outbox.settle(id) FROM outbox.messages WHERE path <> '/pending';
+    INSERT INTO outbox.messages (destination, path) VALUES ('mail', '/discarded');
     INSERT INTO dujiang_idempotency VALUES ('executed', 'hash', 201, '{}'), ('rejected', 'hash', 422, '{}')"#;
 const HOOKS: &str = "
     CREATE FUNCTION export(jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql AS $$ SELECT 'order', '1', jsonb '{}' $$;
@@ -127,7 +126,7 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
 
     let state = r#"
         SELECT concat_ws(' ', nextval('"it''s 100%"'), nextval('descending'), nextval('restarted') > 1500, nextval('narrow'),
-            nextval('cyclic'), ARRAY(SELECT path FROM outbox.messages WHERE next_attempt_at IS NOT NULL ORDER BY path),
+            nextval('cyclic'), ARRAY(SELECT path FROM outbox.pending WHERE next_attempt_at IS NOT NULL ORDER BY path),
             ARRAY(SELECT status FROM dujiang_idempotency ORDER BY key))"#;
     assert_eq!(
         text(&client, state).await,
@@ -167,12 +166,12 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
 
     plan.purpose = Purpose::Clone;
     replica.reconcile(&plan, &none).await.unwrap();
-    let due = "SELECT count(next_attempt_at)::text FROM outbox.messages";
+    let due = "SELECT count(next_attempt_at)::text FROM outbox.pending";
     assert_eq!(text(&client, due).await, "0");
 
-    let unreceived = r#"
-        INSERT INTO dujiang_outbox (message, destination, kind, payload, state, outcome)
-        VALUES (gen_random_uuid(), 'key', 'order', '{}', 'done', '{"outcome": "applied"}')"#;
+    let unreceived = "
+        INSERT INTO outbox.messages (destination, path, kind) VALUES ('unbatched/0', 'key', 'order');
+        SELECT outbox.settle(id) FROM outbox.messages WHERE kind = 'order'";
     client.batch_execute(unreceived).await.unwrap();
     let error = replica.reconcile(&plan, &none).await.unwrap_err().chain();
     assert!(error.contains("declare hooks.reconcile"), "{error}");

@@ -10,7 +10,7 @@ CREATE TABLE dujiang_idempotency (
 );
 CREATE INDEX dujiang_idempotency_by_age ON dujiang_idempotency USING brin (created_at);
 
--- Outcomes of received messages.
+-- Outcomes of received messages, except those that the application recognizes in its own tables.
 CREATE TABLE dujiang_inbox (
     key text PRIMARY KEY,
     request_hash bytea NOT NULL,
@@ -20,22 +20,33 @@ CREATE TABLE dujiang_inbox (
 );
 CREATE INDEX dujiang_inbox_by_age ON dujiang_inbox USING brin (created_at);
 
--- Transactional outbox of messages to other units.
-CREATE TABLE dujiang_outbox (
-    message uuid PRIMARY KEY,
-    destination text NOT NULL,
-    kind text NOT NULL,
-    payload jsonb NOT NULL,
-    state text NOT NULL DEFAULT 'pending' CHECK (state IN ('pending', 'done')),
-    attempts integer NOT NULL DEFAULT 0,
-    next_attempt timestamptz NOT NULL DEFAULT now(),
-    outcome jsonb,
-    traceparent text, -- W3C Trace Context; null unless the request was sampled
-    created_at timestamptz NOT NULL DEFAULT now(),
-    CHECK ((state = 'done') = (outcome IS NOT NULL))
-);
-CREATE INDEX dujiang_outbox_due ON dujiang_outbox (next_attempt) WHERE state = 'pending';
-CREATE INDEX dujiang_outbox_by_age ON dujiang_outbox USING brin (created_at);
+-- Whether a restore or a forced promotion of the sender may have discarded what it has sent in an epoch.
+CREATE FUNCTION dujiang_is_discarded(sender text, epoch bigint) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM dujiang.slots WHERE epoch < (sender_epochs ->> sender)::bigint);
+END
+$$;
+
+-- Takes the locks of a delivery of each message alone, and returns the messages that a batch must not apply.
+CREATE FUNCTION dujiang_excluded_messages(ids uuid[], senders text[], epochs bigint[]) RETURNS SETOF uuid LANGUAGE plpgsql
+    SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN QUERY SELECT id FROM unnest(ids, senders, epochs) AS message (id, sender, epoch)
+    WHERE NOT pg_try_advisory_xact_lock(1684826987, hashtext(id::text))
+        OR epoch < ((SELECT sender_epochs FROM dujiang.slots) ->> sender)::bigint;
+    -- Its snapshot must follow the locks.
+    RETURN QUERY SELECT key::uuid FROM dujiang_inbox WHERE key = ANY (ids::text[]);
+END
+$$;
+
+-- Fails like the fence unless a session still holds the lock of the unit's relay.
+CREATE FUNCTION dujiang_check_relay(relay integer) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_locks WHERE (locktype, classid, objid, pid) = ('advisory', 1684826985, 2, relay)) THEN
+        RAISE EXCEPTION 'the session of the relay has ended' USING ERRCODE = 'DJ001';
+    END IF;
+END
+$$;
 
 -- Columns of append-only tables whose lost rows the agent exports when a replica has diverged.
 CREATE TABLE dujiang_loss_columns (

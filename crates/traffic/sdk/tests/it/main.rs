@@ -7,6 +7,7 @@
 )]
 
 mod mtls;
+mod outbox;
 mod server;
 mod shop;
 mod traces;

@@ -76,7 +76,7 @@ async fn creates_schema_once_and_never_changes_it() {
     let rows = postgres.admin().await.query(sql, &[]).await.unwrap();
     assert_eq!(
         rows.iter().map(|row| row.get(0)).collect::<Vec<String>>(),
-        ["sdk 1", "shop 1"]
+        ["sdk 1", "sdk 2", "shop 1"]
     );
     assert_eq!(first.count("pen").await, 3);
 }
@@ -104,7 +104,10 @@ async fn rejects_edited_migration() {
     let later = postgres
         .admin()
         .await
-        .query("SELECT FROM dujiang_migrations WHERE version = 2", &[])
+        .query(
+            "SELECT FROM dujiang_migrations WHERE component = 'shop' AND version = 2",
+            &[],
+        )
         .await;
     assert!(
         later.unwrap().is_empty(),

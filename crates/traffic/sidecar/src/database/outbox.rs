@@ -1,25 +1,30 @@
-//! Delivers the rows of `outbox.messages`, and adds one for each due job, for the units whose home is this host.
+//! Runs the outbox's relay, and adds a message for each due job, for the units whose home is this host.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method, StatusCode};
-use bytes::Bytes;
-use dujiang_api::Problem;
+use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{
     HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT,
 };
 use dujiang_api::workload::JobSpec;
-use futures_util::future::join_all;
+use dujiang_api::{Problem, UnitId};
+use dujiang_outbox::{
+    Attempt, Backend, Envelope, JOBS, LAST_POSITION, Queues, RelayError, Settings,
+};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
 use postgres_protocol::escape::escape_literal;
-use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
 
-use super::barrier::open_own_session;
+use super::barrier::{open_own_session, replicate};
 use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::wire::Fatal;
@@ -27,255 +32,350 @@ use crate::context::Context;
 use crate::egress;
 use crate::ingress::Upstream;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Between attempts to start a relay.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The resolution of a schedule. The database is asked only when a job is due.
+const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
+/// All commits within this time wake the relays once.
+const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(25);
-/// Covers the statements before and after the deliveries.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(40);
 /// The longest error response whose detail is recorded.
 const PROBLEM_BYTES_MAX: usize = 2_048;
-/// Claims messages for longer than a delivery. The claim is replicated, and therefore so are the messages.
-fn claim(takes_jobs: bool) -> String {
-    format!("BEGIN;
-    UPDATE outbox.messages SET attempts = attempts + 1, next_attempt_at = now() + interval '30 seconds' WHERE id = ANY (ARRAY(
-        SELECT id FROM outbox.messages WHERE next_attempt_at <= now() AND ({takes_jobs} OR NOT is_job)
-        ORDER BY next_attempt_at LIMIT 16 FOR UPDATE SKIP LOCKED
-    )) RETURNING id, service, path, headers, is_job, body;
-    SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()")
+
+const SETTINGS: Settings = Settings {
+    is_batched: |_| false,
+    singles_max: 16,
+    waiting_max: 256,
+    retry_min_ms: 1_000,
+    retry_max_ms: 256_000,
+    retention_s: 3_600,
+    takes_jobs: false,
+    measures_backlog: false,
+};
+
+impl From<RelayError> for Fatal {
+    fn from(error: RelayError) -> Self {
+        Self::new(sqlstate::QUERY_CANCELED, error.to_string())
+    }
 }
 
-/// Why a message was not delivered.
-struct DeliveryError {
-    reason: String,
-    /// Whether a repetition would fail in the same way.
-    is_final: bool,
-}
-
-/// Works until `stopping`, and then finishes the messages that it has claimed. Without `upstream`, it leaves jobs to others.
+/// Works until `stopping`, and then finishes the deliveries in flight. Without `upstream`, it leaves jobs to others.
 pub(crate) async fn relay_outbox(
     context: &Context,
     upstream: Option<&Upstream>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let mut sessions = Vec::<(Primary, ServerSession)>::new();
-    let mut last_error = None;
+    let shared = Shared {
+        context,
+        upstream,
+        stopping: stopping.clone(),
+        commits: watch::Sender::new(()),
+    };
+    let mut routes = context.routes.subscribe();
+    let mut running = Vec::<Primary>::new();
+    let mut relays = FuturesUnordered::new();
+    let mut waking = Box::pin(shared.forward_commits());
+
     while !*stopping.borrow() {
-        let routes = context.routes.borrow().clone();
-        let local = routes
-            .iter()
-            .filter(|(_, route)| route.is_local)
-            .filter_map(|(unit, _)| Primary::of(&routes, unit));
-        let mut previous = std::mem::take(&mut sessions);
-        let mut is_busy = false;
-
-        for primary in local {
-            let session = previous
-                .iter()
-                .position(|(old, _)| *old == primary)
-                .map(|index| previous.swap_remove(index).1);
-
-            // Neither a canary nor a revision that has never been ready takes jobs.
-            if session.is_none()
-                && upstream.is_some_and(|upstream| !(upstream.is_stable() && upstream.is_ready()))
+        let units: Vec<UnitId> = routes.borrow_and_update().keys().cloned().collect();
+        for unit in &units {
+            if let Some(primary) = shared.local_primary(unit)
+                && !running.contains(&primary)
             {
-                continue;
-            }
-
-            let worker = Worker {
-                context,
-                upstream,
-                primary: &primary,
-            };
-            match timeout(ROUND_TIMEOUT, worker.round(session))
-                .await
-                .unwrap_or_else(|_| Err(Fatal::new(sqlstate::QUERY_CANCELED, "timed out")))
-            {
-                Ok((session, claimed)) => {
-                    is_busy |= claimed;
-                    sessions.push((primary, session));
-                }
-                Err(error) if last_error.as_ref() != Some(&error) => {
-                    tracing::warn!(unit = %primary.unit, reason = error.message, "cannot relay the outbox");
-                    last_error = Some(error);
-                }
-                Err(_) => {}
+                running.push(primary.clone());
+                relays.push(shared.serve(primary));
             }
         }
 
-        drop(previous);
-        if !is_busy {
-            let mut routes = context.routes.subscribe();
+        tokio::select! {
+            Some(ended) = relays.next() => running.retain(|primary| *primary != ended),
+            Ok(()) = routes.changed() => {}
+            Ok(()) = stopping.changed() => {}
+            never = &mut waking => match never {},
+        }
+    }
+
+    while relays.next().await.is_some() {}
+}
+
+/// What the relays of all units have in common.
+struct Shared<'a> {
+    context: &'a Context,
+    upstream: Option<&'a Upstream>,
+    stopping: watch::Receiver<bool>,
+    /// Changes after the program's commits, any of which may have written a message.
+    commits: watch::Sender<()>,
+}
+
+impl Shared<'_> {
+    fn local_primary(&self, unit: &UnitId) -> Option<Primary> {
+        let routes = self.context.routes.borrow();
+        let is_local = routes.get(unit)?.is_local;
+        Primary::of(&routes, unit).filter(|_| is_local)
+    }
+
+    async fn forward_commits(&self) -> Infallible {
+        loop {
+            self.context.commits.notified().await;
+            self.commits.send_replace(());
+            sleep(WAKE_INTERVAL).await;
+        }
+    }
+
+    async fn stopped(&self) {
+        let mut stopping = self.stopping.clone();
+        drop(stopping.wait_for(|is_stopping| *is_stopping).await);
+    }
+
+    /// Relays until the sidecar stops or the unit's route changes, and returns its argument. A move does not wait for
+    /// deliveries: the next home repeats them.
+    fn serve(&self, primary: Primary) -> BoxFuture<'_, Primary> {
+        Box::pin(async move {
+            let mut routes = self.context.routes.subscribe();
+            let moved = async {
+                while self.local_primary(&primary.unit).as_ref() == Some(&primary)
+                    && routes.changed().await.is_ok()
+                {}
+            };
+
             tokio::select! {
-                _ = timeout(POLL_INTERVAL, stopping.changed()) => {}
-                _ = routes.changed() => {}
+                () = moved => {}
+                () = self.relay_with_retries(&primary) => {}
             }
+            primary
+        })
+    }
+
+    async fn relay_with_retries(&self, primary: &Primary) {
+        let mut last_error = None;
+        while !*self.stopping.borrow() {
+            // Neither a canary nor a revision that has never been ready takes jobs.
+            let may_start = self
+                .upstream
+                .is_none_or(|upstream| upstream.is_stable() && upstream.is_ready());
+            if may_start
+                && let Err(error) = Box::pin(self.relay(primary)).await
+                && last_error.as_ref() != Some(&error)
+            {
+                tracing::warn!(unit = %primary.unit, reason = error.message, "cannot relay the outbox");
+                last_error = Some(error);
+            }
+
+            let _ = timeout(RETRY_DELAY, self.stopped()).await;
+        }
+    }
+
+    async fn relay(&self, primary: &Primary) -> Result<(), Fatal> {
+        let takes_jobs = self.upstream.is_some();
+        let queues = Queues::new(Settings {
+            takes_jobs,
+            ..SETTINGS
+        });
+        let backend = UnitRelay {
+            context: self.context,
+            upstream: self.upstream,
+            primary,
+            session: Mutex::new(open_own_session(self.context, primary).await?),
+        };
+
+        let mut commits = self.commits.subscribe();
+        let waking = async {
+            while commits.changed().await.is_ok() {
+                queues.wake();
+            }
+        };
+        tokio::select! {
+            result = dujiang_outbox::relay(&backend, &queues, Box::pin(self.stopped())) => result,
+            result = backend.schedule_jobs(&queues), if takes_jobs => result,
+            () = waking => Ok(()),
         }
     }
 }
 
-struct Worker<'a> {
+/// The relay of one unit in one session.
+struct UnitRelay<'a> {
     context: &'a Context,
     upstream: Option<&'a Upstream>,
     primary: &'a Primary,
+    session: Mutex<ServerSession>,
 }
 
-impl Worker<'_> {
-    /// Delivers one batch. Returns the session, and whether there was a message.
-    async fn round(&self, session: Option<ServerSession>) -> Result<(ServerSession, bool), Fatal> {
-        let mut session = match session {
-            Some(session) => session,
-            None => open_own_session(self.context, self.primary).await?,
-        };
-        for job in self.context.bindings()?.jobs {
-            self.schedule(&mut session, &job).await?;
-        }
+impl Backend for UnitRelay<'_> {
+    type Error = Fatal;
 
-        let rows = session.query(claim(self.upstream.is_some())).await?;
-        let messages: Vec<&[Bytes; 6]> = rows
-            .iter()
-            .filter_map(|row| row[..].try_into().ok())
-            .collect();
-        let deliveries = messages.iter().map(async |message| {
-            let id = escape_literal(&String::from_utf8_lossy(&message[0]));
-            let timed_out = |_| Err(DeliveryError { reason: "timed out".to_owned(), is_final: false });
-            let Err(error) = timeout(DELIVERY_TIMEOUT, self.deliver(message)).await.unwrap_or_else(timed_out)
-            else {
-                return format!("DELETE FROM outbox.messages WHERE id = {id};");
-            };
-
-            tracing::warn!(
-                id,
-                reason = error.reason,
-                is_final = error.is_final,
-                "an outbox message was not delivered"
-            );
-
-            let next = if error.is_final {
-                "NULL"
-            } else {
-                "now() + interval '1 second' * 2 ^ least(attempts - 1, 8)"
-            };
-            let reason = escape_literal(&error.reason);
-            format!(
-                "UPDATE outbox.messages SET next_attempt_at = {next}, last_error = {reason} WHERE id = {id};"
-            )
-        });
-
-        if !messages.is_empty() {
-            session.query(join_all(deliveries).await.concat()).await?;
-        }
-
-        Ok((session, !messages.is_empty()))
+    fn last_position(&self) -> BoxFuture<'_, Result<i64, Fatal>> {
+        Box::pin(async move {
+            let position = self.scalar(LAST_POSITION).await?;
+            Ok(position.parse().unwrap_or_default())
+        })
     }
 
-    /// Adds a message if the job is due and its last run has finished. Missed runs result in one.
-    async fn schedule(&self, session: &mut ServerSession, job: &JobSpec) -> Result<(), Fatal> {
-        let path = escape_literal(&job.path);
-        let now = Timestamp::now();
-        let rows = session
-            .query(format!(
-                "SELECT extract(epoch FROM scheduled_at)::bigint FROM outbox.jobs WHERE path = {path}"
-            ))
-            .await?;
-        let last = rows.first().and_then(|row| {
-            Timestamp::from_second(std::str::from_utf8(row.first()?).ok()?.parse().ok()?).ok()
-        });
-        let time = |at: Timestamp| format!("to_timestamp({})", at.as_second());
-
-        let sql = match last {
-            None => format!("INSERT INTO outbox.jobs VALUES ({path}, {}) ON CONFLICT DO NOTHING", time(now)),
-            Some(last) if job.next_after(last).is_ok_and(|next| next <= now) => format!(
-                "WITH due AS (UPDATE outbox.jobs SET scheduled_at = {} WHERE path = {path} AND scheduled_at = {} RETURNING path)
-                 INSERT INTO outbox.messages (service, path, is_job) SELECT {}, path, true FROM due WHERE NOT EXISTS (
-                     SELECT FROM outbox.messages WHERE is_job AND path = {path} AND next_attempt_at IS NOT NULL)",
-                time(now),
-                time(last),
-                escape_literal(&self.context.name)
-            ),
-            Some(_) => return Ok(()),
-        };
-
-        session.query(sql).await.map(drop)
+    fn checkpoint(&self, request: String) -> BoxFuture<'_, Result<String, Fatal>> {
+        let sql = format!("SELECT outbox.checkpoint({})", escape_literal(&request));
+        Box::pin(async move { self.scalar(&sql).await })
     }
 
-    async fn deliver(
-        &self,
-        [id, service, path, headers, is_job, body]: &[Bytes; 6],
-    ) -> Result<(), DeliveryError> {
-        let invalid = |reason: String| DeliveryError {
-            reason,
-            is_final: true,
-        };
-        let transient = |reason: String| DeliveryError {
-            reason,
-            is_final: false,
-        };
-        let [id, service, path] =
-            [id, service, path].map(|column| String::from_utf8_lossy(column).into_owned());
-        let mut headers: BTreeMap<String, String> =
-            serde_json::from_slice(headers).map_err(|error| invalid(error.to_string()))?;
-        headers.insert(HEADER_IDEMPOTENCY_KEY.to_owned(), id);
-        let mut parsed = HeaderMap::new();
-        for (name, value) in &headers {
-            let header = name
-                .parse::<axum::http::HeaderName>()
-                .ok()
-                .zip(value.parse().ok());
-            parsed.extend([
-                header.ok_or_else(|| invalid(format!("the header {name:?} is invalid")))?
-            ]);
-        }
-        let response = if let Some(upstream) = self.upstream.filter(|_| is_job == "t") {
-            let Primary { unit, epoch, .. } = self.primary;
-            let request = Request::post(path)
-                .header(HEADER_UNIT, unit.as_str())
-                .header(HEADER_EPOCH, epoch.0)
-                .header("content-length", body.len());
-            let mut request = request
-                .body(Body::from(body.clone()))
-                .map_err(|error| invalid(error.to_string()))?;
-            request.headers_mut().extend(parsed);
+    fn replicate(&self) -> BoxFuture<'_, Result<(), Fatal>> {
+        Box::pin(async move {
+            let mut session = self.session.lock().await;
+            replicate(&mut session).await
+        })
+    }
 
-            upstream
-                .send(request)
+    fn deliver<'a>(&'a self, message: &'a Envelope) -> BoxFuture<'a, Attempt> {
+        Box::pin(async move {
+            let exchange = async {
+                match self.send(message).await {
+                    Ok(response) => classify(response).await,
+                    Err(failed) => failed,
+                }
+            };
+            let attempt = timeout(DELIVERY_TIMEOUT, exchange)
                 .await
-                .map_err(|problem| transient(problem.detail))?
-        } else {
-            let request = egress::request(self.context, Method::POST, &service, &path)
-                .map_err(|problem| invalid(problem.detail))?;
-            let request = request
-                .headers(parsed)
-                .header(HEADER_AT_LEAST_ONCE, "1")
-                .body(body.clone());
-            let response = request.send().await.map_err(|error| DeliveryError {
-                reason: chain(&error),
-                is_final: error.is_builder(),
-            })?;
+                .unwrap_or_else(|_| Attempt::retry("timed out"));
 
-            axum::http::Response::from(response).map(Body::new)
-        };
-
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        // A missing route or subscription may still be created.
-        let is_final = matches!(
-            status,
-            StatusCode::BAD_REQUEST
-                | StatusCode::PAYLOAD_TOO_LARGE
-                | StatusCode::UNPROCESSABLE_ENTITY
-        );
-        let detail = problem_detail(response.into_body())
-            .await
-            .unwrap_or_default();
-        Err(DeliveryError {
-            reason: format!("the response was {status}{detail}"),
-            is_final,
+            if let Attempt::Failed { reason, is_final } = &attempt {
+                tracing::warn!(id = %message.id, reason, is_final, "an outbox message was not delivered");
+            }
+            attempt
         })
     }
 }
 
-/// The explanation in a body with problem details, after a colon. It is escaped, because SQL text cannot contain NUL.
+impl UnitRelay<'_> {
+    /// The first value that the statements return, or else an empty string.
+    async fn scalar(&self, sql: &str) -> Result<String, Fatal> {
+        let rows = self.session.lock().await.query(sql).await?;
+        let value = rows.first().and_then(|row| row.first());
+        Ok(value
+            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+            .unwrap_or_default())
+    }
+
+    /// Returns only with an error.
+    async fn schedule_jobs(&self, queues: &Queues) -> Result<(), Fatal> {
+        let mut scheduled = BTreeMap::<String, Timestamp>::new();
+        loop {
+            for job in self.context.bindings()?.jobs {
+                let now = Timestamp::now();
+                if scheduled
+                    .get(&job.path)
+                    .is_none_or(|last| is_due(&job, *last, now))
+                {
+                    let last = self.schedule(&job, now).await?;
+                    scheduled.insert(job.path, last);
+                    queues.wake();
+                }
+            }
+            sleep(SCHEDULE_INTERVAL).await;
+        }
+    }
+
+    /// Adds a message if the job is due and its last run has finished. Missed runs result in one. Returns when it was last due.
+    async fn schedule(&self, job: &JobSpec, now: Timestamp) -> Result<Timestamp, Fatal> {
+        let path = escape_literal(&job.path);
+        let time = |at: Timestamp| format!("to_timestamp({})", at.as_second());
+        let read = format!(
+            "SELECT extract(epoch FROM scheduled_at)::bigint FROM outbox.jobs WHERE path = {path}"
+        );
+        let second = self.scalar(&read).await?.parse().ok();
+
+        let sql = match second.and_then(|second| Timestamp::from_second(second).ok()) {
+            None => format!("INSERT INTO outbox.jobs VALUES ({path}, {}) ON CONFLICT DO NOTHING", time(now)),
+            Some(last) if is_due(job, last, now) => format!(
+                "WITH due AS (UPDATE outbox.jobs SET scheduled_at = {} WHERE path = {path} AND scheduled_at = {} RETURNING path)
+                 INSERT INTO outbox.messages (destination, path) SELECT '{JOBS}', path FROM due WHERE NOT EXISTS (
+                     SELECT FROM outbox.pending WHERE destination = '{JOBS}' AND path = {path} AND next_attempt_at IS NOT NULL)",
+                time(now),
+                time(last)
+            ),
+            Some(last) => return Ok(last),
+        };
+
+        self.scalar(&sql).await?;
+        Ok(Timestamp::from_second(now.as_second()).unwrap_or(now))
+    }
+
+    async fn send(&self, message: &Envelope) -> Result<Response<Body>, Attempt> {
+        let headers = request_headers(message)?;
+        let body = message.body.clone();
+
+        if let Some(upstream) = self.upstream.filter(|_| message.destination == JOBS) {
+            let Primary { unit, epoch, .. } = self.primary;
+            let mut request = Request::post(message.path.as_str())
+                .header(HEADER_UNIT, unit.as_str())
+                .header(HEADER_EPOCH, epoch.0)
+                .header("content-length", body.len())
+                .body(Body::from(body))
+                .map_err(|error| Attempt::give_up(error.to_string()))?;
+            request.headers_mut().extend(headers);
+
+            return upstream
+                .send(request)
+                .await
+                .map_err(|problem| Attempt::retry(problem.detail));
+        }
+
+        let request = egress::request(
+            self.context,
+            Method::POST,
+            &message.destination,
+            &message.path,
+        )
+        .map_err(|problem| Attempt::give_up(problem.detail))?;
+        let request = request
+            .headers(headers)
+            .header(HEADER_AT_LEAST_ONCE, "1")
+            .body(body);
+        let response = request.send().await.map_err(|error| Attempt::Failed {
+            reason: chain(&error),
+            is_final: error.is_builder(),
+        })?;
+
+        Ok(Response::from(response).map(Body::new))
+    }
+}
+
+fn is_due(job: &JobSpec, last: Timestamp, now: Timestamp) -> bool {
+    job.next_after(last).is_ok_and(|next| next <= now)
+}
+
+fn request_headers(message: &Envelope) -> Result<HeaderMap, Attempt> {
+    let mut declared: BTreeMap<String, String> = serde_json::from_str(&message.headers)
+        .map_err(|error| Attempt::give_up(error.to_string()))?;
+    declared.insert(HEADER_IDEMPOTENCY_KEY.to_owned(), message.id.to_string());
+
+    let mut headers = HeaderMap::new();
+    for (name, value) in &declared {
+        let Some((parsed, value)) = name.parse::<HeaderName>().ok().zip(value.parse().ok()) else {
+            return Err(Attempt::give_up(format!("the header {name:?} is invalid")));
+        };
+        headers.insert(parsed, value);
+    }
+    Ok(headers)
+}
+
+async fn classify(response: Response<Body>) -> Attempt {
+    let status = response.status();
+    if status.is_success() {
+        return Attempt::Delivered;
+    }
+
+    // A missing route or subscription may still be created.
+    let is_final = matches!(
+        status,
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY
+    );
+    let detail = problem_detail(response.into_body())
+        .await
+        .unwrap_or_default();
+    Attempt::Failed {
+        reason: format!("the response was {status}{detail}"),
+        is_final,
+    }
+}
+
+/// The explanation in a body with problem details, after a colon. Control characters are escaped.
 async fn problem_detail(body: Body) -> Option<String> {
     let body = axum::body::to_bytes(body, PROBLEM_BYTES_MAX).await.ok()?;
     let problem: Problem = serde_json::from_slice(&body).ok()?;

@@ -10,7 +10,7 @@ use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::report::BackupStatus;
 use dujiang_store::Txn;
-use dujiang_unit::controller::{closure, undrained_gateways};
+use dujiang_unit::controller::{closure, sender_epochs, undrained_gateways};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;
 
@@ -70,8 +70,13 @@ impl Attempt<'_> {
 
     /// Ends the closure of all units, also one that a failed restore has left.
     pub(crate) fn reopen(&mut self) -> ApiResult<Progress> {
+        let all = lineage::units(&self.ctx.app.cache(), self.recovery.application.as_str());
+        let epochs = sender_epochs::required(&all);
+
         let mut units = self.units_by_closure(true)?;
         for unit in &mut units {
+            // In the same record, so no fence opens to the messages of a replaced database.
+            sender_epochs::enforce(&mut unit.status, &epochs);
             closure::reopen(&mut unit.status);
         }
 

@@ -1,0 +1,437 @@
+//! The messages that a relay holds, queued by destination so that a slow one delays no other.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::mem::take;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::checkpoint::{FailedAttempt, QueueReport, Request, Response, Settings};
+use crate::message::{Attempt, Envelope};
+
+const BATCH_MESSAGES_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Concurrent batches per destination. With 100 ms for a round trip and a commit between regions, they carry 20,000
+/// messages a second.
+const BATCHES_MAX: usize = 8;
+/// While a batch is in flight, the next one waits this long to fill.
+const LINGER: Duration = Duration::from_millis(25);
+/// Memory for one destination, and for all. Further messages wait in the table.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+const TOTAL_BYTES_MAX: usize = 64 << 20;
+/// Undelivered messages at which a destination is congested; outlasts its failover.
+const BACKLOG_MAX: usize = 10_000;
+/// It is also congested once deliveries have succeeded for this long without catching up.
+const STANDING_MAX: Duration = Duration::from_secs(2);
+
+/// The messages of one request.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    destination: String,
+    pub(crate) messages: Vec<Envelope>,
+    pub(crate) is_batch: bool,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    batchable: VecDeque<Envelope>,
+    singles: VecDeque<Envelope>,
+    batches_in_flight: usize,
+    singles_in_flight: usize,
+    /// Of the messages that wait or are in flight.
+    bytes: usize,
+    /// Each message until a checkpoint has recorded its result, and whether it has one.
+    held: HashMap<Uuid, bool>,
+    delivered: Vec<Uuid>,
+    failed: Vec<FailedAttempt>,
+    /// Whether the table has messages for which there was no room. New ones must not overtake them forever.
+    is_behind: bool,
+    /// The undelivered messages at the last checkpoint.
+    backlog: usize,
+    lingers_until: Option<Instant>,
+    /// Since when every delivery has left more than a full batch waiting.
+    standing_since: Option<Instant>,
+    finished_at: Option<Instant>,
+}
+
+impl Queue {
+    fn waiting(&self) -> usize {
+        self.batchable.len() + self.singles.len()
+    }
+
+    /// Returns whether the message is new.
+    fn push(&mut self, message: Envelope, settings: &Settings) -> bool {
+        if self.held.contains_key(&message.id) {
+            return false;
+        }
+
+        self.held.insert(message.id, false);
+        self.bytes += message.size();
+        if (settings.is_batched)(&message.destination) {
+            self.batchable.push_back(message);
+        } else {
+            self.singles.push_back(message);
+        }
+        true
+    }
+
+    /// When the next batch can be sent, unless that depends on another event.
+    fn batch_due(&self, now: Instant) -> Option<Instant> {
+        if self.batchable.is_empty() || self.batches_in_flight == BATCHES_MAX {
+            None
+        } else if self.batches_in_flight == 0 || self.batchable.len() >= BATCH_MESSAGES_MAX {
+            Some(now)
+        } else {
+            self.lingers_until
+        }
+    }
+
+    fn take_batch(&mut self, now: Instant) -> Vec<Envelope> {
+        let mut bytes = 0;
+        let oldest = self.batchable.iter().take(BATCH_MESSAGES_MAX);
+        let fitting = oldest.take_while(|message| {
+            bytes += message.size();
+            bytes <= BATCH_BYTES_MAX
+        });
+        let count = fitting.count().max(1);
+
+        self.batches_in_flight += 1;
+        self.lingers_until = Some(now + LINGER);
+        self.batchable.drain(..count).collect()
+    }
+
+    fn record(&mut self, message: &Envelope, attempt: Attempt) {
+        self.bytes -= message.size();
+        self.held.insert(message.id, true);
+
+        let (reason, is_final) = match attempt {
+            Attempt::Delivered => {
+                self.delivered.push(message.id);
+                return;
+            }
+            Attempt::Deferred => ("the receiver gave no outcome".to_owned(), false),
+            // PostgreSQL's text cannot contain NUL.
+            Attempt::Failed { reason, is_final } => (reason.replace('\0', " "), is_final),
+        };
+        self.failed.push(FailedAttempt {
+            id: message.id,
+            attempts: message.attempts.saturating_add(1).max(1),
+            reason,
+            is_final,
+        });
+    }
+
+    fn is_congested(&self) -> bool {
+        let standing = self.standing_since.zip(self.finished_at);
+        self.backlog >= BACKLOG_MAX
+            || standing.is_some_and(|(since, last)| last - since >= STANDING_MAX)
+    }
+}
+
+/// The memory of one relay. It must not outlive the relay's database session: a restore ends all sessions, and may discard
+/// both the messages and the effects of their deliveries.
+#[derive(Debug)]
+pub struct Queues {
+    settings: Settings,
+    by_destination: Mutex<BTreeMap<String, Queue>>,
+    /// There may be something to send.
+    pub(crate) queued: Notify,
+    /// There may be something to record or to load.
+    pub(crate) changed: Notify,
+}
+
+impl Queues {
+    /// Empty queues.
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            by_destination: Mutex::default(),
+            queued: Notify::new(),
+            changed: Notify::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Queue>> {
+        self.by_destination
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends messages without reading them from the table, if there is room. Their commit must be proven to be replicated.
+    pub fn offer(&self, messages: Vec<Envelope>) {
+        let mut queues = self.lock();
+        let has_room = free_bytes(&queues) > 0;
+
+        for message in messages {
+            let queue = queues.entry(message.destination.clone()).or_default();
+            queue.is_behind |= !has_room
+                || queue.waiting() >= self.settings.waiting_max
+                || queue.bytes >= QUEUE_BYTES_MAX;
+            if queue.is_behind {
+                self.changed.notify_one();
+            } else {
+                queue.push(message, &self.settings);
+            }
+        }
+        self.queued.notify_one();
+    }
+
+    /// Makes the relay look for new rows.
+    pub fn wake(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Whether so many messages wait for a destination that new ones should be refused.
+    pub fn is_congested(&self, destination: &str) -> bool {
+        self.lock()
+            .get(destination)
+            .is_some_and(Queue::is_congested)
+    }
+
+    /// The requests that can start now, and when a lingering batch can.
+    pub(crate) fn start(&self, now: Instant) -> (Vec<Delivery>, Option<Instant>) {
+        let mut queues = self.lock();
+        let mut deliveries = Vec::new();
+
+        for (destination, queue) in &mut *queues {
+            while queue.batch_due(now).is_some_and(|due| due <= now) {
+                deliveries.push(Delivery {
+                    destination: destination.clone(),
+                    messages: queue.take_batch(now),
+                    is_batch: true,
+                });
+            }
+
+            while queue.singles_in_flight < self.settings.singles_max
+                && let Some(message) = queue.singles.pop_front()
+            {
+                queue.singles_in_flight += 1;
+                deliveries.push(Delivery {
+                    destination: destination.clone(),
+                    messages: vec![message],
+                    is_batch: false,
+                });
+            }
+        }
+
+        let next = queues
+            .values()
+            .filter_map(|queue| queue.batch_due(now))
+            .min();
+        (deliveries, next)
+    }
+
+    /// Ends a request, with an attempt for each of its messages.
+    pub(crate) fn finish(&self, delivery: Delivery, attempts: Vec<Attempt>, now: Instant) {
+        let mut queues = self.lock();
+        let queue = queues.entry(delivery.destination).or_default();
+        if delivery.is_batch {
+            queue.batches_in_flight -= 1;
+        } else {
+            queue.singles_in_flight -= 1;
+        }
+
+        let has_succeeded = attempts.contains(&Attempt::Delivered);
+        let mut attempts = attempts.into_iter();
+        for message in delivery.messages {
+            match attempts.next().unwrap_or(Attempt::Deferred) {
+                Attempt::Deferred if delivery.is_batch => queue.singles.push_back(message),
+                attempt => queue.record(&message, attempt),
+            }
+        }
+
+        // Failures, or a long gap between deliveries, are an outage and not an overload.
+        let previous = queue.finished_at.replace(now);
+        let is_steady = has_succeeded && previous.is_some_and(|last| now - last < STANDING_MAX);
+        let since = queue.standing_since.filter(|_| is_steady).unwrap_or(now);
+        queue.standing_since = (queue.waiting() > BATCH_MESSAGES_MAX).then_some(since);
+        self.changed.notify_one();
+    }
+
+    /// Whether a checkpoint has something to record or to load.
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        self.lock()
+            .values()
+            .any(|queue| queue.is_behind || !queue.delivered.is_empty() || !queue.failed.is_empty())
+    }
+
+    /// Takes the results for a checkpoint.
+    pub(crate) fn report(&self) -> Request {
+        let mut queues = self.lock();
+        let mut reports = BTreeMap::new();
+
+        for (destination, queue) in &mut *queues {
+            let open = queue.held.iter().filter(|(_, has_result)| !**has_result);
+            let report = QueueReport {
+                open: open.map(|(id, _)| *id).collect(),
+                delivered: take(&mut queue.delivered),
+                failed: take(&mut queue.failed),
+                is_full: queue.waiting() >= self.settings.waiting_max
+                    || queue.bytes >= QUEUE_BYTES_MAX,
+            };
+            reports.insert(destination.clone(), report);
+        }
+
+        Request {
+            settings: self.settings,
+            queues: reports,
+            total_bytes: free_bytes(&queues),
+            queue_bytes: QUEUE_BYTES_MAX / 2,
+            prunes: false,
+            is_last: false,
+        }
+    }
+
+    /// Forgets what a checkpoint has recorded. Returns the messages that it has loaded, unless they were offered meanwhile.
+    pub(crate) fn reconcile(&self, request: Request, response: &mut Response) -> Vec<Envelope> {
+        let mut queues = self.lock();
+        for (destination, report) in request.queues {
+            let queue = queues.entry(destination).or_default();
+            queue.backlog = 0;
+            queue.is_behind = false;
+
+            let failed = report.failed.iter().map(|attempt| &attempt.id);
+            for id in report.delivered.iter().chain(failed) {
+                queue.held.remove(id);
+            }
+        }
+
+        let mut loaded = Vec::new();
+        for update in take(&mut response.queues) {
+            let queue = queues.entry(update.destination).or_default();
+            queue.is_behind = update.has_more;
+            queue
+                .held
+                .extend(update.unrecorded.iter().map(|id| (*id, true)));
+            queue.delivered.extend(update.unrecorded);
+
+            let messages = update.loaded.into_iter();
+            loaded.extend(messages.filter(|message| !queue.held.contains_key(&message.id)));
+        }
+
+        for backlog in &response.backlogs {
+            let queue = queues.entry(backlog.destination.clone()).or_default();
+            let pending = usize::try_from(backlog.count).unwrap_or_default();
+            queue.backlog = pending.saturating_sub(queue.delivered.len());
+        }
+
+        queues.retain(|_, queue| !queue.held.is_empty() || queue.is_behind || queue.backlog > 0);
+        loaded
+    }
+
+    /// Queues loaded messages that are now proven to be replicated. Returns whether one is new.
+    pub(crate) fn admit(&self, messages: Vec<Envelope>) -> bool {
+        let mut queues = self.lock();
+        let mut has_new = false;
+        for message in messages {
+            let queue = queues.entry(message.destination.clone()).or_default();
+            has_new |= queue.push(message, &self.settings);
+        }
+
+        self.queued.notify_one();
+        has_new
+    }
+}
+
+fn free_bytes(queues: &BTreeMap<String, Queue>) -> usize {
+    TOTAL_BYTES_MAX.saturating_sub(queues.values().map(|queue| queue.bytes).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::checkpoint::Backlog;
+
+    const SETTINGS: Settings = Settings {
+        is_batched: |_| true,
+        singles_max: 6,
+        waiting_max: 15 * BATCH_MESSAGES_MAX,
+        retry_min_ms: 1,
+        retry_max_ms: 1,
+        retention_s: 1,
+        takes_jobs: false,
+        measures_backlog: true,
+    };
+
+    fn messages(destination: &str, ids: Range<usize>) -> Vec<Envelope> {
+        ids.map(|id| Envelope {
+            id: Uuid::from_u128(id as u128),
+            destination: destination.to_owned(),
+            ..Envelope::default()
+        })
+        .collect()
+    }
+
+    fn sizes(queues: &Queues, now: Instant) -> Vec<usize> {
+        let (deliveries, _) = queues.start(now);
+        deliveries
+            .iter()
+            .map(|delivery| delivery.messages.len())
+            .collect()
+    }
+
+    #[test]
+    fn dead_destination_is_bounded_and_delays_no_other() {
+        let queues = Queues::new(SETTINGS);
+        let now = Instant::now();
+        queues.offer(messages("dead", 0..BACKLOG_MAX));
+        assert_eq!(queues.lock()["dead"].held.len(), SETTINGS.waiting_max);
+        assert_eq!(sizes(&queues, now), [BATCH_MESSAGES_MAX; BATCHES_MAX]);
+
+        queues.offer(messages("live", 0..1));
+        assert_eq!(sizes(&queues, now), [1]);
+
+        let mut response = Response::default();
+        response.backlogs.push(Backlog {
+            destination: "dead".to_owned(),
+            count: BACKLOG_MAX.try_into().unwrap(),
+            age_s: 0,
+        });
+        queues.reconcile(queues.report(), &mut response);
+        assert!(queues.is_congested("dead") && !queues.is_congested("live"));
+    }
+
+    #[test]
+    fn batch_lingers_only_behind_another() {
+        let queues = Queues::new(SETTINGS);
+        let now = Instant::now();
+        queues.offer(messages("a", 0..1));
+        assert_eq!(sizes(&queues, now), [1]);
+
+        queues.offer(messages("a", 1..3));
+        assert_eq!(queues.start(now).1, Some(now + LINGER));
+        assert_eq!(sizes(&queues, now + LINGER), [2]);
+    }
+
+    #[test]
+    fn standing_backlog_is_congested_until_it_drains() {
+        let queues = Queues::new(SETTINGS);
+        let start = Instant::now();
+        queues.offer(messages("a", 0..SETTINGS.waiting_max));
+
+        let congested = [0, 5, 6, 7, 8, 9, 10].map(|second| {
+            let now = start + Duration::from_secs(second);
+            let delivery = queues.start(now).0.pop().unwrap();
+            queues.finish(delivery, vec![Attempt::Delivered; BATCH_MESSAGES_MAX], now);
+            queues.is_congested("a")
+        });
+        assert_eq!(congested, [false, false, false, true, true, true, false]);
+    }
+
+    #[test]
+    fn message_is_queued_once_and_falls_back_to_single_delivery() {
+        let queues = Queues::new(SETTINGS);
+        let now = Instant::now();
+        queues.offer(messages("a", 0..2));
+        let batch = queues.start(now).0.pop().unwrap();
+        assert!(!queues.admit(messages("a", 0..2)));
+
+        queues.finish(batch, vec![Attempt::Deferred; 2], now);
+        assert_eq!(sizes(&queues, now), [1, 1]);
+    }
+}

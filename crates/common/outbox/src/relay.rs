@@ -1,0 +1,203 @@
+//! The relay: one loop sends what is queued, and another records the results in checkpoints. No delivery waits for a checkpoint.
+//!
+//! A row can be visible before it is replicated, and a receiver must never act on an effect that a failover can lose. A message
+//! is therefore queued only by the transaction that has proven its commit, or after a proof that follows the read.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::checkpoint::{Backlog, Request, Response};
+use crate::message::{Attempt, Envelope};
+use crate::queues::Queues;
+
+/// Between checkpoints under sustained load, and between polls while another process is writing messages.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+/// Between checkpoints that load messages, and between the first ones after a quiet period.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// How far checkpoints may run ahead of one per `BUSY_INTERVAL`.
+const BURST: Duration = Duration::from_secs(2);
+/// Between reads of the sequence, which find the messages of other processes. `NOTIFY` would serialize their commits.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Between checkpoints without a known cause. They find the retries that an operator has asked for.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
+/// Longer than the reconfiguration of a sync set.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A failure of the relay itself.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RelayError {
+    #[error("the database or its standbys did not respond to the outbox relay in time")]
+    Timeout,
+    #[error("outbox.checkpoint does not match this release: {0}")]
+    Malformed(#[from] serde_json::Error),
+}
+
+/// A relay's database session and its way to the receivers.
+pub trait Backend: Sync {
+    /// Ends the relay.
+    type Error: From<RelayError> + Send;
+
+    /// Runs [`crate::LAST_POSITION`].
+    fn last_position(&self) -> BoxFuture<'_, Result<i64, Self::Error>>;
+
+    /// Calls `outbox.checkpoint` with a JSON document in a transaction of its own, always in the same session.
+    fn checkpoint(&self, request: String) -> BoxFuture<'_, Result<String, Self::Error>>;
+
+    /// Proves that everything which was visible before this call is replicated.
+    fn replicate(&self) -> BoxFuture<'_, Result<(), Self::Error>>;
+
+    /// Sends one message. It must time out.
+    fn deliver<'a>(&'a self, message: &'a Envelope) -> BoxFuture<'a, Attempt>;
+
+    /// Sends at least one message in one request, and returns an attempt for each. It must time out.
+    fn deliver_batch<'a>(&'a self, messages: &'a [Envelope]) -> BoxFuture<'a, Vec<Attempt>> {
+        Box::pin(std::future::ready(vec![Attempt::Deferred; messages.len()]))
+    }
+
+    /// Receives the backlogs after each checkpoint, if they are measured.
+    fn observe(&self, backlogs: &[Backlog]) {
+        let _ = backlogs;
+    }
+}
+
+/// Relays until `stop` completes, and then finishes and records the requests in flight.
+///
+/// # Errors
+/// If the database fails. The caller must drop both the session and the queues.
+pub async fn relay<B: Backend>(
+    backend: &B,
+    queues: &Queues,
+    stop: BoxFuture<'_, ()>,
+) -> Result<(), B::Error> {
+    let has_stopped = AtomicBool::new(false);
+    let sending = async {
+        send(backend, queues, stop).await;
+        has_stopped.store(true, Ordering::Relaxed);
+        queues.wake();
+        Ok::<(), B::Error>(())
+    };
+    tokio::try_join!(sending, record(backend, queues, &has_stopped))?;
+
+    let last = Request {
+        total_bytes: 0,
+        is_last: true,
+        ..queues.report()
+    };
+    checkpoint(backend, &last).await.map(drop)
+}
+
+async fn send<B: Backend>(backend: &B, queues: &Queues, mut stop: BoxFuture<'_, ()>) {
+    let mut in_flight = FuturesUnordered::new();
+    loop {
+        let now = Instant::now();
+        let (deliveries, next) = queues.start(now);
+        for delivery in deliveries {
+            in_flight.push(async move {
+                let attempts = match delivery.messages.as_slice() {
+                    [message] if !delivery.is_batch => vec![backend.deliver(message).await],
+                    messages => backend.deliver_batch(messages).await,
+                };
+                queues.finish(delivery, attempts, Instant::now());
+            });
+        }
+
+        tokio::select! {
+            Some(()) = in_flight.next() => {}
+            () = queues.queued.notified() => {}
+            () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
+            () = &mut stop => break,
+        }
+    }
+
+    while in_flight.next().await.is_some() {}
+}
+
+async fn record<B: Backend>(
+    backend: &B,
+    queues: &Queues,
+    has_stopped: &AtomicBool,
+) -> Result<(), B::Error> {
+    let start = Instant::now();
+    let mut last = Response::default();
+    let mut due_at = start;
+    // Not at once, because a relay starts when a cutover releases its requests.
+    let mut prune_at = start + IDLE_INTERVAL;
+    let mut busy_until = start;
+    let mut paced_until = start;
+
+    while !has_stopped.load(Ordering::Relaxed) {
+        let now = Instant::now();
+        let is_due = now >= due_at
+            || !last.is_complete
+            || queues.needs_checkpoint()
+            || in_time(backend.last_position()).await? != last.issued;
+
+        let mut has_loaded = false;
+        if is_due {
+            let prunes = now >= prune_at;
+            let request = Request {
+                prunes,
+                ..queues.report()
+            };
+            last = checkpoint(backend, &request).await?;
+            backend.observe(&last.backlogs);
+
+            let retry_in = last
+                .retry_in_ms
+                .map_or(IDLE_INTERVAL, Duration::from_millis);
+            due_at = Instant::now() + retry_in.min(IDLE_INTERVAL);
+            if last.has_expired {
+                due_at = now;
+            } else if prunes {
+                prune_at = now + PRUNE_INTERVAL;
+            }
+
+            let loaded = queues.reconcile(request, &mut last);
+            if !loaded.is_empty() {
+                in_time(backend.replicate()).await?;
+                has_loaded = queues.admit(loaded);
+            }
+        }
+
+        if has_loaded {
+            busy_until = now + IDLE_INTERVAL;
+            sleep_until(now + INTERVAL_MIN).await;
+            continue;
+        }
+
+        // A token bucket, in the form of the generic cell rate algorithm (ITU-T I.371).
+        paced_until = paced_until.max(now) + BUSY_INTERVAL;
+        let pause = (paced_until - now).saturating_sub(BURST);
+        sleep_until(now + pause.max(INTERVAL_MIN)).await;
+
+        let is_busy = now < busy_until || queues.needs_checkpoint();
+        let poll_at = now
+            + if is_busy {
+                BUSY_INTERVAL
+            } else {
+                POLL_INTERVAL
+            };
+        let _ = timeout_at(poll_at.min(due_at), queues.changed.notified()).await;
+    }
+
+    Ok(())
+}
+
+async fn checkpoint<B: Backend>(backend: &B, request: &Request) -> Result<Response, B::Error> {
+    let request = serde_json::to_string(request).map_err(RelayError::Malformed)?;
+    let response = in_time(backend.checkpoint(request)).await?;
+    Ok(serde_json::from_str(&response).map_err(RelayError::Malformed)?)
+}
+
+async fn in_time<T, E: From<RelayError>>(call: BoxFuture<'_, Result<T, E>>) -> Result<T, E> {
+    timeout(DATABASE_TIMEOUT, call)
+        .await
+        .map_err(|_| RelayError::Timeout)?
+}

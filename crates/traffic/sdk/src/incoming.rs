@@ -1,0 +1,84 @@
+//! The statements with which an application applies received messages in a transaction of its own.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use crate::failure::Failure;
+use crate::idempotency::RequestKey;
+use crate::message::{Message, Sender};
+use crate::session::BoundStatement;
+
+const EXCLUDED: &str = "SELECT dujiang_excluded_messages($1::uuid[], $2::text[], $3::bigint[])";
+const RECORD_APPLIED: &str = r#"
+    INSERT INTO dujiang_inbox (key, request_hash, status, body)
+    SELECT unnest($1::text[]), unnest($2::bytea[]), 200, '{"outcome":"applied"}'"#;
+
+/// A message that has arrived in a batch.
+#[derive(Debug, Clone)]
+pub struct Incoming {
+    /// Its content.
+    pub message: Message,
+    pub(crate) sender: Arc<Sender>,
+    /// Its bytes, which are the same when it is delivered alone.
+    pub(crate) json: Box<str>,
+}
+
+/// Locks messages until the transaction ends, and finds those that it must not apply: another transaction is deciding them,
+/// the inbox has their outcome, or their sender's epoch was discarded.
+#[derive(Debug, Default)]
+pub struct InboxCheck {
+    ids: Vec<Uuid>,
+    senders: Vec<String>,
+    epochs: Vec<i64>,
+}
+
+impl InboxCheck {
+    /// The check of these messages.
+    pub fn of<'a>(messages: impl IntoIterator<Item = &'a Incoming>) -> Self {
+        let mut check = Self::default();
+        for incoming in messages {
+            check.ids.push(incoming.message.id);
+            check.senders.push(incoming.sender.unit.clone());
+            check.epochs.push(incoming.sender.epoch);
+        }
+        check
+    }
+
+    /// The statement, or `None` without messages. It must precede the application's own search for duplicates.
+    pub fn statement(&self) -> Option<BoundStatement<'_>> {
+        (!self.ids.is_empty())
+            .then(|| BoundStatement::new(EXCLUDED, &[&self.ids, &self.senders, &self.epochs]))
+    }
+
+    /// The IDs of the messages that must not be applied, from the statement's rows.
+    pub fn excluded(rows: &[Row]) -> Result<HashSet<Uuid>, Failure> {
+        rows.iter()
+            .map(|row| row.try_get(0).map_err(Failure::from))
+            .collect()
+    }
+}
+
+/// Inbox rows for the applied messages of a batch that the application's own tables cannot recognize.
+#[derive(Debug, Default)]
+pub struct InboxRecords {
+    keys: Vec<String>,
+    hashes: Vec<Vec<u8>>,
+}
+
+impl InboxRecords {
+    /// Adds a message that the transaction applies.
+    pub fn add_applied(&mut self, incoming: &Incoming) {
+        let key = RequestKey::new(incoming.message.id.to_string(), &[incoming.json.as_bytes()]);
+        self.keys.push(key.as_str().to_owned());
+        self.hashes.push(key.hash().to_vec());
+    }
+
+    /// The insert statement, or `None` if there are no rows.
+    pub fn record(&self) -> Option<BoundStatement<'_>> {
+        (!self.keys.is_empty())
+            .then(|| BoundStatement::new(RECORD_APPLIED, &[&self.keys, &self.hashes]))
+    }
+}
