@@ -183,7 +183,11 @@ impl Replica<'_> {
                 require(self.is_primary(), "the replica is not the primary")?;
                 self.world.migrate(self.id, migration);
             }
-            Command::DeleteCopy { .. } | Command::Restart | Command::PrepareExchange => {}
+            Command::DeleteCopy { .. }
+            | Command::Restart
+            | Command::PrepareMove { .. }
+            | Command::Checkpoint
+            | Command::PrepareExchange => {}
         }
 
         Ok(Value::Null)

@@ -50,7 +50,14 @@ pub struct LocalUnit {
     /// True (the default) if this data center is the unit's home.
     #[serde(default = "default_home")]
     pub home: bool,
+    /// True from the preparation of a planned move to this data center until its end. The standby briefly admits the
+    /// application, which opens its sessions and then runs [`WARMED_UP`] in one of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incoming: bool,
 }
+
+/// The statement by which an instance tells the agent, through `pg_stat_activity`, that it is ready for a move.
+pub const WARMED_UP: &str = "SELECT 'warmed up'";
 
 fn default_home() -> bool {
     true

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use dujiang_api::database_import::DatabaseImportSource;
 use dujiang_api::migration::Migration;
-use dujiang_api::{AppId, DcId, Epoch, Revision, SlotRange};
+use dujiang_api::{AppId, DcId, Epoch, OperationId, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -117,6 +117,15 @@ pub enum Command {
     CheckReplicable,
     /// Checks that the replica's directory can be exchanged, and runs a checkpoint so that it restarts quickly.
     PrepareExchange,
+    /// Does the part of a planned move that needs no hold. Every replica of the unit runs it.
+    PrepareMove {
+        /// The next home.
+        to: DcId,
+        /// The move, which becomes the unit's active operation with the hold.
+        operation: OperationId,
+    },
+    /// Runs a checkpoint, so that a shutdown has little to write.
+    Checkpoint,
     /// Runs a step of a slot transfer on the primary, once its fence and passwords match the unit's record.
     Transfer {
         /// The record's lowest acceptable revision.

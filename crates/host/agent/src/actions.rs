@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 const SEAL_RESERVE: Duration = Duration::from_secs(2);
 /// Time for a standby to replay its local WAL before a follow attempt fails.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
-const POSITION_POLL: Duration = Duration::from_millis(20);
+const POSITION_POLL: Duration = Duration::from_millis(5);
 
 /// Result of a successful action.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,8 @@ pub(crate) fn may_observe(action: &Action) -> bool {
     matches!(action, Action::SetSync { .. } | Action::Open)
 }
 
-/// Executes an action. `until_ms` is the deadline of the current lease, and `planned_move` the move that a seal may decline.
+/// Executes an action. `until_ms` is the deadline of the current lease, and `planned_move` the move that a seal may decline,
+/// or for which a promotion was prepared.
 pub(crate) async fn execute(
     replica: Arc<Replica>,
     action: Action,
@@ -112,6 +113,10 @@ pub(crate) async fn execute(
         }
         Action::Detach => replica.detach().await?,
         Action::Promote { epoch, set } => {
+            if planned_move.is_none() {
+                replica.end_warm_sessions().await?;
+            }
+
             replica.lease(until_ms).await?;
             // A guard never shortens a lease, and a failed promotion may have left one of a more patient profile.
             if replica

@@ -2,12 +2,15 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
-use dujiang_api::{HostId, UnitId};
+use dujiang_api::unit::Phase;
+use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::{
-    Assignment, AssignmentPatch, AssignmentReceiver, PATCH_EVENT, SNAPSHOT_EVENT,
+    Assignment, AssignmentPatch, AssignmentReceiver, PATCH_EVENT, SNAPSHOT_EVENT, Work,
 };
 use dujiang_client::{Client, Error, Event};
+use dujiang_database::command::Command;
 use tokio::sync::watch;
 
 /// The assignment as of the last watch event. Cloning it is cheap.
@@ -53,6 +56,35 @@ impl ResourceCache {
     pub(crate) fn is_current(&self, unit: &UnitId) -> bool {
         self.synced && !self.receiver.retains(unit)
     }
+
+    /// Whether a planned move of the unit to `dc` is being prepared, or has been prepared and is running.
+    pub(crate) fn is_incoming(&self, id: &UnitId, dc: &DcId) -> bool {
+        let Some(status) = self.units.get(id).map(|unit| &unit.status) else {
+            return false;
+        };
+
+        let serves_elsewhere = status.phase == Phase::Serving && status.home != *dc;
+        self.tasks.values().any(|work| match &**work {
+            Work::Database {
+                unit,
+                command: Command::PrepareMove { to, operation },
+            } if unit == id && to == dc => {
+                serves_elsewhere || status.operation.as_ref() == Some(operation)
+            }
+            _ => false,
+        })
+    }
+}
+
+/// Returns when the assignment has changed, or after `limit`.
+pub(crate) async fn wait_for_change(
+    resources: &mut watch::Receiver<ResourceCache>,
+    limit: Duration,
+) {
+    tokio::select! {
+        Ok(()) = resources.changed() => {}
+        () = tokio::time::sleep(limit) => {}
+    }
 }
 
 /// Applies a watch event. An invalid one changes nothing, because a unit that looks deleted has its database stopped.
@@ -94,11 +126,48 @@ pub(crate) async fn sync(control: Client, host: HostId, cache: watch::Sender<Res
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::DcId;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::fixtures::data_center;
+    use crate::fixtures::{data_center, unit};
+
+    #[test]
+    fn failover_to_the_target_is_not_the_prepared_move() {
+        let id = UnitId::new("u").unwrap();
+        let target = DcId::new("b").unwrap();
+        let promoting = Phase::Promoting {
+            from: DcId::new("a").unwrap(),
+        };
+        let work = Arc::new(Work::Database {
+            unit: id.clone(),
+            command: Command::PrepareMove {
+                to: target.clone(),
+                operation: "move".parse().unwrap(),
+            },
+        });
+
+        for (home, phase, operation, expected) in [
+            ("a", Phase::Serving, None, true),
+            ("b", promoting.clone(), Some("move"), true),
+            ("b", promoting, Some("failover"), false),
+            ("b", Phase::Serving, None, false),
+        ] {
+            let mut record = unit("u", "app", home, &["a", "b"], &[]);
+            record.status.phase = phase;
+            record.status.operation = operation.map(|name| name.parse().unwrap());
+
+            let mut assignment = Assignment::default();
+            assignment.units.insert(id.clone(), Arc::new(record));
+            assignment
+                .tasks
+                .insert("task".to_owned(), Arc::clone(&work));
+            assert_eq!(
+                ResourceCache::from(assignment).is_incoming(&id, &target),
+                expected,
+                "{home} {operation:?}"
+            );
+        }
+    }
 
     #[test]
     fn rejects_snapshot_of_replaced_store() {

@@ -26,8 +26,10 @@ use crate::endpoint::Endpoint;
 use crate::handle::ReplicaHandle;
 use crate::shared::Shared;
 
-/// Minimum time between reports, which batches changes that occur together.
-const REPORT_SPACING: Duration = Duration::from_millis(10);
+/// Minimum time between reports, which batches changes that occur together. A move waits for several reports in a row,
+/// so the time grows with their size.
+const SPACING_PER_REPLICA: Duration = Duration::from_micros(500);
+const SPACING_MAX: Duration = Duration::from_millis(10);
 /// A slower promise would have almost expired on arrival.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent promise rounds: as many as start before the first times out.
@@ -104,10 +106,12 @@ impl Reporter {
                 Timing::FAST
             };
             let interval = Duration::from_millis(timing.renew_ms);
+            let replicas = u32::try_from(lock(&self.shared.handles).len()).unwrap_or(u32::MAX);
+            let spacing = SPACING_MAX.min(SPACING_PER_REPLICA * replicas.max(1));
 
             loop {
                 tokio::select! {
-                    () = sleep_until(started + if early { REPORT_SPACING } else { interval }) => break,
+                    () = sleep_until(started + if early { spacing } else { interval }) => break,
                     () = report_now.notified(), if !early => early = true,
                     Some(response) = self.next_response() => early |= self.handle_response(response),
                     () = stopped.notified() => return self.close().await,

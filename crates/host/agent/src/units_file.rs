@@ -42,6 +42,7 @@ pub(crate) fn build(
                 application,
                 slots: unit.slots.clone(),
                 home: record.status.home == host.dc,
+                incoming: resources.is_incoming(name, &host.dc),
             });
         } else if let Some(slot) = unit.slots.iter().map(|range| range.first).min() {
             remote_units.push(RemoteUnit {

@@ -220,15 +220,7 @@ impl Replica {
         epoch: Epoch,
         set: &SyncSet,
     ) -> Result<(), PostgresError> {
-        let intact = format!(
-            "SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')"
-        );
-        if flag(
-            &session
-                .prepared_row("verify the fence's objects", &intact)
-                .await?,
-            0,
-        ) {
+        if is_schema_intact(session).await? {
             return Ok(());
         }
 
@@ -365,6 +357,17 @@ impl Replica {
             .await
             .map(drop)
     }
+}
+
+/// Whether the objects in schema `dujiang` match their digest.
+pub(crate) async fn is_schema_intact(session: &Session) -> Result<bool, PostgresError> {
+    let intact = format!(
+        "SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')"
+    );
+    let row = session
+        .prepared_row("verify the fence's objects", &intact)
+        .await?;
+    Ok(flag(&row, 0))
 }
 
 fn objects_sql() -> String {

@@ -19,6 +19,8 @@ use crate::settings::{
 };
 use crate::state::{State, Upstream};
 
+/// Requires both a password and a platform certificate whose common name is the role.
+const AUTH: &str = "scram-sha-256 clientcert=verify-full";
 /// A standby name that blocks all commits, because no data center can have it.
 const NO_STANDBY: &str = "-none-";
 /// Additional connections reserved for the agent.
@@ -54,6 +56,8 @@ struct WrittenConfig {
     /// The unit's own parameters.
     custom: BTreeMap<String, String>,
     hba: Option<String>,
+    /// Whether `main` names an upstream.
+    is_following: bool,
     /// Every value of every parameter so far.
     values: BTreeSet<(&'static str, String)>,
 }
@@ -135,7 +139,7 @@ impl ConfigFiles {
 
         let values = parameters(settings, state, self, name);
         let managed = main_text(&values);
-        let hba = hba_text(settings, state);
+        let hba = hba_text(settings, state.open);
         let main = with_custom(&managed, &written.custom);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
@@ -143,8 +147,33 @@ impl ConfigFiles {
         written.managed = managed;
         installation.write_private(&self.hba(), &hba)?;
         written.hba = Some(hba);
+        written.is_following = upstream.is_some();
         self.drift().serving = state.primary_epoch.filter(|_| state.open);
 
+        Ok(())
+    }
+
+    /// Adds or removes a rule that admits the application to a following standby, and does nothing on any other replica.
+    /// The next [`Self::write`], which precedes every promotion, removes it too.
+    pub(crate) fn admit_to_standby(
+        &self,
+        settings: &Settings,
+        admit: bool,
+    ) -> Result<(), PostgresError> {
+        let mut written = lock(&self.written);
+        if !written.is_following {
+            return Ok(());
+        }
+
+        let mut hba = hba_text(settings, false);
+        if admit {
+            let app = &settings.application;
+            let _ = writeln!(hba, "hostssl \"{app}\" \"{app}\" all {AUTH}");
+        }
+
+        self.revert(&written, &settings.installation)?;
+        settings.installation.write_private(&self.hba(), &hba)?;
+        written.hba = Some(hba);
         Ok(())
     }
 
@@ -510,9 +539,7 @@ fn with_custom(managed: &str, custom: &BTreeMap<String, String>) -> String {
     text
 }
 
-fn hba_text(settings: &Settings, state: &State) -> String {
-    // Requires both a password and a platform certificate whose common name is the role.
-    const AUTH: &str = "scram-sha-256 clientcert=verify-full";
+fn hba_text(settings: &Settings, is_open: bool) -> String {
     const HEADING: &str = "# Written by the agent; changes are overwritten.\n";
     if settings.listen == ListenMode::Socket {
         return format!("{HEADING}local all {ROLE_AGENT} scram-sha-256\n");
@@ -526,7 +553,7 @@ fn hba_text(settings: &Settings, state: &State) -> String {
          hostssl replication {ROLE_REPLICATION} all {AUTH}\n\
          hostssl \"{app}\" {ROLE_READ_ONLY} all {AUTH}\n"
     );
-    if state.open {
+    if is_open {
         let _ = writeln!(text, "hostssl \"{app}\" \"{app}\",{ROLE_DBA} all {AUTH}");
     }
 

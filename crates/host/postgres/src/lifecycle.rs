@@ -25,6 +25,8 @@ use crate::wal;
 
 /// Time to wait for a connection or an early exit. Longer recovery continues in the background.
 const START_WATCH: Duration = Duration::from_secs(3);
+/// The part of that time in which the server is left alone until it says that it is ready.
+const READY_WATCH: Duration = Duration::from_millis(500);
 /// Polling interval for conditions that take milliseconds.
 pub(crate) const POLL: Duration = Duration::from_millis(10);
 /// Longest pause between two tries to connect to a server that starts.
@@ -35,6 +37,12 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much of PostgreSQL's log is searched for the reason of a failed start.
 const LOG_BYTES_MAX: u64 = 64 << 10;
+
+/// The pause between two checks of a condition for which requests are held. PostgreSQL signals none of them, so the pause
+/// starts at a millisecond, and grows to [`POLL`] once the wait is long anyway.
+pub(crate) fn poll_pause(waiting_since: Instant) -> Duration {
+    (waiting_since.elapsed() / 50).clamp(Duration::from_millis(1), POLL)
+}
 
 impl Replica {
     fn run_file(&self, suffix: &str) -> PathBuf {
@@ -255,7 +263,14 @@ impl Replica {
         *lock(&self.run) = Some(run.clone());
         *lock(&self.sealed) = SealCache::Unread;
 
-        let deadline = Instant::now() + START_WATCH;
+        // A refused connection would cost the starting server a fork and a TLS handshake.
+        let started = Instant::now();
+        while started.elapsed() < READY_WATCH && run.process.exited().is_none() && !self.is_ready()
+        {
+            sleep(poll_pause(started)).await;
+        }
+
+        let deadline = started + START_WATCH;
         let mut pause = POLL;
         while Instant::now() < deadline {
             // If another program has the port, the connection may hang while PostgreSQL exits.
@@ -282,6 +297,12 @@ impl Replica {
         Ok(())
     }
 
+    /// Reads the status line of `postmaster.pid`, as `pg_ctl` does.
+    fn is_ready(&self) -> bool {
+        std::fs::read_to_string(self.pgdata().join("postmaster.pid"))
+            .is_ok_and(|text| text.trim_end().ends_with("\nready"))
+    }
+
     fn launch(&self) -> Result<GuardedServer, PostgresError> {
         let installation = &self.settings.installation;
         let token = Uuid::new_v4().simple().to_string();
@@ -303,7 +324,7 @@ impl Replica {
             exit: self.run_file(".exit.json"),
         };
 
-        files::write_json(&spec_file, &spec).map_err(file_error("write", &spec_file))?;
+        guard::write_record(&spec_file, &spec).map_err(file_error("write", &spec_file))?;
         let process = Process::start(&Spec {
             name: format!("guard-{}", self.settings.unit),
             program: self.settings.guard.clone(),

@@ -5,22 +5,17 @@ use std::time::Duration;
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{Epoch, Lsn};
 use tokio::time::{Instant, sleep};
-use tokio_postgres::error::SqlState;
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};
 use crate::config::sync_names;
 use crate::error::{PostgresError, file_error};
-use crate::lifecycle::POLL;
+use crate::lifecycle::poll_pause;
 use crate::observe::standbys;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, field, flag};
+use crate::sql::{Session, field, flag, literal};
 use crate::state::State;
 use crate::wal;
 
-/// Short, because it adds to every failover.
-const PROMOTE_POLL: Duration = Duration::from_millis(5);
-const SETTING_POLL: Duration = Duration::from_millis(2);
-const NO_HBA_ENTRY: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
 /// How long a setting may take to reach every process.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A WAL sender that has not applied a setting by then is terminated; its replacement starts with it.
@@ -52,6 +47,10 @@ impl Replica {
             return Err(PostgresError::State("the guard holds no lease".to_owned()));
         }
 
+        if self.state().upstream.is_none() {
+            self.set_aside_recycled_segments().await;
+        }
+
         let session = self.session().await?;
         // Applied before the promotion, so that no commit skips synchronous replication.
         let state = State {
@@ -81,7 +80,8 @@ impl Replica {
             .await?;
 
         // Includes replay of the remaining WAL, and ends before the controller's deadline.
-        let deadline = Instant::now() + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
+        let started = Instant::now();
+        let deadline = started + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
         while flag(
             &session
                 .row("watch the promotion", "SELECT pg_is_in_recovery()")
@@ -91,7 +91,7 @@ impl Replica {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("promote"));
             }
-            sleep(PROMOTE_POLL).await;
+            sleep(poll_pause(started)).await;
         }
 
         let sql = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
@@ -124,12 +124,17 @@ impl Replica {
         self.update_state(move |state| state.sync_set = Some(expected))
             .await?;
 
+        // After a promotion, the set is in the fence and in the configuration, and needs only its confirmation.
         let mut fenced_set = self.fenced_set.lock().await;
-        *fenced_set = None;
-        session
-            .rows("allow the sync set", &allow_set_sql(set))
-            .await?;
-        self.apply_set(&session, &self.state()).await?;
+        let is_applied = fenced_set.take().as_ref() == Some(set)
+            && !self.state().open
+            && has_set(&session, Some(set)).await?;
+        if !is_applied {
+            session
+                .rows("allow the sync set", &allow_set_sql(set))
+                .await?;
+            self.apply_set(&session, &self.state()).await?;
+        }
 
         let generation = self.files.drift().generation;
         if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some())
@@ -166,22 +171,18 @@ impl Replica {
     /// Reloads the configuration and waits until this session has the sync set. By then the postmaster has it
     /// and has signalled all its children.
     async fn apply_set(&self, session: &Session, state: &State) -> Result<(), PostgresError> {
-        let expected = sync_names(state.sync_set.as_ref());
         self.files.write(&self.settings, state)?;
         session.row("reload the configuration", RELOAD).await?;
 
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            let sql = "SELECT current_setting('synchronous_standby_names')";
-            if field(&session.row("read the sync set", sql).await?, 0).as_ref() == Some(&expected) {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
+        let started = Instant::now();
+        while !has_set(session, state.sync_set.as_ref()).await? {
+            if started.elapsed() >= SETTLE_TIMEOUT {
                 return Err(PostgresError::Timeout("apply the sync set"));
             }
-
-            sleep(SETTING_POLL).await;
+            sleep(poll_pause(started)).await;
         }
+
+        Ok(())
     }
 
     /// Waits until every WAL sender has applied the sync set, as shown by its `sync_priority`. Each sender
@@ -240,7 +241,7 @@ impl Replica {
                 }
             }
 
-            sleep(POLL).await;
+            sleep(poll_pause(started)).await;
         }
     }
 
@@ -261,7 +262,8 @@ impl Replica {
             .await?;
         let end: Lsn = field(&row, 0)
             .ok_or_else(|| PostgresError::State("the server returned no flush LSN".to_owned()))?;
-        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let started = Instant::now();
+        let deadline = started + CONFIRM_TIMEOUT;
 
         loop {
             let standbys = standbys(session).await?;
@@ -280,7 +282,7 @@ impl Replica {
                 ));
             }
 
-            sleep(POLL).await;
+            sleep(poll_pause(started)).await;
         }
     }
 
@@ -291,24 +293,17 @@ impl Replica {
         self.update_state(|state| state.open = true).await?;
         self.reload(&session).await?;
 
-        let app = self.settings.application.as_str();
-        let password = self.settings.secret.password(&self.settings.unit, app);
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            // The agent lacks the application's certificate, but an authentication failure proves that the
-            // rule is active.
-            match Session::connect(&self.tls, self.settings.address, app, &password, app).await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) => {
-                    return Ok(());
-                }
-                Err(error)
-                    if error.sqlstate() == Some(&NO_HBA_ENTRY) && Instant::now() < deadline =>
-                {
-                    sleep(POLL).await;
-                }
-                Err(error) => return Err(error),
-            }
+        // The postmaster handles the signal before its next connection, but ignores a file with an invalid line.
+        let admits = format!(
+            "SELECT count(error) = 0 AND bool_or({} = ANY (user_name)) FROM pg_hba_file_rules",
+            literal(self.settings.application.as_str())
+        );
+        if flag(&session.row("verify pg_hba.conf", &admits).await?, 0) {
+            Ok(())
+        } else {
+            Err(PostgresError::State(
+                "pg_hba.conf does not admit the application".to_owned(),
+            ))
         }
     }
 
@@ -341,4 +336,11 @@ impl Replica {
         *slot = Some(session);
         Ok(())
     }
+}
+
+/// Whether the session's `synchronous_standby_names` is that of `set`.
+async fn has_set(session: &Session, set: Option<&SyncSet>) -> Result<bool, PostgresError> {
+    let sql = "SELECT current_setting('synchronous_standby_names')";
+    let row = session.row("read the sync set", sql).await?;
+    Ok(field::<String>(&row, 0) == Some(sync_names(set)))
 }

@@ -20,7 +20,7 @@ use crate::guard::client::Client;
 use crate::monitor::Monitor;
 use crate::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
 use crate::sql::{Endpoint, Session};
-use crate::state::{self, State, StateFile};
+use crate::state::{self, State, StateFile, Upstream};
 
 pub(crate) const RELOAD: &str = "SELECT pg_reload_conf()";
 
@@ -48,6 +48,8 @@ pub struct Replica {
     pub(crate) sealed: Mutex<SealCache>,
     /// Shared by observations and actions.
     pub(crate) session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    /// A session on the target of a planned move, until the replica follows an upstream or is detached.
+    pub(crate) next_upstream: Mutex<Option<(Upstream, Session)>>,
     /// For the write probe, which may block on I/O.
     pub(crate) probe: tokio::sync::Mutex<Option<Session>>,
     /// For the periodic configuration check.
@@ -82,6 +84,7 @@ impl Replica {
             unlogged_tables: Mutex::default(),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
+            next_upstream: Mutex::default(),
             probe: tokio::sync::Mutex::new(None),
             checker: tokio::sync::Mutex::new(None),
             fenced_set: tokio::sync::Mutex::new(None),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dujiang_api::{Lsn, Position};
 use dujiang_pki::Identity;
 use dujiang_pki::postgres::Tls;
+use dujiang_service::lock;
 use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -15,18 +16,15 @@ use tokio_postgres::error::SqlState;
 use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
 use crate::exchange;
-use crate::lifecycle::POLL;
+use crate::lifecycle::poll_pause;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
-use crate::sql::{Endpoint, Session, field, flag, literal};
+use crate::sql::{Endpoint, Session, field, literal};
 use crate::state::Upstream;
 use crate::wal::{self, History};
 
 /// Time for the WAL receiver to exit; exceeded only if it is frozen.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time to wait for the upstream's promotion before the caller reconsiders which upstream to follow.
-const PROMOTION_WAIT: Duration = Duration::from_secs(2);
 
 /// First minor releases with the fix that [`Replica::recovers_torn_record`] needs. Later major versions all
 /// have it.
@@ -112,7 +110,11 @@ impl Replica {
             ));
         };
 
-        let session = self.connect_upstream(upstream).await?;
+        let prepared = lock(&self.next_upstream).take();
+        let session = match prepared {
+            Some((target, session)) if target == *upstream && !session.is_closed() => session,
+            _ => self.connect_upstream(upstream).await?,
+        };
         let history = upstream_history(&session).await?;
         let local = self.without_torn_record(&history, local).await?;
         if self.divergence_point(&history, local)?.is_some() {
@@ -268,27 +270,15 @@ impl Replica {
     /// Ensures this replica's slot on the upstream. Returns false if the slot had been invalidated and was
     /// recreated.
     pub(crate) async fn ensure_slot(&self, upstream: &Session) -> Result<bool, PostgresError> {
-        let name = slot_name(&self.settings.member);
-        let query = format!(
-            "SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = {}",
-            literal(&name)
+        let name = literal(&slot_name(&self.settings.member));
+        let slot = format!("FROM pg_replication_slots WHERE slot_name = {name}");
+        let sql = format!(
+            "SELECT 'lost', pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
+             SELECT 'created', pg_create_physical_replication_slot({name}, true) WHERE NOT EXISTS (SELECT {slot})"
         );
-        let found = upstream.rows("find the slot", &query).await?;
-        let lost = found.first().is_some_and(|row| flag(row, 0));
-        if lost {
-            let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
-            upstream.rows("drop the lost slot", &drop).await?;
-        }
 
-        if lost || found.is_empty() {
-            let create = format!(
-                "SELECT pg_create_physical_replication_slot({}, true)",
-                literal(&name)
-            );
-            upstream.rows("create the slot", &create).await?;
-        }
-
-        Ok(!lost)
+        let rows = upstream.rows("create the slot", &sql).await?;
+        Ok(rows.iter().all(|row| row.get(0) != Some("lost")))
     }
 
     /// Durably stops streaming; afterwards the WAL cannot grow.
@@ -296,6 +286,7 @@ impl Replica {
     /// Stops PostgreSQL if it has a partial segment or the history of a timeline without WAL. The next start
     /// repairs both.
     pub async fn detach(&self) -> Result<(), PostgresError> {
+        *lock(&self.next_upstream) = None;
         self.stop_receivers().await?;
         let reason = if !self.partial_segments().await?.is_empty() {
             "the newest WAL segment is partial"
@@ -317,7 +308,8 @@ impl Replica {
         let session = self.session().await?;
         session.row("reload the configuration", RELOAD).await?;
 
-        let deadline = Instant::now() + DETACH_TIMEOUT;
+        let started = Instant::now();
+        let deadline = started + DETACH_TIMEOUT;
         let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         loop {
             let rows = session
@@ -335,7 +327,7 @@ impl Replica {
                 return Err(PostgresError::Timeout("stop the WAL receiver"));
             }
 
-            sleep(POLL).await;
+            sleep(poll_pause(started)).await;
         }
     }
 }
@@ -370,49 +362,22 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
 /// Reads the upstream's timeline history. Waits for its promotion, because standbys arrive early and the
 /// first commit needs one of them.
 async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> {
-    wait_for_promotion(upstream).await?;
-    let sql = "SELECT pg_walfile_name(pg_current_wal_flush_lsn())";
-    let name: Option<String> = field(&upstream.row("read the upstream's timeline", sql).await?, 0);
-    let unreadable = || PostgresError::State("the upstream's timeline cannot be read".to_owned());
-    let timeline = name
-        .and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok())
-        .ok_or_else(unreadable)?;
+    let sql = include_str!("timeline_history.sql");
+    let Some(row) = upstream
+        .rows("read the upstream's history", sql)
+        .await?
+        .pop()
+    else {
+        return Err(PostgresError::State(
+            "the upstream is not primary yet".to_owned(),
+        ));
+    };
 
-    if timeline == 1 {
-        return Ok(History {
-            timeline,
-            ancestors: Vec::new(),
-        });
-    }
-
-    let read = format!(
-        "SELECT convert_from(pg_read_binary_file('pg_wal/{timeline:08X}.history'), 'UTF8')"
-    );
-    let row = upstream.row("read the upstream's history", &read).await?;
-    let text: Option<String> = field(&row, 0);
-    text.and_then(|text| History::parse(timeline, &text))
-        .ok_or_else(unreadable)
+    let parse = || History::parse(u32::from_str_radix(row.get(0)?, 16).ok()?, row.get(1)?);
+    parse().ok_or_else(|| PostgresError::State("the upstream's timeline cannot be read".to_owned()))
 }
 
-/// Waits up to [`PROMOTION_WAIT`] for the server to leave recovery.
+/// Waits about two seconds for the server to leave recovery. The caller then reconsiders which upstream to follow.
 pub(crate) async fn wait_for_promotion(upstream: &Session) -> Result<(), PostgresError> {
-    let deadline = Instant::now() + PROMOTION_WAIT;
-    while flag(
-        &upstream
-            .row(
-                "read the upstream's recovery state",
-                "SELECT pg_is_in_recovery()",
-            )
-            .await?,
-        0,
-    ) {
-        if Instant::now() >= deadline {
-            return Err(PostgresError::State(
-                "the upstream is not primary yet".to_owned(),
-            ));
-        }
-        sleep(POLL).await;
-    }
-
-    Ok(())
+    upstream_history(upstream).await.map(drop)
 }

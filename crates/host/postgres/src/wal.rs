@@ -155,6 +155,25 @@ pub fn abandoned_histories(
     Ok(abandoned)
 }
 
+/// The files that follow the last written segment and hold no WAL, except the first, which recovery may have open.
+pub(crate) fn recycled_segments(pg_wal: &Path) -> io::Result<Vec<String>> {
+    let mut segments: Vec<(Lsn, String)> = names(pg_wal)?
+        .into_iter()
+        .filter_map(|name| Some((segment_start(&name)?.flushed, name)))
+        .collect();
+    segments.sort_unstable();
+
+    let mut recycled = Vec::new();
+    while let Some((start, name)) = segments.pop()
+        && !is_written(&pg_wal.join(&name), start)?
+    {
+        recycled.push(name);
+    }
+
+    recycled.pop();
+    Ok(recycled)
+}
+
 /// True if the page containing `byte` has its own address in its header, and so is not recycled content. Zero
 /// pages after a WAL switch are skipped backwards.
 fn is_written(file: &Path, byte: Lsn) -> io::Result<bool> {
@@ -377,6 +396,21 @@ mod tests {
             timeline,
             flushed: Lsn(flushed),
         }
+    }
+
+    #[test]
+    fn recycled_segments_follow_all_wal() {
+        let dir = tempfile::tempdir().unwrap();
+        // Each file with the segment whose WAL it holds. 0 is a file of zeros.
+        for (number, content) in [(4, 4), (5, 0), (6, 6), (7, 1), (8, 2), (9, 0)] {
+            let header = [[0; 8], u64::to_le_bytes(content * SEGMENT_BYTES)].concat();
+            fs::write(dir.path().join(file_name(2, number)), header).unwrap();
+        }
+
+        assert_eq!(
+            recycled_segments(dir.path()).unwrap(),
+            [file_name(2, 9), file_name(2, 8)]
+        );
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub const EJECTION_TIME: Duration = Duration::from_millis(500);
 /// Interval of reports to the control plane. Changes are reported immediately.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between reports, which coalesces bursts of changes.
-pub const REPORT_GAP: Duration = Duration::from_millis(5);
+pub const REPORT_GAP: Duration = Duration::from_millis(2);
 /// Timeout of a report.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 

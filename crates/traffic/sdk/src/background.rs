@@ -17,7 +17,8 @@ use crate::session::{BoundStatement, Session};
 use crate::units::Unit;
 use crate::{housekeeping, relay};
 
-const UNITS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A planned move waits until the instance has noticed it. A check costs one `stat`.
+const UNITS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of checks whether the local replica has become the primary. A failed request triggers one sooner.
 const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the rate of attempts under spurious wake-ups.
@@ -85,6 +86,14 @@ async fn serve_unit<A: Application>(
     http: reqwest::Client,
     unit: Arc<Unit>,
 ) {
+    match (unit.is_incoming(), unit.is_at_home()) {
+        (true, false) => Box::pin(unit.pool.warm_up()).await,
+        // The held requests get the warm sessions first. The end of the move restarts this task.
+        (true, true) => tokio::time::sleep(PRIMARY_POLL_INTERVAL).await,
+        (false, false) => unit.pool.close_idle(),
+        (false, true) => {}
+    }
+
     loop {
         // A standby rejects and logs application connections, so do not poll it. When the unit moves here,
         // the units file restarts this task, or the first request wakes it.

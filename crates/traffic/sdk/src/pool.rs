@@ -11,13 +11,14 @@ use deadpool::Runtime;
 use deadpool::managed::{
     self, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts,
 };
-use dujiang_api::units_file::LocalUnit;
+use dujiang_api::units_file::{LocalUnit, WARMED_UP};
 use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_api::{Code, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::lock;
 use dujiang_service::sandbox::broker;
+use futures_util::future::try_join_all;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -38,6 +39,9 @@ const SESSIONS_INITIAL: usize = 4;
 const GROW_INTERVAL: Duration = Duration::from_millis(50);
 /// A request that waits this long raises the limit, because all sessions may be stuck in a commit.
 const GROW_AFTER: Duration = Duration::from_millis(200);
+/// The units file can announce a move shortly before the standby admits the application.
+const WARM_UP_ATTEMPTS: u32 = 5;
+const WARM_UP_RETRY: Duration = Duration::from_millis(100);
 /// Timeout for acquiring a session.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// TCP connect timeout within a data center.
@@ -312,6 +316,34 @@ impl Pool {
                 None,
             )),
         }
+    }
+
+    /// Opens the initial sessions on the target of a planned move. After a failure, the first requests open them.
+    pub(crate) async fn warm_up(&self) {
+        for _ in 0..WARM_UP_ATTEMPTS {
+            match self.try_warm_up().await {
+                Ok(()) => return,
+                Err(failure) => tracing::debug!(%failure, "cannot warm up the sessions"),
+            }
+            tokio::time::sleep(WARM_UP_RETRY).await;
+        }
+    }
+
+    async fn try_warm_up(&self) -> Result<(), Failure> {
+        self.limiter.reset();
+        let mut sessions = Vec::new();
+        for _ in 0..SESSIONS_INITIAL {
+            sessions.push(self.get().await?);
+        }
+
+        let warming: Vec<_> = sessions.iter().map(|session| session.warm_up()).collect();
+        try_join_all(warming).await?;
+        Ok(sessions[0].batch(WARMED_UP).await?)
+    }
+
+    /// Drops idle sessions, such as those of an aborted move.
+    pub(crate) fn close_idle(&self) {
+        drop(self.sessions.retain(|_, _| false));
     }
 
     /// Drops idle sessions and hands out no more.

@@ -1,6 +1,6 @@
 //! A database session with a prepared statement cache and a count of server warnings.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -24,6 +24,9 @@ const PREPARE_FENCE: &str = "PREPARE dujiang_enter (bigint, int4multirange) AS S
 const VERIFIED_COMMIT: &str = "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit";
 /// The statements of [`VERIFIED_COMMIT`] up to and including `COMMIT`.
 const STATEMENTS_TO_COMMIT: usize = 2;
+
+/// The statements that this process has pipelined on any unit, which are those of its frequent requests.
+static PIPELINED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 
 /// One statement with its parameters.
 pub struct BoundStatement<'a> {
@@ -136,8 +139,21 @@ impl Session {
         &self,
         calls: &[BoundStatement<'_>],
     ) -> Result<Vec<Statement>, Error> {
+        lock(&PIPELINED).extend(calls.iter().map(|call| call.sql));
+
         let prepared = join_all(calls.iter().map(|call| self.prepare(call.sql))).await;
         prepared.into_iter().collect()
+    }
+
+    /// Prepares and plans statements before their first use. It changes no data, and works on a standby.
+    pub(crate) async fn warm_up(&self) -> Result<(), Error> {
+        let statements = lock(&PIPELINED).clone();
+        for sql in statements {
+            // This unit may lack a migration that another has.
+            let _ = self.prepare(sql).await;
+        }
+
+        self.batch(include_str!("warm_up.sql")).await
     }
 
     /// Executes the statements in order, pipelined.

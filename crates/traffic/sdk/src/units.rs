@@ -72,6 +72,11 @@ impl Unit {
         self.entry.home
     }
 
+    /// Whether the unit is being moved to this data center.
+    pub(crate) fn is_incoming(&self) -> bool {
+        self.entry.incoming
+    }
+
     /// Whether so many messages wait for the owner of a slot that new ones should be refused. Only the instance that runs the
     /// unit's relay knows.
     pub fn is_congested(&self, destination: Slot) -> bool {

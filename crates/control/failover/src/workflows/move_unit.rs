@@ -1,18 +1,28 @@
 //! The `move` workflow: a planned switchover of a unit's primary to another data center.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
+use dujiang_api::{HostId, OperationId, UnitId};
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_cluster::Cluster;
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::command::Command;
+use dujiang_hosts::{tasks, work_report};
 use dujiang_unit::controller::{Decision, decide, move_rejection};
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{APPROVAL_TTL, CUTOVER, CutoverStep, START, check_exclusive, rejected};
+
+/// Half the timeout of the first step, so that a host with a stalled disk cannot prevent the move.
+const PREPARATION_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct MoveWorkflow;
 
@@ -59,7 +69,7 @@ impl Workflow for MoveWorkflow {
         step: CutoverStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        if step == CutoverStep::Cutover {
+        if step == CutoverStep::Cutover || !Box::pin(prepare(&ctx.app, params, operation)).await? {
             return Ok(Progress::Waiting);
         }
 
@@ -96,6 +106,56 @@ impl Workflow for MoveWorkflow {
 
         Ok(Progress::Done)
     }
+}
+
+/// Has the replicas prepare the move while the unit still serves (ADR 0105). Returns false while they are at work.
+///
+/// That only shortens the hold, so the move goes on if a task fails or its host is unreachable.
+async fn prepare(cluster: &Cluster, params: &Move, operation: &Operation) -> ApiResult<bool> {
+    let cache = cluster.cache();
+    let Some(unit) = cache.units.get(&params.unit) else {
+        return Ok(true);
+    };
+    let status = &unit.status;
+    let Some(home) = status.host_in(&status.home) else {
+        return Ok(true);
+    };
+
+    let step = operation.status.step.as_ref();
+    let is_overdue = step.is_some_and(|step| cluster.now() >= step.since + PREPARATION_MAX);
+    if is_overdue || status.phase != Phase::Serving || work_report(cluster, home).is_none() {
+        return Ok(true);
+    }
+
+    let work = |command| Work::Database {
+        unit: params.unit.clone(),
+        command,
+    };
+    let preparation = work(Command::PrepareMove {
+        to: params.to.clone(),
+        operation: OperationId::new(operation.name()).map_err(ApiError::internal)?,
+    });
+    let hosts: BTreeSet<HostId> = status
+        .placement
+        .values()
+        .map(|placement| placement.host.clone())
+        .collect();
+    let Some(id) = tasks::assign(cluster, operation, "prepare", hosts.clone(), preparation).await?
+    else {
+        return Ok(false);
+    };
+    if hosts
+        .iter()
+        .any(|host| matches!(tasks::state(cluster, host, &id), TaskState::Running(_)))
+    {
+        return Ok(false);
+    }
+
+    // The preparation has included a long checkpoint. This one writes what has changed since.
+    let checkpoint = work(Command::Checkpoint);
+    let outcome =
+        tasks::poll_part(cluster, operation, "home", "checkpoint", home, checkpoint).await?;
+    Ok(!matches!(outcome, TaskState::Running(_)))
 }
 
 /// True for a running drill that moves `unit`. Its approval covers all its moves.

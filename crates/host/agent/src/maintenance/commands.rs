@@ -155,6 +155,8 @@ impl Maintenance {
                 exchange::check_support(&self.replica.settings().dir)?;
                 json!(self.replica.checkpoint().await?)
             }
+            Command::PrepareMove { to, .. } => json!(Box::pin(self.prepare_move(to)).await?),
+            Command::Checkpoint => json!(self.replica.checkpoint().await?),
             Command::CheckReplicable => json!(self.replica.check_replicable().await?),
             Command::CheckImport { source, replace } => {
                 json!(Box::pin(self.replica.check_import(&source, replace)).await?)

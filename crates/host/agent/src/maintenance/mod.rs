@@ -3,6 +3,7 @@
 mod commands;
 mod import;
 mod jobs;
+mod move_preparation;
 mod options;
 mod state;
 mod tasks;

@@ -23,6 +23,8 @@ const INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
 const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while PostgreSQL does not respond.
 const INSPECTION_RETRY: Duration = Duration::from_secs(1);
+/// Lets the requests that were held for a promotion go before the next inspection.
+const INSPECTION_DELAY: Duration = Duration::from_millis(200);
 /// How often complete segments are archived. The first round waits as long, so that it does not compete with a cutover.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
 const ARCHIVE_RETRY: Duration = Duration::from_secs(10);
@@ -111,6 +113,7 @@ impl Maintenance {
             }
 
             // An inspection during a cutover would only prolong it.
+            let epoch = unit.as_ref().map(|unit| unit.status.epoch);
             let revision = unit.map(|unit| unit.metadata.revision);
             let is_changed = |resources: &ResourceCache| {
                 self.unit(resources).is_some_and(|unit| {
@@ -123,6 +126,10 @@ impl Maintenance {
                 Ok(Err(_))
             ) {
                 return;
+            }
+
+            if epoch.is_some_and(|epoch| epoch < self.replica.state().epoch_seen) {
+                sleep(INSPECTION_DELAY).await;
             }
         }
     }

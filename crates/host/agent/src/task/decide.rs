@@ -160,9 +160,19 @@ impl ReplicaTask {
             *set = member_names::to_hosts(set, &unit.status);
         }
 
+        let is_incoming = self
+            .context
+            .resources
+            .borrow()
+            .is_incoming(&self.handle.unit, &self.handle.dc);
         let planned_move = unit
             .filter(|unit| {
-                matches!(unit.status.phase, Phase::Sealing { .. }) && self.exit().is_none()
+                let is_planned = match unit.status.phase {
+                    Phase::Sealing { .. } => true,
+                    Phase::Promoting { .. } => is_incoming,
+                    _ => false,
+                };
+                is_planned && self.exit().is_none()
             })
             .and_then(|unit| unit.status.operation.clone());
         let task = tokio::spawn(actions::execute(
@@ -211,6 +221,7 @@ impl ReplicaTask {
         }
 
         self.revision = revision;
+        self.defer_checks();
         self.transition_until = Instant::now() + TRANSITION_WINDOW;
         self.observe_at = Instant::now();
 
@@ -273,6 +284,7 @@ impl ReplicaTask {
                 if matches!(running.action, Action::Promote { .. }) {
                     // The promotion wrote the fence, which counts as a successful write probe.
                     self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
+                    self.probe_at = Instant::now() + self.renew_interval();
                 }
 
                 match (running.action, outcome) {

@@ -15,6 +15,10 @@ use crate::actions;
 
 /// Observation interval during a transition.
 const FAST_POLL: Duration = Duration::from_millis(25);
+/// Observation interval of a move's target while the controller waits for its replay position.
+const SEAL_POLL: Duration = Duration::from_millis(8);
+/// How long a move postpones statistics and configuration checks, which would compete with it for the CPU.
+const MOVE_DEFERRAL: Duration = Duration::from_secs(1);
 /// A standby that has not streamed for this long is compared with its upstream again.
 const RECHECK_UPSTREAM_AFTER: Duration = Duration::from_secs(1);
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -106,12 +110,36 @@ impl ReplicaTask {
         }
 
         self.expedite_checks(responds, now);
-        self.observe_at = now
-            + if self.is_settled() || now > self.transition_until {
-                self.renew_interval()
-            } else {
-                FAST_POLL
-            };
+        self.observe_at = now + self.observation_interval(now);
+    }
+
+    fn observation_interval(&self, now: Instant) -> Duration {
+        if self.is_settled() || now > self.transition_until {
+            return self.renew_interval();
+        }
+
+        let unit = self.unit();
+        match unit.as_ref().map(|unit| &unit.status.phase) {
+            _ if self.stale || self.local.process == Process::Starting => FAST_POLL,
+            Some(Phase::Sealing { to }) if *to == self.handle.dc => SEAL_POLL,
+            // What these replicas wait for is an event: the next record, or the end of the seal.
+            Some(Phase::Holding { .. } | Phase::Sealing { .. }) => self.renew_interval(),
+            _ => FAST_POLL,
+        }
+    }
+
+    /// Postpones the routine checks when a move begins. An election needs them at once.
+    pub(super) fn defer_checks(&mut self) {
+        let Some(unit) = self.unit() else { return };
+        let at = match unit.status.phase {
+            Phase::Holding { .. } | Phase::Sealing { .. } => Instant::now() + MOVE_DEFERRAL,
+            Phase::Electing => Instant::now(),
+            _ => return,
+        };
+
+        self.expedite_at = at;
+        self.stats_at = at;
+        self.enforce_at = at;
     }
 
     /// Brings the routine checks forward, at most once per renewal interval, if an observation gives a reason.
@@ -334,7 +362,11 @@ impl ReplicaTask {
             tokio::spawn(save_flushed(self.replica.clone()));
 
             let replica = self.replica.clone();
+            let is_settled = self.is_settled();
             tokio::task::spawn_blocking(move || {
+                if is_settled && let Err(error) = replica.discard_recycled_segments() {
+                    tracing::warn!(%error, "cannot delete the recycled WAL segments");
+                }
                 if let Err(error) = replica.rotate_log() {
                     tracing::warn!(%error, "the log cannot be rotated");
                 }

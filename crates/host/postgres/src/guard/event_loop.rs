@@ -10,7 +10,7 @@ use std::process::{Command as Process, Stdio};
 use std::time::Duration;
 
 use dujiang_service::clock::boottime_ms;
-use dujiang_service::{files, proc};
+use dujiang_service::proc;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::set_child_subreaper;
@@ -25,7 +25,7 @@ use nix::unistd::{Pid, Uid};
 
 use super::protocol::{
     Command, Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, LINE_BYTES_MAX, Lease, ShutdownMode,
-    Spec, Status, address, system,
+    Spec, Status, address, system, write_record,
 };
 
 /// Concurrent connections; an agent uses one for each command in flight.
@@ -88,7 +88,7 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
     };
     guard.serve(&listener, &signals, &timer)?;
     let exit = guard.exit(&spec.token);
-    files::write_json(&spec.exit, &exit).map_err(system("write the exit record"))?;
+    write_record(&spec.exit, &exit).map_err(system("write the exit record"))?;
     Ok(exit)
 }
 

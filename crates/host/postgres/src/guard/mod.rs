@@ -18,6 +18,7 @@ mod protocol;
 
 pub use child::exec;
 pub use event_loop::run;
+pub(crate) use protocol::write_record;
 pub use protocol::{
     Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status, UserIds,
     address,

@@ -5,6 +5,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use dujiang_service::files;
 use serde::{Deserialize, Serialize};
 
 /// Time from `SIGQUIT` to `SIGKILL`. An immediate shutdown takes milliseconds unless PostgreSQL is frozen or
@@ -171,4 +172,13 @@ pub(super) fn system<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce
         operation,
         source: source.into(),
     }
+}
+
+/// Writes a [`Spec`] or an [`Exit`] without waiting for the disk. Neither matters after a power failure.
+pub(crate) fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
+    files::write_atomically(
+        path,
+        &serde_json::to_vec_pretty(record)?,
+        files::MODE_PUBLIC,
+    )
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dujiang_api::units_file::WARMED_UP;
 use dujiang_api::{Epoch, Position};
 use dujiang_postgres::Replica;
 use dujiang_unit::agent::{Data, Process};
@@ -134,6 +135,38 @@ async fn commit_waits_for_sync_set() {
     );
 }
 
+/// Opens a session on a standby as an instance does before a move.
+async fn warm_session(standby: &Node) -> tokio_postgres::Client {
+    let mut opened = None;
+    for _ in 0..10 {
+        let open = async {
+            for _ in 0..50 {
+                if let Ok(client) = standby.connect().await {
+                    client.batch_execute(WARMED_UP).await.unwrap();
+                    return Some(client);
+                }
+            }
+            None
+        };
+
+        // On a busy machine, the attempts can miss the time in which the standby admits them.
+        opened = tokio::join!(standby.replica.prepare_for_promotion(1), open).1;
+        if opened.is_some() {
+            break;
+        }
+    }
+
+    assert!(standby.connect().await.is_err(), "the preparation is over");
+    let client = opened.unwrap();
+    assert!(
+        client
+            .batch_execute("SELECT dujiang.enter(1)")
+            .await
+            .is_err()
+    );
+    client
+}
+
 #[tokio::test]
 async fn switchover_loses_nothing() {
     let dir = temp_dir();
@@ -147,6 +180,13 @@ async fn switchover_loses_nothing() {
         .await
         .unwrap();
     a.replica.checkpoint().await.unwrap();
+
+    // An election would end the first session. The move keeps the second.
+    let ended = warm_session(&b).await;
+    b.replica.end_warm_sessions().await.unwrap();
+    assert!(ended.batch_execute("SELECT 1").await.is_err());
+    let warm = warm_session(&b).await;
+    a.replica.prepare_to_follow(&b.upstream()).await.unwrap();
 
     a.replica.stop_gracefully(TIMEOUT).await.unwrap();
     assert!(
@@ -169,6 +209,8 @@ async fn switchover_loses_nothing() {
 
     b.replica.detach().await.unwrap();
     b.promote(2, &set(1, &["a"])).await;
+    assert!(b.connect().await.is_err(), "the sync set is not confirmed");
+    assert!(warm.batch_execute("SELECT dujiang.enter(1)").await.is_err());
     // The old primary follows without a rewind.
     a.replica.start().await.unwrap();
     assert!(a.replica.state().primary_epoch == Some(Epoch(1)));
@@ -184,6 +226,9 @@ async fn switchover_loses_nothing() {
     assert_eq!(count, 1000);
     client
         .batch_execute("INSERT INTO t VALUES (0)")
+        .await
+        .unwrap();
+    warm.batch_execute("SELECT dujiang.enter(2); UPDATE t SET n = n WHERE n = 0")
         .await
         .unwrap();
     assert_eq!(b.position().await.timeline, 3);

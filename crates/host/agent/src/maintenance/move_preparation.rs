@@ -1,0 +1,55 @@
+//! A replica's part in the preparation of a planned move.
+
+use dujiang_api::host::serving_addresses;
+use dujiang_api::{DcId, HostId};
+use dujiang_postgres::{PostgresError, Upstream};
+
+use super::state::Maintenance;
+
+impl Maintenance {
+    /// The move ignores a failure, so that is also logged.
+    pub(super) async fn prepare_move(&self, to: DcId) -> Result<(), PostgresError> {
+        let result = if to == self.replica.settings().dc {
+            let instances = self.warming_instances().unwrap_or(0);
+            self.replica.prepare_for_promotion(instances).await
+        } else {
+            self.prepare_to_follow(to).await
+        };
+
+        result.inspect_err(|error| {
+            tracing::warn!(unit = %self.name(), error = error.chain(), "cannot prepare the move");
+        })
+    }
+
+    async fn prepare_to_follow(&self, dc: DcId) -> Result<(), PostgresError> {
+        if self.replica.state().open {
+            self.replica.checkpoint().await?;
+        }
+
+        let address = self
+            .resources
+            .borrow()
+            .replica(self.name(), &dc)
+            .map(|(_, address)| address);
+        let address = address
+            .ok_or_else(|| PostgresError::State(format!("the replica in {dc} has no host")))?;
+        self.replica
+            .prepare_to_follow(&Upstream { dc, address })
+            .await
+    }
+
+    /// The number of local instances that open their sessions before a move, if any do.
+    fn warming_instances(&self) -> Option<usize> {
+        let resources = self.resources.borrow();
+        let unit = self.unit(&resources)?;
+        let application = resources.applications.get(&unit.spec.application)?;
+        let host = resources
+            .hosts
+            .get(&HostId::from(&self.replica.settings().member))?;
+
+        // A sidecar's sessions belong to its clients, and a Pod gets the units file too late.
+        let has_pool = application.spec.sdk && application.spec.image.is_none();
+        let is_in_use = !unit.spec.slots.is_empty() && unit.status.closed.is_none();
+        (has_pool && is_in_use).then(|| serving_addresses(application, host).len())
+    }
+}
