@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_api::{Lsn, Position};
@@ -28,8 +28,13 @@ use crate::wal::{self, History, SEGMENT_BYTES};
 
 /// No host's slot has this name, because host names start with a letter.
 const SLOT: &str = "_archive";
-/// The slot advances at least this often while a backlog is archived.
-const SEGMENTS_PER_ADVANCE: u64 = 64;
+/// The segments of one batch, after which the slot advances.
+const BATCH_MAX: u64 = 64;
+/// Fewer segments are cheaper to push one by one.
+const BATCH_MIN: usize = 3;
+/// Without a flush, complete segments wait until there are this many, or for [`BATCH_DELAY_MAX`].
+const BATCH_TARGET: u64 = 16;
+const BATCH_DELAY_MAX: Duration = Duration::from_secs(10);
 /// pgBackRest records times in whole seconds.
 const ROUNDING_MAX: Duration = Duration::from_secs(1);
 
@@ -56,6 +61,8 @@ struct Cursor {
     history: History,
     /// The stanzas that get the WAL, oldest first. There are several from a rotation until the next full backup.
     destinations: Vec<Destination>,
+    /// When complete segments are archived, however few they are.
+    push_at: Instant,
 }
 
 #[derive(Debug)]
@@ -125,7 +132,8 @@ impl Archiver {
         }
     }
 
-    /// Archives all complete segments. With `flush`, it first completes the current one, which makes the present restorable.
+    /// Archives the complete segments once a batch is due. With `flush`, it completes the current one and archives all, which
+    /// makes the present restorable.
     /// Returns the name of the stanza for new backups.
     pub async fn archive(&self, flush: bool) -> Result<String, PostgresError> {
         let mut slot = self.cursor.lock().await;
@@ -145,7 +153,7 @@ impl Archiver {
             } else {
                 None
             };
-            self.push_segments(&mut cursor).await?;
+            self.push_segments(&mut cursor, flush).await?;
 
             if flush {
                 Box::pin(self.read_progress(&cursor, until)).await?;
@@ -382,6 +390,7 @@ impl Archiver {
             secret_version,
             history,
             destinations,
+            push_at: Instant::now(),
         })
     }
 
@@ -422,7 +431,7 @@ impl Archiver {
         })
     }
 
-    async fn push_segments(&self, cursor: &mut Cursor) -> Result<(), PostgresError> {
+    async fn push_segments(&self, cursor: &mut Cursor, flush: bool) -> Result<(), PostgresError> {
         let row = cursor
             .session
             .prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
@@ -438,25 +447,27 @@ impl Archiver {
         };
 
         let mut next = oldest(cursor);
+        if !flush && current < next + BATCH_TARGET && Instant::now() < cursor.push_at {
+            return Ok(());
+        }
+        cursor.push_at = Instant::now() + BATCH_DELAY_MAX;
+
         while next < current {
             for destination in &mut cursor.destinations {
                 if destination.next == next {
-                    self.push_segment(destination, &cursor.history, current)
-                        .await?;
+                    Box::pin(self.push_next(destination, &cursor.history, current)).await?;
                 }
             }
 
             next = oldest(cursor);
-            if next == current || next.is_multiple_of(SEGMENTS_PER_ADVANCE) {
-                advance_slot(&cursor.session, next).await?;
-            }
+            advance_slot(&cursor.session, next).await?;
         }
 
         Ok(())
     }
 
-    /// Archives a destination's next segment. If that is gone, archiving resumes at the segment `current`.
-    async fn push_segment(
+    /// Archives a destination's next segments, at least one. If that is gone, archiving resumes at the segment `current`.
+    async fn push_next(
         &self,
         destination: &mut Destination,
         history: &History,
@@ -479,6 +490,22 @@ impl Archiver {
                 .run(stanza, &["archive-push", &history])
                 .await?;
             destination.announced = timeline;
+        }
+
+        let batch: Vec<String> = (destination.next..current.min(destination.next + BATCH_MAX))
+            .take_while(|number| history.timeline_of_segment(*number) == timeline)
+            .map(|number| wal::file_name(timeline, number))
+            .collect();
+        if batch.len() >= BATCH_MIN {
+            // A batch needs local disk space, which archiving may first have to free.
+            let pushed = self
+                .repository
+                .push_batch(&destination.stanza, &batch)
+                .await;
+            if let Ok(count @ 1..) = pushed {
+                destination.next += count;
+                return Ok(());
+            }
         }
 
         self.repository

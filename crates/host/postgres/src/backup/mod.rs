@@ -5,6 +5,7 @@
 
 mod adoption;
 mod archiver;
+mod batch;
 mod copies;
 mod info;
 mod pgbackrest;

@@ -343,8 +343,8 @@ impl Repository {
         self.replica.settings.installation.run(invocation).await
     }
 
-    /// For lock files.
-    fn work_dir(&self) -> PathBuf {
+    /// For lock files and batches.
+    pub(super) fn work_dir(&self) -> PathBuf {
         self.replica.settings.dir.join("pgbackrest")
     }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod agent_crash;
+mod archiving;
 mod authentication;
 mod compatibility;
 mod damage;

@@ -1,0 +1,96 @@
+//! Archives many WAL segments with one run of pgBackRest, whose start costs more than compressing a segment (ADR 0106).
+//!
+//! Its asynchronous archiver pushes the files that `archive_status` marks as ready. PostgreSQL marks none, so it gets a
+//! directory of links instead, and runs in the foreground.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_service::files;
+use dujiang_service::process::Priority;
+
+use super::pgbackrest::{Repository, display};
+use crate::error::{PostgresError, file_error};
+use crate::replica::Replica;
+
+/// The segments that were pushed by then still count.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Archiving resumes after the newest segment in the repository, so none may be skipped. pgBackRest would go on to the next
+/// after a failure; with one worker that retries for days, it stays at the failed one until it is killed.
+const IN_ORDER: [&str; 3] = [
+    "--process-max=1",
+    "--job-retry=360",
+    "--job-retry-interval=900s",
+];
+
+impl Repository {
+    /// Pushes consecutive segments of one timeline in order, and returns how many are archived. To learn why one is not,
+    /// push it alone.
+    pub(super) async fn push_batch(
+        &self,
+        stanza: &str,
+        names: &[String],
+    ) -> Result<u64, PostgresError> {
+        let mut env = self.environment(Some(stanza))?;
+        let dir = self.work_dir().join("batch");
+        let path = display(&dir);
+        env.insert("PGBACKREST_PG1_PATH", path.clone());
+        env.insert("PGBACKREST_SPOOL_PATH", path.clone());
+
+        let staging = self.replica.run_blocking({
+            let replica = self.replica.clone();
+            let dir = dir.clone();
+            let names = names.to_vec();
+            move |_| stage(&replica, &dir, &names)
+        });
+        staging.await?;
+
+        let mut args = vec![
+            "archive-push:async",
+            "--archive-async",
+            "--compress-level=1",
+        ];
+        args.extend(IN_ORDER);
+        args.push(&path);
+        if let Err(error) = self
+            .run_with(env, &args, BATCH_TIMEOUT, Priority::Serving)
+            .await
+        {
+            tracing::debug!(
+                stanza,
+                error = error.chain(),
+                "a batch of WAL segments is incomplete"
+            );
+        }
+
+        let outcomes = dir.join("archive").join(stanza).join("out");
+        let archived = names
+            .iter()
+            .take_while(|name| outcomes.join(format!("{name}.ok")).exists());
+        Ok(archived.count() as u64)
+    }
+}
+
+/// Replaces `dir`, which also holds the outcomes of the last batch. Blocks on the disk.
+fn stage(replica: &Replica, dir: &Path, names: &[String]) -> Result<(), PostgresError> {
+    let installation = &replica.settings.installation;
+    let status = dir.join("archive_status");
+    files::remove_dir(dir).map_err(file_error("remove", dir))?;
+    installation.create_dir(dir)?;
+    installation.create_dir(&status)?;
+
+    // pgBackRest compares the control file with the repository.
+    symlink(replica.pgdata().join("global"), dir.join("global"))
+        .map_err(file_error("write into", dir))?;
+
+    for name in names {
+        let segment = replica.pg_wal().join(name);
+        symlink(&segment, dir.join(name))
+            .and_then(|()| std::fs::File::create_new(status.join(format!("{name}.ready"))))
+            .map_err(file_error("write into", dir))?;
+    }
+
+    Ok(())
+}
