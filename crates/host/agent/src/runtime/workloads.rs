@@ -241,11 +241,17 @@ impl HostView<'_> {
         if spec.sdk {
             self.units.issuers.get(name.as_str())?;
             keys.message_key = held.keys.message_key();
+
+            let mut own = self.units.clone();
+            own.units.retain(|entry| entry.application == name.as_str());
+            own.remote_units
+                .retain(|entry| entry.application == name.as_str());
+            own.issuers.retain(|owner, _| owner == name.as_str());
             return Some(
                 [
                     (IDENTITY_FILE, held.identity),
                     (KEYRING_FILE, json_file(keys)),
-                    (UNITS_FILE, json_file(self.units)),
+                    (UNITS_FILE, json_file(own)),
                 ]
                 .into(),
             );
