@@ -11,13 +11,15 @@ use dujiang_client::{Client, Method};
 use dujiang_pki::{Bundle, KeyName, Role, SigningRequest, SpiffeId};
 use dujiang_service::metrics::MetricFamily;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::cache::ResourceCache;
+use crate::cache::{ResourceCache, wait_for_change};
 use crate::options::{IdentityDir, Options};
 
 /// Short, because processes cannot start before their first certificate.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often certificates are checked while the assignment does not change. They are valid for at least a minute.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Signing takes milliseconds; after this timeout the next server is tried.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,18 +75,7 @@ impl CertificateManager {
         // The number of removed hosts when the databases last received the revocation list.
         let mut revoked_hosts = None;
         loop {
-            // A new host's processes wait for their certificates, so the first assignment is not slept through.
-            let is_synced = resources.borrow_and_update().synced;
-            if is_synced
-                || matches!(
-                    timeout(CHECK_INTERVAL, resources.changed()).await,
-                    Ok(Err(_))
-                )
-            {
-                sleep(CHECK_INTERVAL).await;
-            }
-
-            let current = resources.borrow().clone();
+            let current = resources.borrow_and_update().clone();
             let required = self.required(&current);
             let needs_list =
                 current.synced && revoked_hosts != Some(current.platform.revoked_hosts);
@@ -98,6 +89,11 @@ impl CertificateManager {
                 .take(CertificatesRequest::LEN_MAX)
                 .collect();
             if due.is_empty() {
+                // A new host's processes wait for their certificates, so the first assignment is not slept through.
+                if current.synced {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                wait_for_change(&mut resources, CHECK_INTERVAL).await;
                 continue;
             }
 
@@ -119,6 +115,7 @@ impl CertificateManager {
                 }
                 Err(_) => {}
             }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

@@ -17,16 +17,16 @@ use dujiang_service::clock::boottime_ms;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::cache::ResourceCache;
-use crate::certificates::{RESPONSE_TIMEOUT, RenewalError};
+use crate::cache::{ResourceCache, wait_for_change};
+use crate::certificates::{CHECK_INTERVAL, RESPONSE_TIMEOUT, RenewalError};
 use crate::shared::Shared;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the agent checks whether it has missed a rotation.
 const LOCKOUT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the agent's certificate, and the public copy of the CA, current forever.
-pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) {
+pub(crate) async fn run(shared: Arc<Shared>, mut resources: watch::Receiver<ResourceCache>) {
     match HostKey::open(&shared.options.data).and_then(|key| key.public()) {
         Ok(public) => shared.loaded_keys.set_host_key(public),
         Err(error) => tracing::error!(error = chain(&error), "cannot load the host key"),
@@ -35,7 +35,7 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
     let mut last_error = String::new();
     let mut checked_at = Instant::now();
     loop {
-        let current = resources.borrow().clone();
+        let current = resources.borrow_and_update().clone();
         let mut is_due = shared
             .certificates
             .is_due(shared.options.identity.name(), &current);
@@ -61,7 +61,11 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
             }
         }
 
-        sleep(CHECK_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
+        if !is_due {
+            let until_lockout_check = LOCKOUT_INTERVAL.saturating_sub(checked_at.elapsed());
+            wait_for_change(&mut resources, CHECK_INTERVAL.min(until_lockout_check)).await;
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use dujiang_api::DcId;
 use dujiang_api::error::chain;
@@ -20,6 +20,8 @@ use crate::store::Logs;
 
 /// Keeps the ingestion delay under two seconds, including the writers' buffering.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval while no file changes.
+const IDLE_INTERVAL: Duration = Duration::from_millis(750);
 /// Delay after a failure such as a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Bytes read per file and poll, so that one busy file cannot starve the others.
@@ -40,14 +42,30 @@ struct Position {
 impl Logs {
     /// Ingests the `*.log` files in a directory until cancelled.
     pub async fn follow(&self, dc: DcId, dir: PathBuf) {
+        // The files as they were before the last poll that read everything.
+        let mut ingested = Vec::new();
         loop {
             let logs = self.clone();
             let dc = dc.clone();
             let dir = dir.clone();
-            let read = tokio::task::spawn_blocking(move || logs.poll_files(&dc, &dir)).await;
-            let delay = match read {
-                Ok(Ok(true)) => continue,
-                Ok(Ok(false)) => POLL_INTERVAL,
+            let before = std::mem::take(&mut ingested);
+            let read = tokio::task::spawn_blocking(move || -> Result<_, Error> {
+                let current = versions(&dir);
+                Ok(if current == before {
+                    Some((current, IDLE_INTERVAL))
+                } else if logs.poll_files(&dc, &dir)? {
+                    None
+                } else {
+                    Some((current, POLL_INTERVAL))
+                })
+            });
+
+            let delay = match read.await {
+                Ok(Ok(None)) => continue,
+                Ok(Ok(Some((current, delay)))) => {
+                    ingested = current;
+                    delay
+                }
                 Ok(Err(error)) => {
                     tracing::error!(error = chain(&error), "cannot store logs; retrying");
                     RETRY_DELAY
@@ -123,6 +141,15 @@ fn files(dir: &Path) -> BTreeMap<String, PathBuf> {
     let logs = entries.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     logs.filter_map(|path| Some((path.file_stem()?.to_str()?.to_owned(), path)))
         .collect()
+}
+
+/// The name, size and modification time of each log file.
+fn versions(dir: &Path) -> Vec<(String, u64, SystemTime)> {
+    let version = |(name, path): (String, PathBuf)| {
+        let metadata = path.metadata().ok()?;
+        Some((name, metadata.len(), metadata.modified().ok()?))
+    };
+    files(dir).into_iter().filter_map(version).collect()
 }
 
 /// Newly read text.

@@ -148,7 +148,7 @@ const QUERIES: &[Query] = &[
     },
 ];
 
-const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(min(query), '\\s+', ' ', 'g'), 120), sum(calls), \
+const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(left(min(query), 300), '\\s+', ' ', 'g'), 120), sum(calls), \
     sum(total_exec_time) / 1000, sum(rows) FROM dujiang.pg_stat_statements WHERE queryid IS NOT NULL \
     AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
     GROUP BY queryid ORDER BY sum(total_exec_time) DESC LIMIT 20";
@@ -289,7 +289,7 @@ async fn run_queries(
 ) -> Result<Vec<Sample>, PostgresError> {
     let mut samples = Vec::new();
     for query in queries {
-        let rows = match session.rows("read metrics", query.sql).await {
+        let rows = match session.prepared_rows("read metrics", query.sql).await {
             // `pg_stat_statements` may not be installed.
             Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => Vec::new(),
             rows => rows?,

@@ -28,16 +28,17 @@ const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
      CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, \
      CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END, \
      pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), \
-     (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'), \
-     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'), \
+     startup_waits_for, receivers, \
      (SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
      current_setting('synchronous_standby_names'), current_setting('primary_conninfo'), \
      current_setting('primary_slot_name'), \
      (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
      current_setting('recovery_min_apply_delay') AS replay_delay, \
-     EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
-         WHERE usesysid = to_regrole('dujiang_readonly') AND xact_start IS NOT NULL) AS has_readers";
+     has_readers FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_waits_for, \
+         count(*) FILTER (WHERE backend_type = 'walreceiver') AS receivers, \
+         bool_or(xact_start IS NOT NULL AND usesysid = to_regrole('dujiang_readonly')) AS has_readers \
+         FROM pg_stat_get_activity(NULL)) AS activity";
 
 /// A standby that reports more WAL flushed than was sent to it has diverged, and does not count as streaming.
 const STANDBYS: &str = "SELECT application_name, state = 'streaming' AND flush_lsn <= sent_lsn, flush_lsn, \
@@ -166,7 +167,7 @@ impl Replica {
 
         // Read on primaries only: a standby must remain electable if the fence was dropped.
         let fence = session
-            .row("read the fence", "SELECT max(epoch) FROM dujiang.fence")
+            .prepared_row("read the fence", "SELECT max(epoch) FROM dujiang.fence")
             .await?;
         let epoch = Epoch(field(&fence, 0).unwrap_or_default());
         if state.open && state.primary_epoch != Some(epoch) {

@@ -196,6 +196,11 @@ impl Engines {
         let mut args = vec![
             format!("--storage.path={}", self.dir.join("alerts").display()),
             format!("--cluster.listen-address={}", self.addresses.alerts_peers),
+            // A peer waits 15 s before it repeats a notification, so the defaults of 200 ms and 1 s only cost CPU time.
+            "--cluster.gossip-interval=1s".to_owned(),
+            "--cluster.probe-interval=5s".to_owned(),
+            // Settling would otherwise take 50 gossip intervals.
+            "--cluster.settle-timeout=10s".to_owned(),
             format!(
                 "--cluster.tls-config={}",
                 self.dir.join("peers.yml").display()

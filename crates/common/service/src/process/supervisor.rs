@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::handle::{ISOLATION_EXTENSION, Process, Spec};
+use super::handle::{ISOLATION_EXTENSION, Priority, Process, Spec};
 use super::log;
 
 /// First restart delay; doubles after each early exit.
@@ -15,6 +15,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Uptime after which the backoff resets.
 const BACKOFF_RESET: Duration = Duration::from_secs(30);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// No request is routed by the readiness of a telemetry process, and its exit is noticed at once.
+const TELEMETRY_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
@@ -254,10 +256,10 @@ impl Worker {
             status.failure.take_if(|_| ready);
             changed
         });
-        sleep(if ready {
-            PROBE_INTERVAL
-        } else {
-            STARTUP_PROBE_INTERVAL
+        sleep(match self.spec.priority {
+            _ if !ready => STARTUP_PROBE_INTERVAL,
+            Priority::Telemetry => TELEMETRY_PROBE_INTERVAL,
+            _ => PROBE_INTERVAL,
         })
         .await;
     }

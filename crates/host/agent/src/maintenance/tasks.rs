@@ -135,8 +135,12 @@ impl Maintenance {
     }
 
     async fn observe_replication(&self) {
+        let mut resources = self.resources.clone();
         loop {
-            let unit = self.serving_unit(&self.resources.borrow());
+            let unit = self.serving_unit(&resources.borrow_and_update());
+            let is_linked = unit
+                .as_ref()
+                .is_some_and(|unit| unit.status.link().is_some());
             let stage = unit
                 .as_ref()
                 .and_then(|unit| Some(unit.status.import()?.stage));
@@ -145,7 +149,7 @@ impl Maintenance {
                     subscription: None,
                     slot: self.observe_import(stage).await,
                 })
-            } else if unit.is_some_and(|unit| unit.status.link().is_some()) {
+            } else if is_linked {
                 self.replica.replication_report().await.ok()
             } else {
                 None
@@ -153,6 +157,10 @@ impl Maintenance {
 
             *lock(&self.replication) = report;
             sleep(REPLICATION_INTERVAL).await;
+
+            if stage.is_none() && !is_linked && resources.changed().await.is_err() {
+                return;
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use crate::manifest::{ControlPlane, Manifest};
 use crate::processes::{self, ENV_DATA, ENV_DC};
 
 /// Poll interval for power-off markers; shorter than the restart backoff.
-pub(super) const POWER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+pub(super) const POWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Allows an agent to stop its gateway, applications and databases in sequence.
 const AGENT_GRACE: Duration = Duration::from_secs(40);
 /// Allows the control server to finish in-flight requests.
