@@ -1,4 +1,4 @@
-"""Measures what WAL archiving costs at peak load, and a restore against bare pgBackRest. Needs root.
+"""Measures a restore against bare pgBackRest. Needs root.
 
 One unit with 100,000 accounts and a synchronous standby runs in two data centers.
 """
@@ -8,7 +8,6 @@ import os
 import pathlib
 import shutil
 import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -21,19 +20,11 @@ PG_BIN = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"))
 
 
 def measure(runs):
-    """Transfers per second with and without archiving, and the seconds of each restore."""
-    rates, seconds = {"with": [], "without": []}, {"ours": [], "peer": []}
+    """The seconds of each restore."""
+    seconds = {"ours": [], "peer": []}
     with Bank() as bank:
         stop_archiving(bank)
         bank.seed(ACCOUNTS)
-        for run in range(runs):
-            for side in sorted(rates, reverse=run % 2 == 1):
-                if side == "with":
-                    start_archiving(bank, f"round-{run}")
-                rates[side].append(bank.load("transfers", CONNECTIONS, ROUND_S)[0]["per_second"])
-                if side == "with":
-                    stop_archiving(bank)
-            print(f"  archiving, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in rates.items()}, file=sys.stderr)
         repository = start_archiving(bank, "restores")
         bank.run("db", "backup", "--all")
         backup = json.loads(bank.run("db", "backup", UNIT, "--full", "-o", "json"))["status"]["result"]
@@ -43,7 +34,7 @@ def measure(runs):
             seconds["ours"].append(timed(lambda: bank.run("db", "restore", UNIT, "--name", "measured")))
             bank.run("db", "delete-copy", UNIT, "measured")
             seconds["peer"].append(bare_restore(bank, repository, [UNIT]))
-    return {"transfers_per_second": rates, "restore_seconds": seconds, "database_bytes": backup["bytes"]}
+    return {"restore_seconds": seconds, "database_bytes": backup["bytes"]}
 
 
 def timed(action):

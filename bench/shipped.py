@@ -16,6 +16,7 @@ import traceback
 
 sys.dont_write_bytecode = True
 
+from backup import start_archiving, stop_archiving  # noqa: E402
 from distance import DATA_CENTERS, Network  # noqa: E402
 from harness import contain, machine, progress  # noqa: E402
 from ledger import summary  # noqa: E402
@@ -25,7 +26,7 @@ from ledger.peer import Peer  # noqa: E402
 from patroni import Patroni  # noqa: E402
 from probe import Probe  # noqa: E402
 
-OURS = ("idle", "seed", "peak", "distance", "latency", "moves", "overload", "aged", "loss")
+OURS = ("idle", "seed", "peak", "distance", "latency", "moves", "overload", "aged", "archiving", "loss")
 BASELINES = ("pgbench", "patroni")
 WORKLOADS = ("single", "bulk", "mix")
 CONNECTIONS = 510
@@ -178,6 +179,22 @@ class Run:
         self.bank.add_history(BUSINESS_DAYS, self._args.daily_postings)
         self.bank.settle()
         yield "aged", self._rounds("aged", "single")
+
+    def archiving(self):
+        """single transfers with and without WAL archiving"""
+        def sample():
+            # The first load leaves a partial batch of WAL, as the measured one does.
+            self.bank.transfers("transfers", CONNECTIONS, max(self._args.seconds // 2, 1))
+            return self.bank.transfers("transfers", CONNECTIONS, self._args.seconds)
+
+        # This order cancels a steady drift.
+        first = sample()
+        stop_archiving(self.bank)
+        try:
+            yield "without", [sample(), sample()]
+        finally:
+            start_archiving(self.bank, "second-repository")
+        yield "with", [first, sample()]
 
     def loss(self):
         """the loss of a data center at half of the default mix's peak"""
