@@ -1,2 +1,2 @@
 -- The number of messages that other units have yet to receive.
-SELECT count(*) FROM dujiang_outbox WHERE state = 'pending';
+SELECT count(*) FROM outbox.pending;

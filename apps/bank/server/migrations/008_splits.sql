@@ -66,9 +66,9 @@ BEGIN
     END IF;
     INSERT INTO splits (kept, lost, inherited_through) VALUES (kept, lost, CASE WHEN is_new THEN nextval('entry_number') END);
     -- A transfer or a recall follows its payer. Broadcasts stay in the old unit.
-    DELETE FROM dujiang_outbox WHERE state = 'pending' AND coalesce((
+    DELETE FROM outbox.messages WHERE id = ANY (ARRAY(SELECT id FROM outbox.pending)) AND coalesce((
         SELECT account_slot(account) <@ lost FROM postings
-        WHERE posting = coalesce((SELECT posting FROM recalls WHERE recall = message), message)
+        WHERE posting = coalesce((SELECT posting FROM recalls WHERE recall = messages.id), messages.id)
     ), is_new);
     -- An order does not record its slot, so the makers submit the pending ones again.
     UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();

@@ -202,10 +202,10 @@ CREATE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_sl
     -- A transfer can arrive long after it was sent. Those that are pending are delivered again, and rejected ones had no effect.
     SELECT 'transfer_in', posting::text, to_jsonb(own) || jsonb_build_object('posting', NULL, 'peer_posting', posting,
         'account', to_account, 'to_account', NULL, 'idempotency_key', NULL,
-        'details', (coalesce(payload -> 'details', details, '{}') - 'creditor') || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key))
-    FROM own LEFT JOIN dujiang_outbox ON message = posting
-    WHERE own.kind = 'transfer_out' AND own.state <> 'in_transit' AND reason IS NULL AND outcome ->> 'outcome' IS DISTINCT FROM 'external'
-        AND greatest(own.created_at, next_attempt) >= since AND coalesce(payee_slot(to_account) <@ slots, true)
+        'details', (coalesce(history.body::jsonb -> 'details', details, '{}') - 'creditor') || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key))
+    FROM own LEFT JOIN outbox.history ON id = posting
+    WHERE own.kind = 'transfer_out' AND is_pending IS NOT TRUE AND reason IS NULL AND outcome ->> 'outcome' IS DISTINCT FROM 'external'
+        AND greatest(own.created_at, settled_by) >= since AND coalesce(payee_slot(to_account) <@ slots, true)
         AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = own.posting AND coalesce(account_slot(account) <@ own_slots, true))
     UNION ALL
     -- The original is a local transfer if a split has separated its parties.
@@ -228,7 +228,7 @@ CREATE FUNCTION export_shared_data(since timestamptz, slots int4multirange)
     UNION ALL SELECT 'members', member || '/' || revision, to_jsonb(members) FROM members
     UNION ALL SELECT 'officers', member || '/' || officer || '/' || revision, to_jsonb(officers) FROM officers
     UNION ALL SELECT 'officer_limits', member || '/' || revision, to_jsonb(officer_limits) FROM officer_limits
-    UNION ALL (SELECT 'broadcast', NULL, NULL FROM dujiang_outbox WHERE state = 'pending' AND kind NOT IN ('credit', 'recall') LIMIT 1)
+    UNION ALL (SELECT 'broadcast', NULL, NULL FROM outbox.pending WHERE kind NOT IN ('credit', 'recall') LIMIT 1)
     UNION ALL
     SELECT 'identity_claims', digest, to_jsonb(claim) FROM (
         SELECT encode(sha256(convert_to(identity, 'UTF8')), 'hex') AS digest, customer FROM identities
@@ -252,7 +252,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
             'deposit_accrual', 'interest', 'interest_tax', 'shortfall', 'fee_due', 'collection', 'loan_accrual', 'penalty_accrual',
             'provision', 'member_settlement', 'correction')
     )
-    SELECT 'posting', posting::text, to_jsonb(recent) || jsonb_build_object(
+    SELECT 'posting', posting::text, to_jsonb(recent) || jsonb_build_object('state', posting_state(state, posting),
         'counter', counter.account, 'counter_minor', counter.amount_minor, 'counter_gl', counter.gl,
         'return_reason', CASE WHEN kind = 'payment_return' THEN (SELECT reason FROM postings WHERE posting = recent.reverses) END)
     FROM recent LEFT JOIN LATERAL (
@@ -263,9 +263,9 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     ) AS counter ON true
     UNION ALL
     -- A split leaves the legacy system's side of a transfer in the old unit.
-    SELECT 'posting', id::text, to_jsonb(recent) || jsonb_build_object('posting', id, 'kind', 'transfer_in', 'account', 'bank',
+    SELECT 'posting', arrival::text, to_jsonb(recent) || jsonb_build_object('posting', arrival, 'kind', 'transfer_in', 'account', 'bank',
         'to_account', NULL, 'idempotency_key', NULL, 'peer_posting', posting, 'counter_gl', '0000/0000/300105')
-    FROM recent JOIN dujiang_outbox ON message = posting, CAST(md5(posting::text) AS uuid) AS id
+    FROM recent JOIN outbox.deliveries ON id = posting, CAST(md5(posting::text) AS uuid) AS arrival
     WHERE outcome ->> 'outcome' = 'external' AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = recent.posting)
     UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
     UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
@@ -415,7 +415,7 @@ BEGIN
     ) AS missing, jsonb_populate_record(NULL::postings, body) AS posted;
     -- The legacy system's side of a settled transfer is booked, if only in the old unit of a split.
     DELETE FROM discarded_postings AS arrived USING postings AS sent
-    WHERE arrived.account = 'bank' AND sent.posting = arrived.peer_posting AND sent.state <> 'in_transit';
+    WHERE arrived.account = 'bank' AND sent.posting = arrived.peer_posting AND posting_state(sent.state, sent.posting) <> 'in_transit';
     CREATE INDEX ON discarded_postings (reverses);
     ANALYZE discarded_postings;
 
@@ -450,8 +450,9 @@ BEGIN
 
     -- A pending message to a receiver that is not restored may have arrived, or still arrive. It is delivered again.
     CREATE TEMPORARY TABLE resent ON COMMIT DROP AS
-    SELECT pending.*, is_own FROM restore_facts AS fact, jsonb_populate_record(NULL::dujiang_outbox, body) AS pending
-    WHERE fact.kind = 'dujiang.pending' AND role <> 'restored' AND coalesce(payee_slot(destination) <@ live_slots, true);
+    SELECT id AS message, destination, path, pending.kind, pending.body AS payload, is_own
+    FROM restore_facts AS fact, jsonb_populate_record(NULL::outbox.messages, fact.body) AS pending
+    WHERE fact.kind = 'dujiang.pending' AND role <> 'restored' AND coalesce(payee_slot(path) <@ live_slots, true);
 
     INSERT INTO replays
     SELECT 'pending_transfer', posting, body FROM discarded_postings JOIN resent ON message = posting
@@ -510,9 +511,8 @@ $$;
 
 -- Records that a message was applied. The receiver's inbox may not know it any more, so it must not be delivered again.
 CREATE FUNCTION settle_message(id uuid, receiver text, of_kind text) RETURNS void LANGUAGE sql AS $$
-    INSERT INTO dujiang_outbox (message, destination, kind, payload, state, outcome)
-    VALUES (id, receiver, of_kind, '{}', 'done', '{"outcome": "applied"}')
-    ON CONFLICT (message) DO UPDATE SET state = 'done', outcome = excluded.outcome, next_attempt = now() WHERE dujiang_outbox.state = 'pending'
+    INSERT INTO outbox.messages (id, destination, path, kind, body) VALUES (id, 'replayed', receiver, of_kind, '{}') ON CONFLICT DO NOTHING;
+    SELECT outbox.settle(id)
 $$;
 
 -- Books this unit's side of a recall whose other side is booked.
@@ -522,7 +522,7 @@ DECLARE
     original postings;
     draft postings;
 BEGIN
-    SELECT * INTO original FROM postings WHERE state = 'completed'
+    SELECT * INTO original FROM postings WHERE posting_state(state, posting) = 'completed'
         AND (posting = transfer AND (is_refund OR kind = 'transfer') OR peer_posting = transfer AND NOT is_refund);
     draft.account := CASE WHEN original.kind = 'transfer' AND NOT is_refund THEN original.to_account ELSE original.account END;
     IF (account_slot(draft.account) <@ slots) IS NOT TRUE THEN
@@ -608,19 +608,20 @@ BEGIN
 
     INSERT INTO recalls SELECT requested.* FROM restore_facts, jsonb_populate_record(NULL::recalls, body) AS requested
     WHERE kind = 'recall' AND recall IN (SELECT message FROM resent)
-        AND EXISTS (SELECT FROM postings WHERE posting = requested.posting AND state = 'completed')
+        AND EXISTS (SELECT FROM postings WHERE posting = requested.posting AND posting_state(state, posting) = 'completed')
     ON CONFLICT DO NOTHING;
     PERFORM reopen_account(account) FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending';
 
-    INSERT INTO dujiang_outbox (message, destination, kind, payload)
-    SELECT message, destination, kind, payload FROM resent WHERE is_own AND CASE kind
+    INSERT INTO outbox.messages (id, destination, path, kind, body)
+    SELECT message, destination, path, kind, payload FROM resent WHERE is_own AND CASE kind
         WHEN 'credit' THEN EXISTS (SELECT FROM postings WHERE posting = message AND state = 'in_transit')
         WHEN 'recall' THEN EXISTS (SELECT FROM recalls WHERE recall = message AND state = 'pending')
         ELSE true END
     ON CONFLICT DO NOTHING;
+    UPDATE postings SET state = 'sent' WHERE posting IN (SELECT message FROM resent WHERE is_own) AND state = 'in_transit';
 
-    UPDATE dujiang_outbox SET outcome = '{"outcome": "external"}' FROM replays
-    WHERE replays.kind = 'transfer_in' AND body ->> 'account' = 'bank' AND message = key;
+    UPDATE outbox.deliveries SET outcome = '{"outcome": "external"}' FROM replays
+    WHERE replays.kind = 'transfer_in' AND body ->> 'account' = 'bank' AND id = key;
 
     -- A legacy number can lead to this unit.
     DELETE FROM dujiang_inbox WHERE request_hash = '' AND key IN (SELECT message::text FROM resent);
@@ -738,7 +739,7 @@ BEGIN
         PERFORM merge_shared_data();
         PERFORM plan_replays(slots, (request ->> 'live_slots')::int4multirange);
         -- Most transfers of the overlap need nothing.
-        DELETE FROM replays USING postings WHERE replays.kind = 'transfer_out' AND posting = key AND state <> 'in_transit';
+        DELETE FROM replays USING postings WHERE replays.kind = 'transfer_out' AND posting = key AND posting_state(state, posting) <> 'in_transit';
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_in' AND peer_posting = key;
         PERFORM run_replays(operation, slots);
         PERFORM resume_deliveries();

@@ -32,7 +32,8 @@ CREATE FUNCTION transit_legs(own_slots int4multirange)
         WHERE kind IN ('transfer_out', 'transfer_in', 'reversal')
             AND coalesce(account_slot(account) <@ own_slots, first_entry > (SELECT inherited_through()))
     )
-    SELECT coalesce(peer_posting, posting), false, CASE WHEN kind = 'transfer_in' THEN 1 WHEN state = 'in_transit' THEN 0 ELSE -1 END,
+    SELECT coalesce(peer_posting, posting), false,
+        CASE WHEN kind = 'transfer_in' THEN 1 WHEN state = 'sent' AND posting IN (SELECT id FROM outbox.pending) THEN 0 ELSE -1 END,
         amount_minor, currency, parties, created_at
     FROM own WHERE kind <> 'reversal' AND NOT EXISTS (SELECT FROM postings WHERE reverses = own.posting AND kind = 'transit_return')
     UNION ALL
@@ -127,10 +128,11 @@ BEGIN
     RETURN QUERY SELECT id || CASE WHEN queued.id IS NULL THEN ' is in transit, but not queued' ELSE ' is queued, but not in transit' END
     FROM (
         SELECT posting AS id FROM postings
-        WHERE state = 'in_transit' AND account_slot(account) <@ slots
+        WHERE (state = 'in_transit' OR state = 'sent' AND posting IN (SELECT id FROM outbox.pending)) AND account_slot(account) <@ slots
         UNION ALL SELECT recall FROM recalls WHERE state = 'pending'
     ) AS open FULL JOIN (
-        SELECT message AS id FROM dujiang_outbox WHERE state = 'pending' AND kind IN ('credit', 'recall')
+        -- A recall is done shortly before its delivery is recorded.
+        SELECT id FROM outbox.pending WHERE kind IN ('credit', 'recall') AND NOT EXISTS (SELECT FROM recalls WHERE recall = id AND state = 'done')
         UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
     ) AS queued USING (id)
     WHERE open.id IS NULL OR queued.id IS NULL;

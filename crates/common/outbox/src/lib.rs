@@ -17,7 +17,7 @@ pub use relay::{Backend, RelayError, relay};
 pub const SCHEMA: &str = include_str!("schema.sql");
 
 /// The relations and functions that [`SCHEMA`] creates.
-pub const OBJECTS: [&str; 17] = [
+pub const OBJECTS: [&str; 18] = [
     "outbox.advance",
     "outbox.check_positions",
     "outbox.checkpoint",
@@ -35,6 +35,7 @@ pub const OBJECTS: [&str; 17] = [
     "outbox.pending",
     "outbox.prune",
     "outbox.settle",
+    "outbox.unrecorded",
 ];
 
 /// The destination of the runs of scheduled jobs. No service has this name.

@@ -68,14 +68,20 @@ WITH RECURSIVE used (destination) AS (
 )
 SELECT destination, coalesce(position, 0) AS position FROM used LEFT JOIN outbox.cursors USING (destination) WHERE destination IS NOT NULL;
 
+-- The messages beyond a cursor that have no row in outbox.deliveries. The planner would expect a third of the table.
+CREATE FUNCTION outbox.unrecorded(target text, passed bigint) RETURNS SETOF outbox.messages LANGUAGE plpgsql STABLE ROWS 1
+    SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM outbox.messages WHERE destination = target AND position > passed
+        AND (SELECT true FROM outbox.deliveries WHERE id = messages.id) IS NULL;
+END
+$$;
+
 -- The messages whose outcome is open. OFFSET 0 fixes the join order, so that no plan reads the delivered ones.
 CREATE VIEW outbox.pending AS
-SELECT message.*, 0 AS attempts, created_at AS next_attempt_at, NULL::text AS last_error
-FROM outbox.destinations, LATERAL (
-    SELECT * FROM outbox.messages WHERE destination = destinations.destination
-        AND position BETWEEN destinations.position + 1 AND 9223372036854775807
-        AND (SELECT true FROM outbox.deliveries WHERE id = messages.id) IS NULL OFFSET 0
-) AS message
+SELECT message.position, created_at, id, destinations.destination, path, kind, body, headers,
+    0 AS attempts, created_at AS next_attempt_at, NULL::text AS last_error
+FROM outbox.destinations, outbox.unrecorded(destinations.destination, destinations.position) AS message
 UNION ALL
 SELECT message.*, attempts, next_attempt_at, last_error
 FROM outbox.deliveries, LATERAL (SELECT * FROM outbox.messages WHERE id = deliveries.id OFFSET 0) AS message

@@ -308,6 +308,8 @@ const INSERT_ALL: &str = "
     INSERT INTO dujiang_idempotency (key, request_hash, status, body)
     SELECT * FROM unnest($1::text[], $2::bytea[], $3::integer[], $4::text[])";
 
+/// The hash of a rejection that a restore has learned from the sender of the message.
+const ANY_HASH: &[u8] = b"*";
 /// A rejection rolls back to here, which keeps the lock on the key.
 const SAVEPOINT: &str = "SAVEPOINT work";
 /// Forces a commit record, and thus a wait for the sync set at a WAL position after the original commit.
@@ -420,7 +422,7 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
 
 async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attempt, Failure> {
     let stored_hash: &[u8] = first.try_get(0)?;
-    if stored_hash != key.hash {
+    if stored_hash != key.hash && stored_hash != ANY_HASH {
         tx.rollback().await;
         return Err(Failure::Rejected(mismatch(stored_hash)));
     }

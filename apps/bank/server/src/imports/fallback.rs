@@ -21,7 +21,7 @@ const PAGE: i64 = 1_000;
 /// Transfers, recalls and interbank payments that can still credit an account.
 const PENDING: &str = "
     SELECT count(*) FROM (
-        SELECT message AS posting FROM dujiang_outbox WHERE state = 'pending'
+        SELECT id AS posting FROM outbox.pending
         UNION ALL SELECT posting FROM recalls WHERE state = 'pending'
         UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
     ) AS open

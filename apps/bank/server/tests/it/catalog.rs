@@ -275,7 +275,7 @@ async fn rate_count(admin: &Client, rate: &str) -> i64 {
 async fn outbox_outcomes(admin: &Client) -> Vec<String> {
     wait_for("all messages are settled", || async {
         let rows = admin
-            .query("SELECT outcome::text FROM dujiang_outbox", &[])
+            .query("SELECT outcome::text FROM outbox.history", &[])
             .await
             .unwrap();
         rows.iter()
@@ -308,8 +308,8 @@ async fn rates_converge_despite_reordering() {
     publish_rate(&world, &rate, today + 1.day(), "2%").await;
     // Delay this message so that the next one overtakes it.
     let aside = "
-        CREATE TABLE aside AS SELECT * FROM dujiang_outbox WHERE state = 'pending';
-        DELETE FROM dujiang_outbox WHERE state = 'pending'";
+        CREATE TABLE aside AS SELECT id, destination, path, kind, body FROM outbox.pending;
+        DELETE FROM outbox.messages WHERE id IN (SELECT id FROM aside)";
     local.batch_execute(aside).await.unwrap();
     assert_eq!(
         local.query("SELECT FROM aside", &[]).await.unwrap().len(),
@@ -322,7 +322,9 @@ async fn rates_converge_despite_reordering() {
     })
     .await;
     local
-        .batch_execute("INSERT INTO dujiang_outbox SELECT * FROM aside")
+        .batch_execute(
+            "INSERT INTO outbox.messages (id, destination, path, kind, body) TABLE aside",
+        )
         .await
         .unwrap();
     let responses = outbox_outcomes(&local).await;

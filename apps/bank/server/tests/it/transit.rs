@@ -6,7 +6,15 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::support::gateway::Faults;
+use crate::support::restore::Replaced;
 use crate::support::{World, amount, fresh_key, invariants, wait_for};
+
+/// The first unit in its first epoch.
+const SENDER: &str = "unit-1/1";
+
+fn sign(world: &World, sender: &str, body: &str) -> String {
+    dujiang_sdk::testing::secret(world.dir.path()).sign(format!("{sender}\n{body}").as_bytes())
+}
 
 #[tokio::test]
 async fn money_arrives_once() {
@@ -48,6 +56,16 @@ async fn money_arrives_once() {
 
     let audit = invariants::audit(&world).await;
     assert_eq!(audit.in_transit, 0);
+
+    let receiver = world.units[1].postgres.admin().await;
+    let inbox = "SELECT FROM dujiang_inbox WHERE key = $1";
+    assert!(receiver.query(inbox, &[&posting]).await.unwrap().is_empty());
+
+    // Only the session of a running relay can vouch for an outcome.
+    let ended = receiver
+        .batch_execute("SELECT dujiang_check_relay(pg_backend_pid())")
+        .await;
+    assert_eq!(ended.unwrap_err().code().unwrap().code(), "DJ001");
 }
 
 #[tokio::test]
@@ -201,13 +219,13 @@ async fn requires_valid_message_signature() {
     let message = json!({"id": id, "to": b, "kind": "credit",
         "payload": {"from": "x", "amount": amount(1_000_000), "text": ""}});
     let path = format!("/v1/messages/{b}");
-    let signature =
-        dujiang_sdk::testing::secret(world.dir.path()).sign(message.to_string().as_bytes());
+    let signature = sign(&world, SENDER, &message.to_string());
     let call = |path: String, key: String, signature: String, body: String| {
         let world = &world;
         async move {
             let headers = [
                 ("idempotency-key", key.as_str()),
+                ("dujiang-sender", SENDER),
                 ("dujiang-signature", signature.as_str()),
             ];
             world
@@ -223,6 +241,7 @@ async fn requires_valid_message_signature() {
         "00",
         &signature.replace(&signature[..2], "zz"),
         &"0".repeat(64),
+        &sign(&world, "unit-1/2", &body),
     ] {
         let response = call(path.clone(), id.clone(), invalid.to_owned(), body.clone()).await;
         assert_eq!(response.brief(), (400, "request.invalid"), "{invalid}");
@@ -277,7 +296,7 @@ async fn retries_until_receiver_recovers() {
     let admin = world.units[0].postgres.admin().await;
     wait_for("it was tried more than once", || async {
         let row = admin
-            .query_opt("SELECT FROM dujiang_outbox WHERE attempts > 1", &[])
+            .query_opt("SELECT FROM outbox.pending WHERE attempts > 1", &[])
             .await
             .unwrap();
         row.map(drop)
@@ -296,10 +315,10 @@ async fn retries_until_receiver_recovers() {
         "the outcome is still unknown"
     );
 
-    // Simulate the clock moving back an hour during backoff (not during the 25 s delivery claim).
+    // Simulate the clock moving back an hour during backoff.
     wait_for("the next attempt is an hour away", || async {
-        let pending = "UPDATE dujiang_outbox SET next_attempt = next_attempt + interval '1 hour'
-            WHERE next_attempt BETWEEN now() + interval '1 second' AND now() + interval '10 seconds' RETURNING 1";
+        let pending = "UPDATE outbox.deliveries SET next_attempt_at = next_attempt_at + interval '1 hour'
+            WHERE next_attempt_at BETWEEN now() + interval '1 second' AND now() + interval '10 seconds' RETURNING 1";
         admin.query_opt(pending, &[]).await.unwrap().map(drop)
     })
     .await;
@@ -361,8 +380,8 @@ async fn sends_only_after_durable_commit() {
     let (sent, ()) = tokio::join!(world.transfer_once(&key, &a, &to, 10), cut);
     assert_eq!(sent.brief(), (504, "outcome.unknown"), "{sent:?}");
 
-    // The row is visible, the relay claims it, and the claim waits.
-    wait_for("the claim waits", || async {
+    // The row is visible, the relay reads it, and its proof waits.
+    wait_for("the proof waits", || async {
         admin.query_opt(waiting, &[]).await.unwrap().map(drop)
     })
     .await;
@@ -470,8 +489,9 @@ async fn deliver(
     body: String,
 ) -> (u16, serde_json::Value) {
     let key = key.to_string();
-    let signature = dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes());
+    let signature = sign(world, SENDER, &body);
     let headers = [
+        ("dujiang-sender", SENDER),
         ("idempotency-key", key.as_str()),
         ("dujiang-signature", signature.as_str()),
     ];
@@ -481,6 +501,72 @@ async fn deliver(
         .await;
 
     (response.status, response.body)
+}
+
+#[tokio::test]
+async fn refuses_a_transfer_that_a_restore_has_discarded() {
+    let mut world = World::new(2).await;
+    let payer = world.account(0, 100, 0).await;
+    let payee = world.account(1, 0, 0).await;
+    world.gateway.set_faults(Faults {
+        lose_message: 100,
+        ..Faults::default()
+    });
+    assert_eq!(world.transfer("kept", &payer, &payee, 1).await.status, 202);
+    let time = world.back_up(0).await;
+    let discarded = world.transfer("discarded", &payer, &payee, 30).await;
+    world.restore(&[0], time, Replaced::Lost).await;
+
+    // What the agents write before the units reopen.
+    let fences = [
+        "UPDATE dujiang.fence SET epoch = 2",
+        r#"INSERT INTO dujiang.slots (generation, admitted, owned, sender_epochs)
+           VALUES (1, '{[8192,16383]}', '{[8192,16383]}', '{"unit-1": 2}')"#,
+    ];
+    for (unit, fence) in world.units.iter().zip(fences) {
+        unit.postgres
+            .admin()
+            .await
+            .batch_execute(fence)
+            .await
+            .unwrap();
+    }
+    world.gateway.set_faults(Faults::default());
+    wait_for("the kept transfer, under the new epoch", || async {
+        (world.balance(&payee).await == 1).then_some(())
+    })
+    .await;
+
+    // A frozen host resumes.
+    let id: uuid::Uuid = discarded.text("posting").parse().unwrap();
+    let message = credit_message(id, &payee, 30);
+    assert_eq!(
+        deliver(&world, &payee, id, format!("[{message}]")).await,
+        (200, json!([false]))
+    );
+    assert_eq!(deliver(&world, &payee, id, message).await.0, 503);
+    assert_eq!(world.balance(&payee).await, 1);
+}
+
+#[tokio::test]
+async fn rejection_outlives_a_restore_of_the_receiver() {
+    let mut world = World::new(2).await;
+    let payee = world.account(0, 0, 0).await;
+    let payer = world.account(1, 100, 0).await;
+    let time = world.back_up(0).await;
+    let nobody = world.gateway.missing_account_of("unit-1");
+    let posting = world
+        .transfer("refunded", &payer, &nobody, 30)
+        .await
+        .text("posting");
+    world.await_state(&payer, &posting, "reversed").await;
+    world.restore(&[0], time, Replaced::Lost).await;
+
+    // A delayed duplicate, whose payee could now take it.
+    let id: uuid::Uuid = posting.parse().unwrap();
+    let (_, response) = deliver(&world, &payee, id, credit_message(id, &payee, 30)).await;
+    assert_eq!(response["outcome"], "rejected");
+    assert_eq!(world.balance(&payee).await, 0);
 }
 
 #[tokio::test]
@@ -501,10 +587,11 @@ async fn batch_decides_each_message_once() {
         200
     );
 
+    let nobody = world.gateway.missing_account_of("unit-2");
     let messages = [
         credit_message(alone, &payee, 1),
         credit_message(new, &payee, 10),
-        credit_message(missing, &world.gateway.missing_account_of("unit-2"), 100),
+        credit_message(missing, &nobody, 100),
         credit_message(misrouted, &other_unit, 1_000),
         credit_message(expired, &payee, 10_000),
         // The same ID with other content.
@@ -512,29 +599,22 @@ async fn batch_decides_each_message_once() {
     ];
 
     let batch = || deliver(&world, &payee, new, format!("[{}]", messages.join(",")));
-    for (status, body) in join_all([batch(), batch(), batch()]).await {
-        let outcomes: Vec<_> = body
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|outcome| outcome["outcome"].as_str())
-            .collect();
+    join_all([batch(), batch(), batch()]).await;
+    assert_eq!(
+        batch().await,
+        (200, json!([false, true, false, false, false, false]))
+    );
+
+    // What a batch leaves undecided is delivered alone.
+    for (id, to, message, outcome) in [
+        (alone, &payee, &messages[0], "applied"),
+        (missing, &nobody, &messages[2], "rejected"),
+    ] {
         assert_eq!(
-            (status, outcomes),
-            (
-                200,
-                vec![
-                    Some("applied"),
-                    Some("applied"),
-                    Some("rejected"),
-                    None,
-                    None,
-                    None
-                ]
-            )
+            deliver(&world, to, id, message.clone()).await.1["outcome"],
+            outcome
         );
     }
-
     assert_eq!(
         deliver(&world, &payee, new, messages[1].clone()).await.1["outcome"],
         "applied"

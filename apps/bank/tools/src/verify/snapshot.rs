@@ -315,7 +315,9 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
     })
     .await?;
 
-    let query = "SELECT posting, kind::text, state::text, account, to_account, amount_minor, currency::text, \
+    let query = "SELECT posting, kind::text, \
+                 CASE WHEN state <> 'sent' THEN state WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END, \
+                 account, to_account, amount_minor, currency::text, \
                  idempotency_key, peer_posting, reverses, extract(epoch FROM created_at)::bigint FROM postings";
     for_each_row(primary, "postings", query, |row| {
         ledger.postings.insert(row.try_get(0)?, posting(row)?);
@@ -371,8 +373,8 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
     .await?;
     for_each_row(
         primary,
-        "dujiang_outbox",
-        "SELECT message, state::text FROM dujiang_outbox",
+        "the outbox",
+        "SELECT id, CASE WHEN is_pending THEN 'pending' ELSE 'done' END FROM outbox.history",
         |row| {
             ledger.messages.insert(
                 row.try_get(0)?,

@@ -96,12 +96,12 @@ const TABLES: [&str; 7] = [
     "entries",
     "holds",
     "recalls",
-    "dujiang_outbox",
+    "outbox.history",
 ];
 
 /// Counts undelivered messages, and payments to which the simulated counterparty will still respond.
 const PENDING: &str = "
-    SELECT (SELECT count(*) FROM dujiang_outbox WHERE state = 'pending')
+    SELECT (SELECT count(*) FROM outbox.pending)
         + (SELECT count(*) FROM payments_out WHERE next_attempt IS NOT NULL AND bank = $1
             AND (creditor_account LIKE 'back-%' OR creditor_account NOT LIKE '%9'))";
 

@@ -35,7 +35,9 @@ const TABLES: &str = "
     CREATE TABLE recalls (recall uuid, state text);
     CREATE TABLE payments_out (posting uuid, bank text, creditor_account text, next_attempt timestamptz);
     CREATE TABLE payments_in (posting uuid, bank_ids text[], transaction_id text, uetr text);
-    CREATE TABLE dujiang_outbox (message uuid, state text);";
+    CREATE SCHEMA outbox;
+    CREATE TABLE outbox.history (id uuid, is_pending boolean);
+    CREATE VIEW outbox.pending AS SELECT id FROM outbox.history WHERE is_pending;";
 
 /// Slots below this belong to the first unit.
 pub(crate) const BORDER: u16 = 8_192;
@@ -144,7 +146,7 @@ impl Fixture {
                ('{back}', '{a}', 100, 'CNY', 800), ('{back}', '{b}', -100, 'CNY', 0),
                ('{rejected_transfer}', '{a}', -50, 'CNY', 750), ('{rejected_transfer}', 'in_transit', 50, 'CNY', NULL),
                ('{returned}', 'in_transit', -50, 'CNY', NULL), ('{returned}', '{a}', 50, 'CNY', 800);
-             INSERT INTO dujiang_outbox VALUES ('{out}', 'done'), ('{rejected_transfer}', 'done');{}",
+             INSERT INTO outbox.history VALUES ('{out}', false), ('{rejected_transfer}', false);{}",
             interbank_payments()
         )
     }

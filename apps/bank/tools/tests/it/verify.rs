@@ -101,11 +101,11 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
         ("unreversed", 1, posting(2, "state = 'completed'"), vec![Rule::ReversalMismatch]),
         ("reversed", 1, posting(4, &format!("reverses = '{}'", uuid(77))),
             vec![Rule::Altered, Rule::PostingMalformed, Rule::ReversalMismatch]),
-        ("pending", 1, format!("{}; UPDATE dujiang_outbox SET state = 'pending' WHERE message = '{}'",
-            posting(3, "state = 'in_transit'"), uuid(3)), vec![Rule::NotSettled]),
-        ("message", 1, format!("{}; DELETE FROM dujiang_outbox", posting(3, "state = 'in_transit'")),
+        ("pending", 1, format!("{}; UPDATE outbox.history SET is_pending = true WHERE id = '{}'",
+            posting(3, "state = 'sent'"), uuid(3)), vec![Rule::NotSettled]),
+        ("message", 1, format!("{}; DELETE FROM outbox.history", posting(3, "state = 'in_transit'")),
             vec![Rule::TransferMismatch, Rule::NotSettled]),
-        ("pruned", 1, "DELETE FROM dujiang_outbox".into(), vec![]),
+        ("pruned", 1, "DELETE FROM outbox.history".into(), vec![]),
         // Recalled and debited from the payee, but never refunded.
         (
             "taken_back",
@@ -403,7 +403,7 @@ async fn accepts_uninitialized_unit() {
     };
 
     client
-        .batch_execute("DROP TABLE dujiang_outbox")
+        .batch_execute("DROP SCHEMA outbox CASCADE")
         .await
         .unwrap();
     assert!(check().await.is_err(), "a partial schema is an error");

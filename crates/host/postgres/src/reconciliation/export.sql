@@ -1,6 +1,6 @@
 -- Returns the queries with which a peer exports the platform's facts. Each has the columns kind, key and body.
 WITH request AS (
-    SELECT since, has_hooks, role = 'live' AS is_live, slots = own_slots AS is_own
+    SELECT since, has_hooks, role = 'live' AS is_live, role IN ('live', 'restored') AS is_kept, slots = own_slots AS is_own
     FROM jsonb_to_record(current_setting('dujiang.restore')::jsonb)
         AS fields (since timestamptz, has_hooks boolean, role text, slots text, own_slots text)
 )
@@ -19,6 +19,8 @@ SELECT format(query, since) FROM request, LATERAL (VALUES
         SELECT 'dujiang.pending', id, to_jsonb(sent) FROM outbox.pending AS sent WHERE kind IS NOT NULL $$),
     ('outbox', 'cursors', is_own, $$
         SELECT 'dujiang.sent', id, to_jsonb(destination) FROM outbox.messages WHERE kind IS NOT NULL AND created_at >= %L $$),
+    ('outbox', 'cursors', is_kept, $$
+        SELECT 'dujiang.rejected', id, outcome FROM outbox.deliveries WHERE settled_at >= %L AND outcome ->> 'outcome' = 'rejected' $$),
     ('public', 'dujiang_inbox', NOT has_hooks, $$
         SELECT 'dujiang.received', key, NULL FROM public.dujiang_inbox WHERE created_at >= %L AND request_hash <> '' $$),
     -- The row without a key shows that the table was read.

@@ -19,6 +19,11 @@ BEGIN
     SELECT body ->> 'key', '', 409, request ->> 'operation' FROM pg_temp.restore_facts WHERE kind = 'dujiang.request'
     ON CONFLICT DO NOTHING;
 
+    -- Its sender has acted on the rejection, so a delayed duplicate must get the same. This hash matches any content.
+    INSERT INTO public.dujiang_inbox (key, request_hash, status, body)
+    SELECT key, '*', 200, body::text FROM pg_temp.restore_facts WHERE kind = 'dujiang.rejected'
+    ON CONFLICT DO NOTHING;
+
     -- A discarded message may still be on its way, in a gateway or in a stalled instance.
     INSERT INTO public.dujiang_inbox (key, request_hash, status, body)
     SELECT key, '', 409, request ->> 'operation' FROM (

@@ -35,6 +35,7 @@ fn record(generation: u64, slots: &str) -> Unit {
     let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
     status.ownership = Some(Ownership {
         generation,
+        sender_epochs: [("unit-2".parse().unwrap(), dujiang_api::Epoch(generation))].into(),
         ..Ownership::default()
     });
 
@@ -80,6 +81,8 @@ async fn each_loss_of_slots_runs_the_hooks_once() {
         replica.apply_slots(unit, Some(&hooks)).await.unwrap();
     }
     let fence = replica.fence_state().await.unwrap().unwrap();
+    let senders = "SELECT FROM dujiang.slots WHERE sender_epochs ->> 'unit-2' = '9'";
+    client.query_one(senders, &[]).await.unwrap();
     assert!(fence.needs_cleanup);
     assert!(matches!(
         fence.mismatch(&outdated),

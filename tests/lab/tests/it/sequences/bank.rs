@@ -95,9 +95,9 @@ impl Bank {
     fn settled(&self) -> Vec<Primary> {
         let primaries = Primary::all(&environment(&self.data, NAME));
         wait_until("all messages are delivered", &|| {
-            !primaries.iter().any(|primary| {
-                primary.has_rows("SELECT FROM public.dujiang_outbox WHERE state = 'pending'")
-            })
+            !primaries
+                .iter()
+                .any(|primary| primary.has_rows("SELECT FROM outbox.pending"))
         });
         primaries
     }

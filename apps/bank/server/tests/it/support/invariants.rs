@@ -179,7 +179,7 @@ async fn audit_unit(
     audit.recalls += client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0);
 
     let mut in_flight = 0;
-    let sql = "SELECT posting, kind, state, amount_minor, peer_posting FROM postings";
+    let sql = "SELECT posting, kind, posting_state(state, posting), amount_minor, peer_posting FROM postings";
     for row in client.query(sql, &[]).await.unwrap() {
         let posting: uuid::Uuid = row.get(0);
         let kind: String = row.get(1);

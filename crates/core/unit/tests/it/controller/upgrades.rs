@@ -1,6 +1,6 @@
 //! The cutover of a major upgrade: the drain, the exchange of databases, and the promotion after it.
 
-use dujiang_unit::controller::{exchange, handover};
+use dujiang_unit::controller::{exchange, handover, sender_epochs};
 
 use super::*;
 
@@ -71,4 +71,23 @@ fn rejects_a_shadow_with_other_replicas() {
     shadow.spec.replicas.remove(&dc("c"));
 
     assert!(!commit(&mut harness, &mut shadow) && harness.unit.status.is_fenced());
+}
+
+#[test]
+fn discarded_epochs_stay_refused_after_an_upgrade() {
+    let (mut harness, mut shadow) = holding();
+    harness.assert_enters(&Phase::Serving);
+    assert!(sender_epochs::required(std::slice::from_ref(&harness.unit)).is_empty());
+
+    harness.unit.status.unproven_epoch = Some(Epoch(1));
+    let epochs = sender_epochs::required(std::slice::from_ref(&harness.unit));
+    assert!(epochs.values().eq([&Epoch(1)]));
+    assert!(sender_epochs::enforce(&mut harness.unit.status, &epochs));
+    assert!(!sender_epochs::enforce(&mut harness.unit.status, &epochs));
+
+    assert!(commit(&mut harness, &mut shadow));
+    assert_eq!(
+        sender_epochs::required(&[harness.unit.clone(), shadow]),
+        epochs
+    );
 }
