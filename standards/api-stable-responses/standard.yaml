@@ -3,8 +3,8 @@ level: must
 category: api
 scope: OpenApi
 title:
-  en: Response fields keep their names and types
-  zh: 响应字段的名称和类型必须保持不变
+  en: Responses keep their fields, types and ranges
+  zh: 响应的字段、类型和取值范围必须保持兼容
 rationale:
   en: Clients read the fields that were published.
   zh: 客户端依赖已发布的字段。

@@ -83,6 +83,15 @@ impl Metadata {
             files.insert(name.clone(), read(&dir.join(name))?);
         }
 
+        for name in OPENAPI_FILES {
+            if let Some(text) = files.get_mut(name) {
+                *text = dujiang_release::openapi::bundle(text, &|referenced| {
+                    check_inside(dir, referenced).ok()?;
+                    read_text(&dir.join(referenced)).ok()
+                });
+            }
+        }
+
         for (index, path) in outputs.junit.iter().enumerate() {
             files.insert(format!("{TESTS}{index}.xml"), read(path)?);
         }

@@ -6,8 +6,11 @@ use std::io;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use crate::files::FileKind;
+use dujiang_release::openapi::bundle;
+
+use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
+use crate::openapi;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Directories of build outputs and dependencies. Hidden ones are skipped too.
@@ -27,6 +30,8 @@ pub enum DirectoryError {
     NotRegular { path: PathBuf },
     #[error("{path} exceeds 16 MiB")]
     TooLarge { path: PathBuf },
+    #[error("{path}: {cause}")]
+    InvalidOpenApi { path: PathBuf, cause: String },
     #[error("{dir} contains no {METADATA_FILE}")]
     NoStandards { dir: PathBuf },
     #[error("{id}/{name} is missing")]
@@ -87,7 +92,45 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
 
 /// Reads the files of a project that may have subjects.
 pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
-    read_files(dir, |path| FileKind::of(path).is_some())
+    let mut files = read_files(dir, |path| FileKind::of(path).is_some())?;
+    for (path, text) in &mut files {
+        if FileKind::of(path) == Some(FileKind::OpenApi) {
+            *text = bundle_within(dir, &dir.join(path), text);
+        }
+    }
+    Ok(files)
+}
+
+/// Reads an OpenAPI document that the user has named, bundled with the files that it refers to. Fails unless it can be examined.
+pub fn read_openapi(path: &Path) -> Result<String, DirectoryError> {
+    let text = fs::read_to_string(path).map_err(|error| DirectoryError::Read {
+        path: path.to_owned(),
+        error,
+    })?;
+    let text = bundle_within(Path::new("/"), path, text.trim_start_matches('\u{feff}'));
+
+    let invalid = |cause| DirectoryError::InvalidOpenApi {
+        path: path.to_owned(),
+        cause,
+    };
+    let parsed = document(&text).map_err(|(_, cause)| invalid(cause))?;
+    openapi::validate(&parsed).map_err(|error| invalid(error.to_string()))?;
+    Ok(text)
+}
+
+/// Bundles the `text` of the OpenAPI document at `path`. Neither a reference nor a link leads out of `root`.
+fn bundle_within(root: &Path, path: &Path, text: &str) -> String {
+    bundle(text, &|name| {
+        let file = path.parent()?.join(name).canonicalize().ok()?;
+        let metadata = file.metadata().ok()?;
+        if !file.starts_with(root.canonicalize().ok()?)
+            || !metadata.is_file()
+            || metadata.len() > FILE_BYTES_MAX
+        {
+            return None;
+        }
+        fs::read_to_string(file).ok()
+    })
 }
 
 /// Reads one standard's directory, or a directory of those, by ID. Fails if there is none.

@@ -108,7 +108,7 @@ pub(crate) fn subjects_of_file(
             let previous = options
                 .previous_openapi
                 .as_deref()
-                .and_then(|text| document(text).ok());
+                .map(|text| document(text.trim_start_matches('\u{feff}')).unwrap_or_default());
             vec![Subject {
                 source: Some(source(false)),
                 ..Subject::openapi(name, &current, previous.as_ref())

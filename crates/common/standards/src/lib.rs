@@ -20,7 +20,7 @@ pub mod scorecard;
 mod sql;
 mod subject;
 
-pub use directory::{DirectoryError, Files, built_in, read_project, read_standards};
+pub use directory::{DirectoryError, Files, built_in, read_openapi, read_project, read_standards};
 pub use examples::test_examples;
 pub use files::{SourceOptions, subjects_of_files};
 pub use job::{Content, Input, Job};

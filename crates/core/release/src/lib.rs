@@ -5,6 +5,7 @@ pub mod build;
 pub mod dora;
 pub mod migrations;
 pub mod mirror;
+pub mod openapi;
 pub mod operation;
 pub mod pipeline;
 pub mod procfile;

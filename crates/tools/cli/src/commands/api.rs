@@ -208,7 +208,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 impl CreateArgs {
     fn spec(&self) -> Result<ApiSpec, Failure> {
         let read = |path: &PathBuf| {
-            let source = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
+            let source = dujiang_standards::read_openapi(path).map_err(Failure::usage)?;
             serde_json::from_str(&source)
                 .or_else(|_| serde_saphyr::from_str::<Value>(&source))
                 .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))

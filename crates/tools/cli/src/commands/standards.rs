@@ -10,7 +10,8 @@ use dujiang_install::{Failure, parse_duration};
 use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
     Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec,
-    WaiverSpec, built_in, read_project, read_standards, sarif, subjects_of_files, test_examples,
+    WaiverSpec, built_in, read_openapi, read_project, read_standards, sarif, subjects_of_files,
+    test_examples,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -268,7 +269,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     let previous_openapi = args
         .baseline
         .as_ref()
-        .map(|path| std::fs::read_to_string(path).map_err(Failure::file("read", path)))
+        .map(|path| read_openapi(path).map_err(Failure::usage))
         .transpose()?;
     let declared = project::read(&args.dir)
         .ok()

@@ -1,0 +1,45 @@
+//! Reduces an OpenAPI 3 document to facts: its operations, and the changes that break the clients of its previous version.
+
+mod compatibility;
+mod constraints;
+mod document;
+mod equality;
+mod operations;
+mod schemas;
+mod security;
+#[cfg(test)]
+mod tests;
+mod variant;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use compatibility::{Change, breaking_changes};
+use document::{Document, DocumentError};
+
+/// The facts of a bundled document. `previous` is the version that consumers use.
+pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value, DocumentError> {
+    let new = Document::new(document)?;
+    let current = operations::facts(&new)?;
+
+    let (previous, changes) = match previous.map(read) {
+        None => (BTreeMap::new(), Vec::new()),
+        Some(Ok((old, previous))) => (previous, breaking_changes(&old, &new)?),
+        // A violation can be waived, so an invalid version in use does not block its own repair.
+        Some(Err(error)) => (BTreeMap::new(), Change::incomparable(&error)),
+    };
+
+    Ok(json!({"operations": current, "previous": previous, "breaking_changes": changes}))
+}
+
+/// Checks that a document can serve as a previous version.
+pub(crate) fn validate(document: &Value) -> Result<(), DocumentError> {
+    read(document).map(drop)
+}
+
+fn read(document: &Value) -> Result<(Document<'_>, operations::Facts), DocumentError> {
+    let document = Document::new(document)?;
+    let facts = operations::facts(&document)?;
+    Ok((document, facts))
+}

@@ -1,0 +1,186 @@
+//! Expands `$ref`, `allOf`, `anyOf` and `oneOf` into a list of alternatives: a schema's disjunctive normal form.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::document::{Document, DocumentError, entries, items};
+
+/// `number` stands for the numbers that are not integers, so that the types are disjoint.
+const TYPES: [&str; 7] = [
+    "object", "array", "string", "integer", "number", "boolean", "null",
+];
+
+/// One alternative: the schema objects whose own keywords all apply.
+#[derive(Clone, Default)]
+pub(super) struct Variant<'a>(pub(super) Vec<&'a Value>);
+
+/// Values that a variant permits: those of one type, or one value of an enumeration.
+#[derive(Clone, Copy)]
+pub(super) struct Case<'a> {
+    pub(super) kind: &'static str,
+    pub(super) value: Option<&'a Value>,
+}
+
+/// The alternatives for a value that satisfies all `schemas`.
+pub(super) fn variants<'a>(
+    document: &Document<'a>,
+    schemas: &[&'a Value],
+) -> Result<Vec<Variant<'a>>, DocumentError> {
+    let mut complete = Vec::new();
+    // Each variant has the choices that are still to be made for it. A schema that must apply is a choice of one.
+    let choices: Vec<&[Value]> = schemas.iter().copied().map(std::slice::from_ref).collect();
+    let mut partial = vec![(Variant::default(), choices)];
+
+    while let Some((variant, mut choices)) = partial.pop() {
+        let Some(choice) = choices.pop() else {
+            complete.push(variant);
+            continue;
+        };
+
+        for schema in choice.iter().rev() {
+            document.charge(1 + variant.0.len() + choices.len(), 0)?;
+            let mut variant = variant.clone();
+            let mut choices = choices.clone();
+            let is_included = variant.0.iter().any(|part| std::ptr::eq(*part, schema));
+
+            match schema {
+                Value::Bool(false) => continue,
+                Value::Object(_) if !is_included => {
+                    variant.0.push(schema);
+                    let parts = document
+                        .target(schema)?
+                        .into_iter()
+                        .chain(items(&schema["allOf"]));
+                    choices.extend(parts.map(std::slice::from_ref));
+                    choices.extend(schema["anyOf"].as_array().map(Vec::as_slice));
+                    choices.extend(schema["oneOf"].as_array().map(Vec::as_slice));
+                }
+                Value::Bool(true) | Value::Null | Value::Object(_) => {}
+                _ => {
+                    return Err(DocumentError::malformed(format!(
+                        "the schema {:.60}",
+                        schema.to_string()
+                    )));
+                }
+            }
+            partial.push((variant, choices));
+        }
+    }
+
+    Ok(complete)
+}
+
+impl<'a> Variant<'a> {
+    /// Each occurrence of a keyword.
+    pub(super) fn all(&self, keyword: &str) -> Vec<&'a Value> {
+        self.0
+            .iter()
+            .copied()
+            .filter_map(|part| part.get(keyword))
+            .collect()
+    }
+
+    pub(super) fn has(&self, keyword: &str) -> bool {
+        self.0.iter().any(|part| part.get(keyword).is_some())
+    }
+
+    pub(super) fn is_set(&self, flag: &str) -> bool {
+        self.0.iter().any(|part| part[flag] == true)
+    }
+
+    pub(super) fn required(&self) -> BTreeSet<&'a str> {
+        self.all("required")
+            .into_iter()
+            .flat_map(items)
+            .filter_map(Value::as_str)
+            .collect()
+    }
+
+    pub(super) fn property_names(&self) -> BTreeSet<&'a str> {
+        self.all("properties")
+            .into_iter()
+            .flat_map(entries)
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// The schemas that apply to a property, whether or not it is declared.
+    pub(super) fn property(&self, name: &str) -> Vec<&'a Value> {
+        let schema = |part: &'a Value| {
+            part["properties"]
+                .get(name)
+                .or_else(|| part.get("additionalProperties"))
+        };
+        self.0.iter().copied().filter_map(schema).collect()
+    }
+
+    /// Its cases. The type of a schema that has only `properties` or `items` is taken to be the obvious one.
+    pub(super) fn cases(&self) -> Vec<Case<'a>> {
+        let whole = |kind| Case { kind, value: None };
+        let mut cases: Vec<Case<'a>> = match self.enumerations().first().copied() {
+            Some(values) => values.iter().map(Case::of).collect(),
+            None if !self.has("type") && self.has("properties") => vec![whole("object")],
+            None if !self.has("type") && self.has("items") => vec![whole("array")],
+            None => TYPES.map(whole).to_vec(),
+        };
+        if self.is_set("nullable") {
+            cases.push(whole("null"));
+        }
+
+        let permitted: Vec<_> = cases
+            .iter()
+            .copied()
+            .filter(|case| self.has_type(case.kind) && self.lists(*case))
+            .collect();
+        // A contradiction, such as unquoted digits in an enumeration of strings, would be compatible with everything.
+        if permitted.is_empty() {
+            cases
+        } else {
+            permitted
+        }
+    }
+
+    pub(super) fn has_type(&self, kind: &str) -> bool {
+        let permits = |declared: &Value| {
+            items(declared)
+                .chain([declared])
+                .any(|name| name == kind || name == "number" && kind == "integer")
+        };
+        kind == "null" && self.is_set("nullable") || self.all("type").into_iter().all(permits)
+    }
+
+    /// Whether each of its enumerations includes the case.
+    pub(super) fn lists(&self, case: Case<'_>) -> bool {
+        let includes = |values: &[Value]| match (case.kind, case.value) {
+            ("null", _) => self.is_set("nullable") || values.contains(&Value::Null),
+            (_, Some(value)) => values.contains(value),
+            (_, None) => false,
+        };
+        self.enumerations().into_iter().all(includes)
+    }
+
+    fn enumerations(&self) -> Vec<&'a [Value]> {
+        let constants = self.all("const").into_iter().map(std::slice::from_ref);
+        let lists = self.all("enum").into_iter().filter_map(Value::as_array);
+        constants.chain(lists.map(Vec::as_slice)).collect()
+    }
+}
+
+impl<'a> Case<'a> {
+    fn of(value: &'a Value) -> Self {
+        let kind = match value {
+            Value::Null => "null",
+            Value::Bool(_) => "boolean",
+            Value::Number(number) if number.is_f64() => "number",
+            Value::Number(_) => "integer",
+            Value::String(_) => "string",
+            Value::Array(_) => "array",
+            Value::Object(_) => "object",
+        };
+        Self {
+            kind,
+            value: Some(value),
+        }
+    }
+}
