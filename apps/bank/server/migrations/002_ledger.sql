@@ -17,7 +17,7 @@ CREATE TABLE postings (
     amount_minor bigint NOT NULL CHECK (amount_minor > 0),
     currency text COLLATE "C" NOT NULL,
     text text NOT NULL,
-    idempotency_key text COLLATE "C" UNIQUE,
+    idempotency_key text COLLATE "C",
     -- The counterparty's posting or payment.
     peer_posting uuid,
     reverses uuid,
@@ -37,7 +37,16 @@ CREATE TABLE postings (
     CONSTRAINT original_required
         CHECK (kind = 'fee' OR (kind IN ('reversal', 'transit_return', 'payment_return')) = (reverses IS NOT NULL)),
     CONSTRAINT only_outgoing_in_transit CHECK (state <> 'in_transit' OR kind IN ('transfer_out', 'payment_out'))
-) WITH (fillfactor = 85);
+) WITH (fillfactor = 95, autovacuum_vacuum_insert_scale_factor = 0, autovacuum_vacuum_insert_threshold = 1000000);
+-- No plan depends on these columns, which are the most expensive to analyze.
+ALTER TABLE postings ALTER text SET STATISTICS 0, ALTER details SET STATISTICS 0, ALTER idempotency_key SET STATISTICS 0;
+
+-- 120 bits of a key's SHA-256. Keys arrive in random order, so their whole index competes for memory, and digests make it
+-- less than half as large. Find a posting with `key_digest(idempotency_key) = key_digest(...)`.
+CREATE FUNCTION key_digest(key text) RETURNS bytea LANGUAGE sql IMMUTABLE STRICT AS $$
+    SELECT substr(sha256(decode(replace(key COLLATE "C", chr(92), chr(92) || chr(92)), 'escape')), 1, 15)
+$$;
+CREATE UNIQUE INDEX postings_by_key ON postings (key_digest(idempotency_key)) WHERE idempotency_key IS NOT NULL;
 -- These prevent double credits and double reversals.
 CREATE UNIQUE INDEX postings_by_peer ON postings (peer_posting) WHERE peer_posting IS NOT NULL;
 CREATE UNIQUE INDEX postings_by_reversed ON postings (reverses) WHERE reverses IS NOT NULL;
@@ -166,8 +175,9 @@ CREATE INDEX accounts_by_customer ON accounts (customer);
 CREATE INDEX accounts_by_import ON accounts (import_id, account) WHERE import_id IS NOT NULL;
 CREATE INDEX accounts_by_product ON accounts (product, account);
 CREATE UNIQUE INDEX accounts_by_event ON accounts (opening_event) WHERE opening_event IS NOT NULL;
--- A trigger, because CHECK constraints would be evaluated on every balance update.
-CREATE TRIGGER accounts_validate BEFORE INSERT OR UPDATE OF account, currency, limit_minor, cohort, state, blocks ON accounts
+-- A trigger, because CHECK constraints would be evaluated on every balance update. No row trigger is BEFORE UPDATE, because
+-- PostgreSQL would then fetch and lock every updated row again, even if the trigger is for other columns.
+CREATE TRIGGER accounts_validate AFTER INSERT OR UPDATE OF account, currency, limit_minor, cohort, state, blocks ON accounts
     FOR EACH ROW WHEN (octet_length(NEW.account) <> 18 OR NEW.account >= 'a' OR octet_length(NEW.currency) <> 3
         OR NEW.limit_minor > 0 OR NEW.cohort !~ '^[a-z0-9-]{0,32}$' OR NEW.blocks NOT BETWEEN 0 AND 7
         OR NEW.state NOT IN ('pending', 'active', 'dormant', 'closing', 'closed'))
@@ -175,13 +185,13 @@ CREATE TRIGGER accounts_validate BEFORE INSERT OR UPDATE OF account, currency, l
 CREATE TRIGGER accounts_open_empty BEFORE INSERT ON accounts
     FOR EACH ROW WHEN (NEW.balance_minor <> 0 OR NEW.held_minor <> 0)
     EXECUTE FUNCTION reject_change('open the account with a zero balance');
-CREATE TRIGGER accounts_close_empty BEFORE UPDATE OF state ON accounts
+CREATE TRIGGER accounts_close_empty AFTER UPDATE OF state ON accounts
     FOR EACH ROW WHEN (NEW.state = 'closed' AND (NEW.balance_minor <> 0 OR NEW.held_minor <> 0))
     EXECUTE FUNCTION reject_change('pay out the balance and end all holds first');
-CREATE TRIGGER accounts_no_reopen BEFORE UPDATE OF state ON accounts
+CREATE TRIGGER accounts_no_reopen AFTER UPDATE OF state ON accounts
     FOR EACH ROW WHEN (OLD.state = 'closed' AND NEW.state <> 'closed')
     EXECUTE FUNCTION reject_change('open a new account');
-CREATE TRIGGER accounts_fixed_gl_key BEFORE UPDATE OF member, branch, product ON accounts
+CREATE TRIGGER accounts_fixed_gl_key AFTER UPDATE OF member, branch, product ON accounts
     FOR EACH ROW WHEN (OLD.member <> NEW.member OR OLD.branch <> NEW.branch
         OR split_part(OLD.product, '.', 1) <> split_part(NEW.product, '.', 1))
     EXECUTE FUNCTION reject_change('transfer the balance to a new account');
@@ -207,39 +217,53 @@ CREATE TRIGGER accounts_derived_balance BEFORE UPDATE OF balance_minor ON accoun
 CREATE TRIGGER accounts_derived_held BEFORE UPDATE OF held_minor ON accounts
     FOR EACH STATEMENT EXECUTE FUNCTION reject_direct_update();
 
--- Applies a statement's entries to the balances. Each posting must be complete and sum to zero per currency, and each
--- account's running balances must form an unbroken chain from its stored balance.
+-- Applies a statement's entries to the balances. Each posting must be complete, booked on an unclosed day and sum to zero per
+-- currency, and each account's running balances must form an unbroken chain from its stored balance.
 CREATE FUNCTION apply_entries() RETURNS trigger LANGUAGE plpgsql
     -- The plan is cached per session, possibly while the tables are small, so force index lookups.
     SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
     SET random_page_cost = 1 SET jit = off AS $$
 DECLARE
+    are_balanced boolean;
+    are_complete boolean;
+    is_day_closed boolean;
     broken bigint;
     target bigint;
     changed bigint;
 BEGIN
-    IF EXISTS (SELECT FROM added GROUP BY posting, currency HAVING sum(amount_minor) <> 0) THEN
-        RAISE EXCEPTION 'entries of a posting do not sum to zero' USING ERRCODE = 'integrity_constraint_violation';
+    SELECT bool_and(is_balanced),
+        bool_and((first, last, day, to_day) IS NOT DISTINCT FROM (first_entry, last_entry, booking_day, booking_day)),
+        -- Days close in order.
+        min(day) <= (SELECT max(day) FROM closed_days)
+    INTO are_balanced, are_complete, is_day_closed
+    FROM (
+        SELECT posting, min(entry) AS first, max(entry) AS last, min(booking_day) AS day, max(booking_day) AS to_day,
+            sum(amount_minor) = 0 AND min(currency) = max(currency) AS is_balanced
+        FROM added GROUP BY posting
+    ) AS whole LEFT JOIN LATERAL (
+        SELECT first_entry, last_entry, booking_day FROM postings WHERE postings.posting = whole.posting OFFSET 0
+    ) AS posted ON true;
+
+    -- Only a posting in several currencies needs this second pass to succeed.
+    IF NOT are_balanced THEN
+        IF EXISTS (SELECT FROM added GROUP BY posting, currency HAVING sum(amount_minor) <> 0) THEN
+            RAISE EXCEPTION 'entries of a posting do not sum to zero' USING ERRCODE = 'integrity_constraint_violation';
+        END IF;
     END IF;
-    IF EXISTS (
-        SELECT FROM (
-            SELECT posting, min(entry) AS first, max(entry) AS last, min(booking_day) AS day, max(booking_day) AS to_day
-            FROM added GROUP BY posting
-        ) AS whole LEFT JOIN LATERAL (
-            SELECT first_entry, last_entry, booking_day FROM postings WHERE postings.posting = whole.posting OFFSET 0
-        ) AS posted ON true
-        WHERE (first, last, day, to_day) IS DISTINCT FROM (first_entry, last_entry, booking_day, booking_day)
-    ) THEN
-        RAISE EXCEPTION 'a posting must be inserted with all of its entries'
-            USING ERRCODE = 'integrity_constraint_violation';
+    IF NOT are_complete THEN
+        RAISE EXCEPTION 'a posting must be inserted with all of its entries' USING ERRCODE = 'integrity_constraint_violation';
     END IF;
+    IF is_day_closed THEN
+        RAISE EXCEPTION 'entries cannot be booked on a closed day' USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+
     WITH chain AS MATERIALIZED (
         SELECT account, currency, balance_after,
             first_value(balance_after - amount_minor) OVER along AS before,
             coalesce(lag(balance_after) OVER along <> balance_after - amount_minor, false) AS breaks,
             lead(entry) OVER along IS NULL AS is_last
         FROM added WHERE balance_after IS NOT NULL
-        WINDOW along AS (PARTITION BY account ORDER BY entry)
+        WINDOW along AS (PARTITION BY account ORDER BY entry ROWS UNBOUNDED PRECEDING)
     ), moved AS (
         UPDATE accounts SET balance_minor = chain.balance_after FROM chain
         WHERE chain.is_last AND accounts.account = chain.account AND accounts.currency = chain.currency

@@ -11,13 +11,14 @@ CREATE TABLE holds (
     expires_at timestamptz NOT NULL,
     state text COLLATE "C" NOT NULL DEFAULT 'open' CHECK (state IN ('open', 'captured', 'released', 'expired')),
     -- The capture posting.
-    capture uuid UNIQUE,
+    capture uuid,
     created_at timestamptz NOT NULL DEFAULT now(),
     placing_event bigint DEFAULT nextval('entry_number'),
     ending_event bigint,
     ended_at timestamptz,
     CHECK ((state = 'captured') = (capture IS NOT NULL))
 ) WITH (fillfactor = 85);
+CREATE UNIQUE INDEX holds_by_capture ON holds (capture) WHERE capture IS NOT NULL;
 CREATE INDEX holds_open ON holds (account, hold) WHERE state = 'open';
 CREATE INDEX holds_to_expire ON holds (expires_at) WHERE state = 'open';
 CREATE UNIQUE INDEX holds_by_placing ON holds (placing_event) WHERE placing_event IS NOT NULL;

@@ -11,18 +11,6 @@ CREATE INDEX closed_days_by_time ON closed_days (closed_at, day);
 CREATE TRIGGER closed_days_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON closed_days
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('a closed day cannot be reopened');
 
-CREATE FUNCTION reject_closed_days() RETURNS trigger LANGUAGE plpgsql AS $$
-BEGIN
-    -- Days close in order.
-    IF (SELECT min(booking_day) FROM added) <= (SELECT max(day) FROM closed_days) THEN
-        RAISE EXCEPTION 'entries cannot be booked on a closed day' USING ERRCODE = 'integrity_constraint_violation';
-    END IF;
-    RETURN NULL;
-END
-$$;
-CREATE TRIGGER entries_require_open_day AFTER INSERT ON entries
-    REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION reject_closed_days();
-
 -- Cumulative turnover through each closed day, including interbranch and intermember balances.
 CREATE TABLE turnovers (
     day date NOT NULL REFERENCES closed_days,
