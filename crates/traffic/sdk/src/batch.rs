@@ -1,7 +1,7 @@
 //! Group commit: executes concurrent requests for a unit in one transaction.
 //!
-//! There is no batching delay. The first request starts immediately, and requests that arrive meanwhile form
-//! the next batch. Several batches can be in flight, so one executes while another waits for replication.
+//! On an idle unit a request starts immediately. Under load a batch lingers for up to 40 ms, to spread its fixed cost
+//! over more requests. Several batches can be in flight, so one executes while another waits for replication.
 //!
 //! Each request gets its own response. A batch that fails with an internal error is bisected to isolate the
 //! cause. If a commit's outcome is unknown, so is that of every request in it.
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::{Code, Epoch, UnitId};
 use dujiang_service::lock;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_postgres::Row;
 use tracing::Instrument as _;
 
@@ -181,6 +181,7 @@ impl<B: Batch> Batcher<B> {
 
         let queue = Arc::new(Queue {
             state: Mutex::new(BatchQueue::default()),
+            filled: Notify::new(),
         });
         queues.insert(unit.name().clone(), Arc::clone(&queue));
         queue
@@ -217,6 +218,8 @@ type Receiver<A> = oneshot::Receiver<Result<A, Failure>>;
 /// A unit's request queue.
 struct Queue<B: Batch> {
     state: Mutex<BatchQueue<Ticket<B>>>,
+    /// Ends the linger early.
+    filled: Notify,
 }
 
 impl<B: Batch> Queue<B> {
@@ -267,6 +270,35 @@ impl<B: Batch> Queue<B> {
         tickets.into_iter().map(enter).collect()
     }
 
+    /// Returns true if the caller should schedule a batch.
+    fn try_schedule(&self, lanes: usize) -> bool {
+        let mut state = self.state();
+        if state.is_scheduled && state.is_filled() {
+            self.filled.notify_one();
+        }
+        state.try_schedule(lanes)
+    }
+
+    fn delay(&self) -> Option<Duration> {
+        self.state().delay(Instant::now())
+    }
+
+    /// Waits until the next batch is due.
+    async fn linger(&self) {
+        while let Some(delay) = self.delay() {
+            if tokio::time::timeout(delay, self.filled.notified())
+                .await
+                .is_err()
+            {
+                break;
+            }
+        }
+
+        for _ in 0..YIELDS {
+            tokio::task::yield_now().await;
+        }
+    }
+
     fn take(&self, lanes: usize) -> Option<Vec<Ticket<B>>> {
         self.state()
             .take(lanes, |ticket| &ticket.keys, Ticket::is_compatible)
@@ -296,13 +328,13 @@ impl<B: Batch> Drop for Lane<B> {
 }
 
 impl<B: Batch> Lane<B> {
-    /// Yields briefly, then starts a batch on each free lane.
+    /// Lingers, then starts a batch on each free lane.
     fn begin(batcher: &Arc<Inner<B>>, queue: &Arc<Queue<B>>, metrics: &Arc<Metrics>) {
         // There is no runtime during shutdown.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
-        if !queue.state().try_schedule(batcher.lanes) {
+        if !queue.try_schedule(batcher.lanes) {
             return;
         }
 
@@ -310,9 +342,7 @@ impl<B: Batch> Lane<B> {
         let queue = Arc::clone(queue);
         let metrics = Arc::clone(metrics);
         runtime.spawn(async move {
-            for _ in 0..YIELDS {
-                tokio::task::yield_now().await;
-            }
+            queue.linger().await;
 
             queue.state().is_scheduled = false;
             while let Some(tickets) = queue.take(batcher.lanes) {
@@ -364,7 +394,9 @@ impl<B: Batch> Lane<B> {
             }
             self.execute(tickets).await;
         };
+        let start = Instant::now();
         within(traces, settled.instrument(log)).await;
+        self.queue.state().linger.record_duration(start.elapsed());
     }
 
     /// Executes, retries or bisects the batch until every request has a response.

@@ -1,15 +1,23 @@
 //! Forms batches from queued requests so that concurrent batches share no conflict key.
 
 use std::collections::{HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use crate::linger::Linger;
 
 /// Larger batches add latency without reducing the cost per request.
 const BATCH_MAX: usize = 1_024;
+/// With this many requests the fixed cost is negligible, so the batch does not linger.
+const BATCH_SUFFICIENT: usize = 256;
 
 pub(crate) struct BatchQueue<T> {
     pub(crate) waiting: VecDeque<T>,
     /// Conflict keys of the batches in flight.
     claimed: HashSet<u64>,
     lanes: usize,
+    /// How many of the waiting requests cannot start until a batch ends.
+    blocked: usize,
+    pub(crate) linger: Linger,
     /// Whether a task is already scheduled to start a batch.
     pub(crate) is_scheduled: bool,
 }
@@ -20,6 +28,8 @@ impl<T> Default for BatchQueue<T> {
             waiting: VecDeque::new(),
             claimed: HashSet::new(),
             lanes: 0,
+            blocked: 0,
+            linger: Linger::default(),
             is_scheduled: false,
         }
     }
@@ -54,6 +64,7 @@ impl<T> BatchQueue<T> {
             }
         }
 
+        self.blocked = deferred.len();
         deferred.append(&mut self.waiting);
         self.waiting = deferred;
         if batch.is_empty() {
@@ -61,8 +72,22 @@ impl<T> BatchQueue<T> {
         }
 
         self.lanes += 1;
+        self.linger.record_start(batch.len(), Instant::now());
         self.claimed.extend(batch.iter().flat_map(&keys));
         Some(batch)
+    }
+
+    /// Whether enough requests can start for a batch not to linger.
+    pub(crate) fn is_filled(&self) -> bool {
+        self.waiting.len() >= self.blocked + BATCH_SUFFICIENT
+    }
+
+    /// How long the next batch should still wait for more requests.
+    pub(crate) fn delay(&self, now: Instant) -> Option<Duration> {
+        if self.is_filled() {
+            return None;
+        }
+        self.linger.remaining(self.lanes, now)
     }
 
     /// Returns true if the caller should schedule a batch.
@@ -75,6 +100,7 @@ impl<T> BatchQueue<T> {
     /// Frees a lane and its conflict keys.
     pub(crate) fn release(&mut self, keys: &[u64]) {
         self.lanes -= 1;
+        self.blocked = 0;
         for key in keys {
             self.claimed.remove(key);
         }
@@ -122,6 +148,20 @@ mod tests {
 
         state.release(&keys);
         assert_eq!(take(&mut state).unwrap().0, "cdf");
+    }
+
+    #[test]
+    fn lingers_until_enough_requests_can_start() {
+        let before = Instant::now();
+        let mut state = waiting(&[('a', 1, &[1]), ('b', 1, &[1])]);
+        let (_, keys) = take(&mut state).unwrap();
+
+        state.waiting = vec![('c', 1, vec![1]); BATCH_SUFFICIENT].into();
+        assert_eq!(take(&mut state), None);
+        assert!(state.delay(before).is_some(), "all wait for the same key");
+
+        state.release(&keys);
+        assert_eq!(state.delay(before), None);
     }
 
     #[test]

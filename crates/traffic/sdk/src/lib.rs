@@ -25,6 +25,7 @@ mod housekeeping;
 mod idempotency;
 mod inbox;
 mod incoming;
+mod linger;
 mod local_primaries;
 mod logging;
 mod message;

@@ -234,7 +234,8 @@ impl Transaction {
         self.pipeline(calls).await.map(drop)
     }
 
-    async fn pipeline(&self, calls: &[BoundStatement<'_>]) -> Result<Vec<Vec<Row>>, Failure> {
+    /// Like [`Self::batch`], for a variable number of statements.
+    pub async fn pipeline(&self, calls: &[BoundStatement<'_>]) -> Result<Vec<Vec<Row>>, Failure> {
         let pending = StatementGuard(&self.broken);
         let session = self.session()?;
         let statements = session.prepare_all(calls).await?;

@@ -1,0 +1,82 @@
+//! Decides how long a unit's next batch waits for more requests (ADR 0101).
+//!
+//! The delay counts from the start of the previous batch, so it overlaps that batch's commit. It is the smallest of three
+//! bounds: by concurrency, by the speed of the database, and a constant.
+
+use std::time::{Duration, Instant};
+
+/// Limits a saturated unit to 25 partial batches per second.
+const LINGER_MAX: Duration = Duration::from_millis(40);
+/// For each other request or batch. Batches therefore grow once more than 250 requests arrive per second.
+const LINGER_STEP: Duration = Duration::from_millis(4);
+/// A database that is idle for two thirds of the time needs no larger batches.
+const DURATION_FACTOR: u32 = 3;
+/// Large enough for the longest delay, and small enough to be forgotten within a few batches.
+const SIZE_MAX: usize = 24;
+
+/// What a unit's recent batches say about its load.
+#[derive(Debug, Default)]
+pub(crate) struct Linger {
+    last_start: Option<Instant>,
+    last_duration: Option<Duration>,
+    /// A decaying maximum, so that one small batch does not end the delay.
+    size: usize,
+}
+
+impl Linger {
+    pub(crate) fn record_start(&mut self, size: usize, now: Instant) {
+        self.last_start = Some(now);
+        self.size = size.min(SIZE_MAX).max(self.size / 2);
+    }
+
+    pub(crate) fn record_duration(&mut self, duration: Duration) {
+        self.last_duration = Some(duration);
+    }
+
+    /// The remaining delay with `in_flight` running batches, or `None` if the next one is due.
+    pub(crate) fn remaining(&self, in_flight: usize, now: Instant) -> Option<Duration> {
+        let others = self.size.saturating_sub(1) + in_flight;
+        let by_concurrency = LINGER_STEP * u32::try_from(others).unwrap_or(u32::MAX);
+        let by_speed = self.last_duration.unwrap_or(LINGER_MAX) * DURATION_FACTOR;
+        let due = self.last_start? + by_concurrency.min(by_speed).min(LINGER_MAX);
+
+        (due > now).then(|| due - now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remaining_ms(sizes: &[usize], duration_ms: u64, elapsed_ms: u64) -> Option<u128> {
+        let start = Instant::now();
+        let mut linger = Linger::default();
+        for size in sizes {
+            linger.record_start(*size, start);
+            linger.record_duration(Duration::from_millis(duration_ms));
+        }
+
+        let now = start + Duration::from_millis(elapsed_ms);
+        linger.remaining(0, now).map(|delay| delay.as_millis())
+    }
+
+    #[test]
+    fn does_not_delay_sequential_requests() {
+        assert_eq!(remaining_ms(&[], 0, 0), None);
+        assert_eq!(remaining_ms(&[1], 30, 0), None);
+        assert_eq!(remaining_ms(&[1_000, 1, 1, 1, 1], 30, 0), None);
+    }
+
+    #[test]
+    fn takes_the_smallest_bound() {
+        assert_eq!(remaining_ms(&[3], 30, 0), Some(8));
+        assert_eq!(remaining_ms(&[100], 2, 0), Some(6));
+        assert_eq!(remaining_ms(&[100, 1], 5_000, 0), Some(40));
+    }
+
+    #[test]
+    fn overlaps_the_previous_commit() {
+        assert_eq!(remaining_ms(&[100], 33, 33), Some(7));
+        assert_eq!(remaining_ms(&[100], 33, 40), None);
+    }
+}
