@@ -490,7 +490,7 @@ BEGIN
         draft.value_day := greatest(draft.value_day, (SELECT day FROM business_day));
     END IF;
     -- After an earlier restore without the replaced database, a retry may have taken the key.
-    IF EXISTS (SELECT FROM postings WHERE idempotency_key = draft.idempotency_key) THEN
+    IF EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = key_digest(draft.idempotency_key)) THEN
         draft.idempotency_key := 'replayed/' || draft.posting;
     END IF;
 
@@ -688,7 +688,7 @@ BEGIN
     -- A request whose effect is there gets its original response.
     CREATE TEMPORARY TABLE effective_keys ON COMMIT DROP AS
     SELECT key FROM dujiang_idempotency WHERE request_hash = '' AND (
-        EXISTS (SELECT FROM postings WHERE idempotency_key = key) OR key IN (SELECT idempotency_key FROM recalls));
+        EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = key_digest(key)) OR key IN (SELECT idempotency_key FROM recalls));
     DELETE FROM dujiang_idempotency WHERE key IN (SELECT key FROM effective_keys);
     INSERT INTO dujiang_idempotency
     SELECT stored.* FROM restore_facts AS fact JOIN effective_keys USING (key), jsonb_populate_record(NULL::dujiang_idempotency, fact.body) AS stored

@@ -72,11 +72,11 @@ BEGIN
 
     -- A pending order may have been rejected since, or executed. One whose posting was replayed must not be entered again.
     INSERT INTO officer_orders SELECT done.* FROM restore_facts, jsonb_populate_record(NULL::officer_orders, body) AS done
-    WHERE kind = 'order' AND EXISTS (SELECT FROM postings WHERE idempotency_key = done.idempotency_key)
+    WHERE kind = 'order' AND EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = key_digest(done.idempotency_key))
     ON CONFLICT (id) DO UPDATE SET state = excluded.state, checker = excluded.checker, response = excluded.response
     WHERE officer_orders.state = 'pending';
     UPDATE officer_orders SET state = 'done', checker = operation, response = jsonb_build_object('posting', posting)
-    FROM postings WHERE officer_orders.state = 'pending' AND postings.idempotency_key = officer_orders.idempotency_key;
+    FROM postings WHERE officer_orders.state = 'pending' AND key_digest(postings.idempotency_key) = key_digest(officer_orders.idempotency_key);
     UPDATE officer_orders SET expires_at = created_at WHERE state = 'pending' AND expires_at > now();
 END
 $$;

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use axum::Router;
-use dujiang_api::Slot;
 use dujiang_api::import::AliasTarget;
-use dujiang_bank_domain::AccountNumber;
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
-    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration,
-    Transaction, Unit, UnitContext,
+    AliasQuery, Application, Claims, Code, Failure, Incoming, Message, MessageOutcome, Migration,
+    RelayToken, Transaction, Unit, UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
@@ -89,7 +87,7 @@ impl Bank {
 impl Application for Bank {
     const NAME: &'static str = "bank";
     const KEY_LOOKUP_SQL: &'static str = "
-        SELECT 1 FROM postings WHERE idempotency_key = $1
+        SELECT 1 FROM postings WHERE key_digest(idempotency_key) = key_digest($1)
         UNION ALL SELECT 1 FROM holds WHERE idempotency_key = $1";
 
     fn caller(claims: &Claims) -> String {
@@ -161,21 +159,25 @@ impl Application for Bank {
         }
     }
 
-    fn batch_slot(message: &Message) -> Option<Slot> {
-        cross_unit::payee(message).map(AccountNumber::slot)
-    }
-
     async fn receive_batch(
         &self,
-        tx: &Transaction,
-        unit: &Unit,
-        messages: &[&Message],
-    ) -> Result<Vec<Option<MessageOutcome>>, Failure> {
-        cross_unit::receive_batch(tx, unit, messages).await
+        unit: &UnitContext,
+        messages: Vec<Incoming>,
+    ) -> Result<Vec<bool>, Failure> {
+        self.api.postings.receive(unit, messages).await
     }
 
-    async fn settle_applied(&self, tx: &Transaction, messages: &[&Message]) -> Result<(), Failure> {
-        cross_unit::complete(tx, messages).await
+    fn needs_settlement(kind: &str) -> bool {
+        kind == RECALL_MESSAGE
+    }
+
+    async fn settle_batch(
+        &self,
+        unit: &UnitContext,
+        messages: Vec<Message>,
+        relay: RelayToken,
+    ) -> Result<Vec<bool>, Failure> {
+        self.api.postings.settle(unit, &messages, relay).await
     }
 
     async fn resolve(&self, unit: &UnitContext, query: AliasQuery) -> Result<AliasTarget, Failure> {

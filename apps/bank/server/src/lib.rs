@@ -8,8 +8,8 @@
 //! | entry points | `api`, `jobs`, `seed`, `audit` | HTTP, background jobs and maintenance |
 //! | controls | `tasks` | authorization, officer limits, maker-checker, journaling |
 //! | migration | `imports` | loads, reads back and hands back the accounts of a legacy system |
-//! | use cases | `operations` | one transaction body per business operation |
-//! | posting | `engine`, `subledgers` | batched payments; deposit, loan and receivable state |
+//! | use cases | `operations` | one transaction body per business operation, and the batch of the frequent ones |
+//! | posting | `engine`, `subledgers` | payment decisions; deposit, loan and receivable state |
 //! | ledger | `ledger` | account locks, postings and turnover |
 //! | support | `catalog`, `clearing`, `journal`, `policy` | reference data, adapters and access rules |
 //! | base | `common` | validation, row decoding, chart of accounts, business day |

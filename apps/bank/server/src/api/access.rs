@@ -25,9 +25,10 @@ use super::state::ApiState;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
 use crate::common::resolver::AccountResolver;
-use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction};
+use crate::engine::instruction::{InstructionResult, PostingInstruction};
 use crate::engine::lookup::Account;
-use crate::operations::payments::hold_batch::{HoldAction, HoldCommand};
+use crate::operations::batch::holds::HoldCommand;
+use crate::operations::batch::reversals::ReversalCommand;
 use crate::policy::lookup;
 use crate::policy::principal::{Mode, Principal, PrincipalType, Resource, caller_name, denied};
 use crate::policy::scope::Scope;
@@ -263,26 +264,30 @@ impl Access {
     /// Submits a command on holds, which its batch authorizes.
     pub(super) async fn submit_hold(&self, command: HoldCommand) -> Result<Reply, Failure> {
         self.deny_officer()?;
-        if let HoldAction::Capture { to, .. } = command.action {
-            self.require_capacity(&InstructionKind::transfer(self.unit(), command.account, to))?;
-        }
-
         self.state
-            .holds
-            .submit(&self.context, (self.principal.clone(), command))
+            .postings
+            .hold(&self.context, &self.principal, command)
             .await
     }
 
-    /// Rejects a transfer to a unit for which too many are waiting, before it costs any database work.
-    fn require_capacity(&self, kind: &InstructionKind) -> Result<(), Failure> {
-        if matches!(kind, InstructionKind::Transfer { to, same_unit: false, .. } if self.unit().is_congested(to.slot()))
-        {
-            let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
-            return Err(Failure::Rejected(
-                Problem::new(Code::RateLimited, detail).with_retry_after(1),
-            ));
+    /// Reverses a posting: in a batch if possible, and otherwise as a task.
+    pub(super) async fn reverse(&self, reversal: ReversalCommand) -> Result<Reply, Failure> {
+        if !self.is_officer() {
+            let batched =
+                self.state
+                    .postings
+                    .reverse(&self.context, &self.principal, reversal.clone());
+            if let Some(reply) = batched.await? {
+                return Ok(reply);
+            }
         }
-        Ok(())
+
+        let task = Task::Reversal {
+            account: reversal.account,
+            posting: reversal.posting,
+            text: reversal.text,
+        };
+        self.execute(&reversal.key, task).await
     }
 
     async fn booked_payments(
@@ -349,12 +354,11 @@ impl Access {
             return result.reply();
         }
 
-        self.require_capacity(&order.kind)?;
         if !self.is_officer() && value_day.is_none() {
             return self
                 .state
                 .postings
-                .submit(&self.context, (self.principal.clone(), order))
+                .post(&self.context, &self.principal, order)
                 .await?
                 .reply();
         }
@@ -382,25 +386,17 @@ impl Access {
 
         if !self.is_officer() {
             let booked = self.booked_payments(&orders).await?;
-            let checks: Vec<_> = orders
-                .iter()
-                .map(|order| {
-                    self.require_capacity(&order.kind)
-                        .map(|()| booked.replay(order))
-                })
-                .collect();
-            let admitted = orders
+            let replays: Vec<_> = orders.iter().map(|order| booked.replay(order)).collect();
+            let others = orders
                 .into_iter()
-                .zip(&checks)
-                .filter(|(_, check)| matches!(check, Ok(None)));
-            let admitted = admitted
-                .map(|(order, _)| (self.principal.clone(), order))
+                .zip(&replays)
+                .filter_map(|(order, replay)| replay.is_none().then_some(order))
                 .collect();
 
             let mut responses = self
                 .state
                 .postings
-                .submit_all(&self.context, admitted)
+                .post_all(&self.context, &self.principal, others)
                 .await
                 .into_iter();
             let mut next = || {
@@ -408,13 +404,9 @@ impl Access {
                     .next()
                     .unwrap_or_else(|| Err(Failure::internal("an instruction has no result")))
             };
-            return Ok(checks
+            return Ok(replays
                 .into_iter()
-                .map(|check| {
-                    check
-                        .and_then(|replay| replay.map_or_else(&mut next, Ok))
-                        .map(Submission::Decided)
-                })
+                .map(|replay| replay.map_or_else(&mut next, Ok).map(Submission::Decided))
                 .collect());
         }
 

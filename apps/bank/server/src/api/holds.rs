@@ -13,7 +13,7 @@ use crate::common::errors::account_not_found;
 use crate::common::input::{self, Amount, EmptyBody};
 use crate::common::rows::currency_of;
 use crate::engine::instruction::Receipt;
-use crate::operations::payments::hold_batch::{HoldAction, HoldCommand};
+use crate::operations::batch::holds::{Capture, HoldAction, HoldCommand};
 use crate::operations::payments::holds::{Hold, LIST, read};
 
 /// Default lifetime: most merchants capture within a week.
@@ -207,12 +207,13 @@ pub(super) async fn capture(
         ));
     }
 
-    let action = HoldAction::Capture {
+    let action = HoldAction::Capture(Capture {
         hold: hold_id(&hold)?,
         to,
+        same_unit: access.unit().owns(to.slot()),
         amount,
         text: text.to_owned(),
-    };
+    });
     Ok(access
         .submit_hold(HoldCommand {
             key: write.key,

@@ -10,7 +10,7 @@ use dujiang_bank_domain::messages::pain001::{self, Initiation, Instruction, Tran
 use dujiang_bank_domain::messages::status::{OriginalMessage, Report};
 use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
 use dujiang_bank_domain::{AccountNumber, BankCode};
-use dujiang_sdk::{Failure, Problem, Rejection, XmlWrite};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, XmlWrite};
 use jiff::civil::Date;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
@@ -100,6 +100,8 @@ pub(super) async fn initiate(
             .collect(),
     )
     .await?;
+    require_known_statuses(&responses)?;
+
     let resent: Vec<Uuid> = responses
         .iter()
         .flatten()
@@ -143,6 +145,22 @@ pub(super) async fn initiate(
     };
 
     Ok((written, document(state.xml.run(report).await?)?))
+}
+
+/// Fails if a transfer's key could not be looked up. A report would call it pending although an earlier request may have
+/// executed it.
+fn require_known_statuses(responses: &[Result<Submission, Problem>]) -> Result<(), Rejection> {
+    let is_unknown =
+        |problem: &Problem| problem.is_not_executed() || problem.code == Code::OutcomeUnknown;
+    if responses
+        .iter()
+        .any(|response| response.as_ref().is_err_and(is_unknown))
+    {
+        let detail = "the status of some transfers is unknown; resend the same file";
+        return Err(Rejection::new(Code::OutcomeUnknown, detail));
+    }
+
+    Ok(())
 }
 
 /// The posting of a resent transfer whose original status was not final.

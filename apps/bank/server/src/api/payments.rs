@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use dujiang_bank_domain::AccountNumber;
-use dujiang_sdk::{Code, Problem, Rejection, Reply, Write};
+use dujiang_sdk::{Code, KeyedWrite, Problem, Rejection, Reply};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -75,12 +75,12 @@ pub(crate) enum Accepted {
 pub(super) async fn deposit(
     access: Access,
     Path(account): Path<String>,
-    write: Write<CashRequest>,
+    write: KeyedWrite<CashRequest>,
 ) -> Result<Reply, Rejection> {
     let to = input::routed_account(&access, &account)?;
     let instruction = write
         .body
-        .to_instruction(write.key.as_str(), InstructionKind::Deposit { to })?;
+        .to_instruction(&write.key, InstructionKind::Deposit { to })?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -96,12 +96,12 @@ pub(super) async fn deposit(
 pub(super) async fn withdraw(
     access: Access,
     Path(account): Path<String>,
-    write: Write<CashRequest>,
+    write: KeyedWrite<CashRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
     let instruction = write
         .body
-        .to_instruction(write.key.as_str(), InstructionKind::Withdrawal { from })?;
+        .to_instruction(&write.key, InstructionKind::Withdrawal { from })?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn withdraw(
 pub(super) async fn transfer(
     access: Access,
     Path(account): Path<String>,
-    mut write: Write<TransferRequest>,
+    mut write: KeyedWrite<TransferRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
     if write.body.value_day.is_some() {
@@ -128,9 +128,7 @@ pub(super) async fn transfer(
         write.body.to = access.resolver().resolve(&write.body.to).await?.to_string();
     }
 
-    let instruction = write
-        .body
-        .to_instruction(&access, write.key.as_str(), from)?;
+    let instruction = write.body.to_instruction(&access, &write.key, from)?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -214,7 +212,7 @@ pub(super) async fn pay(
     State(state): State<Arc<ApiState>>,
     access: Access,
     Path(account): Path<String>,
-    write: Write<PaymentRequest>,
+    write: KeyedWrite<PaymentRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
     let body = &write.body;
@@ -228,6 +226,6 @@ pub(super) async fn pay(
     )?;
 
     let kind = state.interbank_payment(from, to)?;
-    let instruction = PostingInstruction::new(write.key.as_str(), kind, amount, text);
+    let instruction = PostingInstruction::new(&write.key, kind, amount, text);
     Ok(access.submit(instruction, None).await?)
 }

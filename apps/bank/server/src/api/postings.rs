@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_domain::{AccountNumber, Money};
-use dujiang_sdk::{Failure, Rejection, Reply, Transaction, TransactionBody, Write};
+use dujiang_sdk::{Failure, Rejection, Reply, Trace, Transaction, TransactionBody, Write};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
@@ -16,10 +16,10 @@ use crate::common::input;
 use crate::common::rows::{created_at, currency_of};
 use crate::engine::instruction::Receipt;
 use crate::ledger::posting::{PostingKind, PostingState};
+use crate::operations::batch::reversals::ReversalCommand;
 use crate::operations::exchange::conversion::AppliedRates;
 use crate::operations::payments::recalls::{self, Recall};
 use crate::operations::payments::reversals::posting_not_found;
-use crate::tasks::task::Task;
 
 /// Finds the posting only if it has an entry in the account.
 const FIND: &str = "
@@ -191,11 +191,13 @@ pub(super) async fn reverse(
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
     let posting = input::posting(&posting)?;
-    let task = Task::Reversal {
+    let reversal = ReversalCommand {
+        key: write.key,
         account,
         posting,
         text: text.to_owned(),
+        trace: Trace::current(),
     };
 
-    Ok(access.execute(&write.key, task).await?)
+    Ok(access.reverse(reversal).await?)
 }

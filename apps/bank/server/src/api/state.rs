@@ -9,22 +9,18 @@ use super::gaps::GapCache;
 use super::xml::XmlWorker;
 use crate::clearing::adapter::ClearingConfig;
 use crate::clearing::iso20022::BankIdentity;
-use crate::engine::batch::PostingEngine;
 use crate::engine::instruction::InstructionKind;
 use crate::engine::lookup::AccountLookup;
 use crate::engine::payee::Payee;
 use crate::imports::directory::AliasLookup;
-use crate::operations::payments::hold_batch::HoldEngine;
+use crate::operations::batch::batcher::PostingBatcher;
 
-/// Concurrent batches per unit: one works while the other waits for its commit.
-const LANES: usize = 2;
 /// Concurrent event consumers per instance, limited to keep database connections free for payments.
 const READERS_MAX: usize = 4;
 
 /// State shared by all requests.
 pub(crate) struct ApiState {
-    pub(crate) postings: Batcher<PostingEngine>,
-    pub(crate) holds: Batcher<HoldEngine>,
+    pub(crate) postings: PostingBatcher,
     pub(crate) lookups: Batcher<AccountLookup>,
     pub(crate) xml: XmlWorker,
     /// Limits concurrent event consumers.
@@ -46,8 +42,7 @@ impl ApiState {
         legacy_number_lengths: Vec<usize>,
     ) -> Self {
         Self {
-            postings: Batcher::new(PostingEngine, LANES),
-            holds: Batcher::new(HoldEngine, 1),
+            postings: PostingBatcher::default(),
             // A lookup takes under a millisecond; a second lane would only halve the batches.
             lookups: Batcher::new(AccountLookup, 1),
             xml: XmlWorker::default(),

@@ -13,7 +13,6 @@ use super::instruction::{
     CREDIT_MESSAGE, CreditMessage, InstructionKind, InstructionResult, PostingInstruction, Receipt,
 };
 use super::payee::PaymentQueue;
-use crate::common::errors::internal_error;
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{CASH, CLEARING, IN_TRANSIT};
 use crate::ledger::locking::LockedAccounts;
@@ -99,7 +98,7 @@ pub(crate) struct Decisions {
 /// effect.
 ///
 /// `accounts` holds all existing accounts involved; `busy` identifies those that could not be locked.
-/// `denied` holds the access policy's denials by index; they are not recorded under the instruction's key.
+/// `denied` holds the refusals of the access policy and of backpressure by index; they are not recorded under the instruction's key.
 pub(crate) fn decide(
     accounts: &mut LockedAccounts,
     key_use: &HashMap<&str, KeyUse<'_>>,
@@ -112,7 +111,14 @@ pub(crate) fn decide(
     let mut first: HashMap<&str, usize> = HashMap::with_capacity(instructions.len());
     let have_conditions = accounts.have_conditions();
     for (index, instruction) in instructions.iter().enumerate() {
-        let response = if instruction.accounts().any(&busy) {
+        // A replay needs only the account that authorizes it.
+        let is_busy = if key_use.contains_key(instruction.key.as_str()) {
+            busy(instruction.subject())
+        } else {
+            instruction.accounts().any(&busy)
+        };
+
+        let response = if is_busy {
             Err(Failure::contended())
         } else if let Some(denial) = denied.get(&index) {
             Err(Failure::Rejected(denial.clone()))
@@ -210,7 +216,7 @@ impl Decisions {
             let debtor = accounts
                 .get(instruction.subject())
                 .ok()
-                .map(|payer| payer.holder.clone());
+                .and_then(|payer| payer.holder.clone());
             let to = draft.to_account.clone().unwrap_or_default();
             let credit = CreditMessage {
                 from: draft.account.clone(),
@@ -223,12 +229,17 @@ impl Decisions {
                 },
             };
 
-            let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
+            // Only the gateway knows the owner of a legacy number.
+            let slot = match instruction.kind {
+                InstructionKind::Transfer { to, .. } => Some(to.slot()),
+                _ => None,
+            };
             self.outbox.add(
                 draft.posting,
                 to,
+                slot,
                 CREDIT_MESSAGE,
-                payload,
+                &credit,
                 instruction.trace,
             )?;
         }

@@ -125,6 +125,20 @@ impl PostingInstruction {
         }
     }
 
+    /// The account whose holder's name is needed: a local payee's to confirm it, or the payer's to send it along.
+    pub(crate) fn named_account(&self) -> Option<AccountNumber> {
+        match self.kind {
+            InstructionKind::Transfer {
+                to,
+                same_unit: true,
+                ..
+            } => self.details.is_some().then_some(to),
+            InstructionKind::Transfer { from, .. }
+            | InstructionKind::LegacyTransfer { from, .. } => Some(from),
+            _ => None,
+        }
+    }
+
     /// The accounts in this unit that must be locked.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = AccountNumber> {
         let (first, second) = match self.kind {

@@ -1,8 +1,8 @@
-//! The posting engine, which executes cash movements, transfers and payments in batches (group commit).
+//! The posting engine, which decides cash movements, transfers and payments.
 
-pub(crate) mod batch;
 pub(crate) mod decide;
 pub(crate) mod instruction;
+pub(crate) mod keys;
 pub(crate) mod lookup;
 pub(crate) mod payee;
 pub(crate) mod unbatched;

@@ -79,6 +79,7 @@ pub(crate) async fn post_unbatched(
     }
 
     writer.post(tx, decisions.postings).await?;
+    decisions.outbox.attach(tx);
     let usage = UsageRows::of(accounts);
     let statements: Vec<_> = decisions
         .outbox
@@ -91,6 +92,5 @@ pub(crate) async fn post_unbatched(
         tx.write_all(&statements).await?;
     }
 
-    decisions.outbox.notify_relay(tx);
     Ok(receipt)
 }

@@ -7,7 +7,7 @@
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use dujiang_sdk::{Failure, PollInterval, Transaction, TransactionBody, UnitContext};
 
 use crate::common::visibility_barrier::after_barrier;
 use crate::ledger::turnover::{Days, sum_entries, unaggregated_range, write_turnovers};
@@ -15,7 +15,8 @@ use crate::ledger::turnover::{Days, sum_entries, unaggregated_range, write_turno
 /// Entry numbers per chunk: about 5 ms of work.
 const CHUNK_SIZE: i64 = 10_000;
 /// Polling interval when idle.
-const POLL: Duration = Duration::from_secs(2);
+const POLL_MIN: Duration = Duration::from_secs(2);
+const POLL_MAX: Duration = Duration::from_secs(10);
 /// Sleep per unit of work time. A tenth of a CPU keeps up with the busiest unit.
 const THROTTLE_FACTOR: u32 = 9;
 
@@ -32,10 +33,12 @@ const ADD: &str = "
 
 /// Runs for one unit until dropped, independently of end-of-day processing, which can stall.
 pub(crate) async fn run(unit: UnitContext) {
+    let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     loop {
         let started = Instant::now();
         match aggregate_entries(&unit, CHUNK_SIZE).await {
             Ok(true) => {
+                poll.after(true);
                 tokio::time::sleep(started.elapsed() * THROTTLE_FACTOR).await;
                 continue;
             }
@@ -49,7 +52,7 @@ pub(crate) async fn run(unit: UnitContext) {
             }
         }
 
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(poll.after(false)).await;
     }
 }
 

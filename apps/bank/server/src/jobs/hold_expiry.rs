@@ -9,7 +9,7 @@ use crate::ledger::locking::LOCK_ACCOUNTS;
 
 /// Polling interval when idle.
 const POLL_MIN: Duration = Duration::from_millis(500);
-const POLL_MAX: Duration = Duration::from_secs(3);
+const POLL_MAX: Duration = Duration::from_secs(5);
 /// Holds expired per transaction, which locks their accounts for a few milliseconds.
 const EXPIRING_MAX: i64 = 100;
 

@@ -43,8 +43,8 @@ pub(crate) struct LockedAccount {
     /// Product limits and fees, if any. Enforced once `read_conditions` has loaded them.
     pub(crate) conditions: Option<Box<Conditions>>,
     pub(crate) owner: Owner,
-    /// The owner's name.
-    pub(crate) holder: String,
+    /// The owner's name. A batch reads it only where a command needs it.
+    pub(crate) holder: Option<String>,
     /// See `entries.default_gl`.
     pub(crate) gl_key: Arc<str>,
     /// Whether its import is not live.
@@ -102,7 +102,8 @@ impl LockedAccount {
 
     /// Rejects a payee's name that is not the holder's. The error omits both.
     pub(crate) fn require_holder(&self, name: Option<&str>) -> Result<(), Problem> {
-        if name.is_none_or(|name| is_same_name(name, &self.holder)) {
+        let holder = self.holder.as_deref();
+        if name.is_none_or(|name| holder.is_some_and(|holder| is_same_name(name, holder))) {
             return Ok(());
         }
         Err(Problem::new(
@@ -305,7 +306,7 @@ pub(crate) fn test_account(serial: u64, balance_minor: i64, limit_minor: i64) ->
         restrictions: None,
         conditions: None,
         owner: Owner::default(),
-        holder: "Li Bing".into(),
+        holder: Some("Li Bing".into()),
         gl_key: "0001/0001/201101".into(),
         is_fenced: false,
     }

@@ -15,18 +15,20 @@ use super::writer::{ALLOCATE, Leg, PostingWriter};
 use crate::common::rows::enum_from_text;
 use crate::policy::principal::Owner;
 
-/// The query that [`LockedAccount::from_row`] decodes, with a lock wait policy.
+/// The query that [`LockedAccount::from_row`] decodes, with a condition for reading the holder's name and a lock wait policy.
 ///
 /// Rebuilding the array hides its length from the planner, which would otherwise replan short lists and scan
 /// the table for long ones. All batch statements do this.
 macro_rules! lock {
-    ($held:literal) => {
+    ($is_named:literal, $held:literal) => {
         concat!(
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
                 customer, member || '/' || branch || '/' || product AS location, member,
                 coalesce(state <> 'closed' AND import_id IN (SELECT import_id FROM fenced_imports), false) AS is_fenced,
-                (SELECT name FROM customers WHERE customers.customer = accounts.customer) AS holder
+                CASE WHEN ",
+            $is_named,
+            " THEN (SELECT name FROM customers WHERE customers.customer = accounts.customer) END AS holder
             FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
             $held
         )
@@ -34,9 +36,12 @@ macro_rules! lock {
 }
 
 /// Locks in account number order, which prevents deadlocks.
-pub(crate) const LOCK_ACCOUNTS: &str = lock!("");
-/// Skips accounts locked by other transactions.
-pub(crate) const TRY_LOCK_ACCOUNTS: &str = lock!("SKIP LOCKED");
+pub(crate) const LOCK_ACCOUNTS: &str = lock!("true", "");
+/// Reads the names only of the holders of the accounts `$2`, because each costs as much as finding the account.
+pub(crate) const LOCK_FOR_BATCH: &str = lock!("account IN (SELECT unnest($2::text[]))", "");
+/// Also skips accounts locked by other transactions.
+pub(crate) const TRY_LOCK_FOR_BATCH: &str =
+    lock!("account IN (SELECT unnest($2::text[]))", "SKIP LOCKED");
 /// Excludes expired blocks, which have no effect and do not count towards the maximum.
 const BLOCKS: &str = "
     SELECT account, currency, block, scope, reason, note, account_blocks.amount_minor, from_day, until_day
@@ -73,23 +78,6 @@ impl LockedAccounts {
         numbers: &[AccountNumber],
         entries: usize,
     ) -> Result<(Self, PostingWriter), Failure> {
-        let locked = Self::lock_any(tx, numbers, entries).await?;
-        if locked.0.fenced().next().is_some() {
-            return Err(Failure::not_executed(
-                Code::UnitUnavailable,
-                "the account is being migrated",
-            ));
-        }
-
-        Ok(locked)
-    }
-
-    /// Like [`Self::lock`], but the caller must leave the fenced accounts unchanged.
-    pub(crate) async fn lock_any(
-        tx: &Transaction,
-        numbers: &[AccountNumber],
-        entries: usize,
-    ) -> Result<(Self, PostingWriter), Failure> {
         let numbers: Vec<String> = numbers.iter().map(ToString::to_string).collect();
         let entries = i64::try_from(entries).unwrap_or(i64::MAX);
         let [accounts, writer] = tx
@@ -99,6 +87,13 @@ impl LockedAccounts {
             ])
             .await?;
         let mut accounts = Self::from_rows(&accounts)?;
+        if accounts.fenced().next().is_some() {
+            return Err(Failure::not_executed(
+                Code::UnitUnavailable,
+                "the account is being migrated",
+            ));
+        }
+
         let writer = PostingWriter::from_rows(&writer)?;
         accounts.read_restrictions(tx, writer.day()).await?;
 
@@ -122,6 +117,11 @@ impl LockedAccounts {
             )
         };
         self.0.get_mut(&number).ok_or_else(missing)
+    }
+
+    /// Returns an account if it is locked and may be changed.
+    pub(crate) fn unfenced(&mut self, number: AccountNumber) -> Option<&mut LockedAccount> {
+        self.0.get_mut(&number).filter(|account| !account.is_fenced)
     }
 
     /// The owner of an account, if the account exists.

@@ -7,6 +7,7 @@ pub(crate) mod details;
 pub(crate) mod internal_accounts;
 pub(crate) mod locking;
 pub(crate) mod opening_balance;
+pub(crate) mod originals;
 pub(crate) mod posting;
 pub(crate) mod restrictions;
 pub(crate) mod turnover;

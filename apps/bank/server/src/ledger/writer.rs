@@ -16,11 +16,11 @@ use super::posting::{PostingKind, PostingState};
 use crate::common::chart::{entry_gl_key, internal_gl_key};
 
 /// Reads the open day and allocates entry numbers. Runs after locking, so numbers increase within each
-/// account.
+/// account. The subquery hides the count from the planner, which would otherwise plan every call.
 macro_rules! page {
     ($more:literal) => {
         concat!(
-            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, $1::bigint))",
+            "SELECT booking_day(), ARRAY(SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint)))",
             $more
         )
     };
@@ -30,21 +30,23 @@ macro_rules! page {
 pub(crate) const ALLOCATE: &str = page!("");
 /// Also checks whether any idempotency key was used before, which is rare.
 pub(crate) const ALLOCATE_AND_CHECK_KEYS: &str = page!(
-    ", EXISTS (SELECT FROM postings WHERE idempotency_key = ANY(ARRAY(SELECT unnest($2::text[]))))
+    ", EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = ANY(ARRAY(SELECT key_digest(unnest($2::text[])))))
         OR EXISTS (SELECT FROM dujiang_idempotency WHERE key = ANY(ARRAY(SELECT unnest($2::text[]))))"
 );
-const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, $1::bigint)";
-/// A trigger updates the balances. Sorting entries by account costs less than it saves in index insertion.
+const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, (SELECT $1::bigint))";
+/// A trigger updates the balances. In a select list, `unnest` does not copy each array into a tuplestore first.
 const POST: &str = "
     WITH posted AS (
         INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
             peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details)
-        SELECT * FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bigint[], $7::text[],
-            $8::text[], $9::text[], $10::uuid[], $11::uuid[], $12::date[], $13::date[], $14::bigint[], $15::bigint[], $26::jsonb[])
+        SELECT unnest($1::uuid[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]),
+            unnest($6::bigint[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::uuid[]),
+            unnest($11::uuid[]), unnest($12::date[]), unnest($13::date[]), unnest($14::bigint[]), unnest($15::bigint[]),
+            unnest($26::jsonb[])
     )
     INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
-    SELECT * FROM unnest($16::bigint[], $17::uuid[], $18::date[], $19::text[], $20::bigint[], $21::text[], $22::bigint[],
-        $23::date[], $24::text[], $25::text[]) AS entry (entry, posting, booking_day, account) ORDER BY account COLLATE \"C\"";
+    SELECT unnest($16::bigint[]), unnest($17::uuid[]), unnest($18::date[]), unnest($19::text[]), unnest($20::bigint[]),
+        unnest($21::text[]), unnest($22::bigint[]), unnest($23::date[]), unnest($24::text[]), unnest($25::text[])";
 
 /// One entry of a new posting.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Business operations, each a transaction body. Their callers handle authorization and approval.
 
 pub(crate) mod accounts;
+pub(crate) mod batch;
 pub(crate) mod catalog;
 pub(crate) mod closing_hold;
 pub(crate) mod customers;

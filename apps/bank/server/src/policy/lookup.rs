@@ -113,15 +113,8 @@ impl Delegation {
     }
 
     /// Applies member isolation in the receiving unit, which alone knows the account's member.
-    pub(crate) async fn reaches(
-        &self,
-        tx: &Transaction,
-        account: AccountNumber,
-    ) -> Result<bool, Failure> {
-        Ok(self.group_wide
-            || owner(tx, Resource::Account(account))
-                .await?
-                .is_some_and(|owner| owner.member == self.member))
+    pub(crate) fn reaches(&self, owner: &Owner) -> bool {
+        self.group_wide || owner.member == self.member
     }
 }
 

@@ -481,3 +481,82 @@ async fn batch_responses_wait_for_durability() {
 
     invariants::audit(&world).await;
 }
+
+/// Concurrent requests of every kind use the same accounts, and are each sent twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mixed_commands_take_effect_once() {
+    const ROUNDS: i64 = 6;
+    let world = World::new(2).await;
+    let payer = world.account(0, 100_000, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 100_000, 0).await;
+    let base = format!("/v1/accounts/{payer}");
+
+    let mut transfers = Vec::new();
+    let mut requests = Vec::new();
+    for _ in 0..ROUNDS {
+        for payee in [&local, &remote] {
+            let response = world.transfer(&fresh_key(), &payer, payee, 1_000).await;
+            transfers.push(format!("{base}/postings/{}", response.text("posting")));
+        }
+
+        let holds = format!("{base}/holds");
+        let hold = world
+            .post(&holds, &fresh_key(), json!({"amount": amount(100)}))
+            .await
+            .text("hold");
+        requests.extend([
+            (format!("{holds}/{hold}/capture"), json!({"to": remote})),
+            (holds, json!({"amount": amount(5)})),
+            (
+                format!("{base}/transfers"),
+                json!({"to": local, "amount": amount(10)}),
+            ),
+            (
+                format!("/v1/accounts/{remote}/transfers"),
+                json!({"to": payer, "amount": amount(1)}),
+            ),
+        ]);
+    }
+    for transfer in &transfers {
+        await_state(&world, transfer, "completed").await;
+        // Under two keys, of which one must be rejected.
+        requests.extend(vec![(format!("{transfer}/reversal"), json!({})); 2]);
+    }
+
+    let keys: Vec<String> = requests.iter().map(|_| fresh_key()).collect();
+    let twice = requests.iter().zip(&keys).flat_map(|((path, body), key)| {
+        [
+            world.post(path, key, body.clone()),
+            world.post(path, key, body.clone()),
+        ]
+    });
+    let responses = join_all(twice).await;
+    for pair in responses.chunks(2) {
+        assert!(
+            pair[0].body == pair[1].body && (pair[0].replayed || pair[1].replayed),
+            "{pair:?}"
+        );
+    }
+    let rejected = responses.iter().filter(|response| response.status >= 400);
+    assert_eq!(rejected.count(), 2 * transfers.len(), "{responses:?}");
+
+    for transfer in &transfers {
+        await_state(&world, transfer, "reversed").await;
+    }
+    wait_for("all credits", || async {
+        let balances = [world.balance(&payer).await, world.balance(&remote).await];
+        (balances == [100_000 - 109 * ROUNDS, 100_000 + 99 * ROUNDS]).then_some(())
+    })
+    .await;
+    assert_eq!(world.balance(&local).await, 10 * ROUNDS);
+
+    invariants::audit(&world).await;
+}
+
+async fn await_state(world: &World, posting: &str, state: &str) {
+    wait_for(state, || async {
+        (world.get(posting).await.body["state"] == state).then_some(())
+    })
+    .await;
+}

@@ -663,7 +663,7 @@ async fn full_backlog_rejects_only_transfers_to_its_destination() {
     .await;
 
     let retry = world.transfer_once(&first, &payer, &remote, 1).await;
-    assert_eq!(retry.status, 429, "shedding precedes the lookup of the key");
+    assert_eq!((retry.status, retry.replayed), (202, true), "{retry:?}");
     assert_eq!(
         world
             .transfer_once(&fresh_key(), &payer, &local, 1)

@@ -1,15 +1,16 @@
 //! Completes transfers between units. Both sides post through `in_transit`, so each unit's ledger always balances.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use dujiang_bank_domain::{AccountNumber, Money};
-use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Problem, Transaction, Unit};
-use serde::Deserialize as _;
+use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Problem, Transaction};
+use tokio_postgres::Row;
 use uuid::Uuid;
 
 use super::returns;
 use crate::common::errors::internal_error;
 use crate::common::input;
+use crate::common::rows::currency_of;
 use crate::engine::instruction::{CREDIT_MESSAGE, CreditMessage};
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{BANK, IN_TRANSIT, LEGACY_SETTLEMENT};
@@ -21,10 +22,41 @@ use crate::ledger::writer::{Leg, NewPosting};
 const OUTGOING: &str = "
     SELECT state FROM postings WHERE posting = $1 AND kind = 'transfer_out' FOR NO KEY UPDATE";
 const COMPLETE: &str = "UPDATE postings SET state = 'completed' WHERE posting = $1";
-const COMPLETE_ALL: &str = "
-    UPDATE postings SET state = 'completed'
-    WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND kind = 'transfer_out' AND state = 'in_transit' RETURNING 1";
 const REVERSE: &str = "UPDATE postings SET state = 'reversed', reason = $2 WHERE posting = $1";
+
+/// The query that [`CreditedTransfers::from_rows`] decodes.
+pub(crate) const CREDITED: &str = "
+    SELECT peer_posting, amount_minor, currency FROM postings WHERE peer_posting = ANY(ARRAY(SELECT unnest($1::uuid[])))";
+
+/// The amounts of transfers that are already credited. The posting is the only record of a credit that a batch has applied.
+pub(crate) struct CreditedTransfers(HashMap<Uuid, Money>);
+
+impl CreditedTransfers {
+    pub(crate) fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
+        let mut amounts = HashMap::new();
+        for row in rows {
+            amounts.insert(
+                row.try_get(0)?,
+                Money::new(row.try_get(1)?, currency_of(row)?),
+            );
+        }
+        Ok(Self(amounts))
+    }
+
+    /// Fails if the transfer was credited with another amount: neither completing nor refunding it would be right.
+    pub(crate) fn contains(&self, transfer: Uuid, amount: Money) -> Result<bool, Failure> {
+        match self.0.get(&transfer) {
+            Some(credited) if *credited != amount => Err(Failure::internal(format!(
+                "transfer {transfer} was credited with another amount"
+            ))),
+            credited => Ok(credited.is_some()),
+        }
+    }
+
+    pub(crate) fn insert(&mut self, transfer: Uuid, amount: Money) {
+        self.0.insert(transfer, amount);
+    }
+}
 
 /// In the payee's unit: credits a cross-unit transfer.
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
@@ -40,13 +72,21 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     let number = input::resolved_account(&message.to).map_err(Failure::Rejected)?;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
+
+    let transfers = vec![message.id];
+    let credited = tx.query(CREDITED, &[&transfers]).await?;
+    if CreditedTransfers::from_rows(&credited)?.contains(message.id, credit.amount)? {
+        return Ok(());
+    }
+
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
 
     let posting = arrival(&mut accounts, message.id, number, &credit).map_err(Failure::Rejected)?;
     writer.post(tx, vec![posting]).await
 }
 
-fn arrival(
+/// The posting of a credit, or its rejection with the balance unchanged.
+pub(crate) fn arrival(
     accounts: &mut LockedAccounts,
     id: Uuid,
     to: AccountNumber,
@@ -80,69 +120,6 @@ fn arrival(
         legs,
         ..draft
     })
-}
-
-/// The account that a message credits, unless it is of another kind or names a legacy number.
-pub(crate) fn payee(message: &Message) -> Option<AccountNumber> {
-    message
-        .to
-        .parse()
-        .ok()
-        .filter(|_| message.kind == CREDIT_MESSAGE)
-}
-
-/// In the payees' unit: credits many transfers with one lock statement and one write.
-pub(crate) async fn receive_batch(
-    tx: &Transaction,
-    unit: &Unit,
-    messages: &[&Message],
-) -> Result<Vec<Option<MessageOutcome>>, Failure> {
-    let parse = |message: &&Message| {
-        let to = payee(message).filter(|to| unit.owns(to.slot()))?;
-        Some((
-            message.id,
-            to,
-            CreditMessage::deserialize(&message.payload).ok()?,
-        ))
-    };
-    let credits: Vec<_> = messages.iter().map(parse).collect();
-    let numbers: Vec<AccountNumber> = credits.iter().flatten().map(|(_, to, _)| *to).collect();
-    let (mut accounts, mut writer) =
-        LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
-
-    read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-    let fenced = accounts.fenced().collect::<HashSet<_>>();
-    let mut postings = Vec::with_capacity(numbers.len());
-    let decide = |credit: Option<_>| {
-        let (id, to, credit) = credit.filter(|(_, to, _)| !fenced.contains(to))?;
-        Some(match arrival(&mut accounts, id, to, &credit) {
-            Ok(posting) => {
-                postings.push(posting);
-                MessageOutcome::Applied
-            }
-            Err(problem) => MessageOutcome::Rejected {
-                code: problem.code,
-                detail: problem.detail,
-            },
-        })
-    };
-
-    let outcomes = credits.into_iter().map(decide).collect();
-    if !postings.is_empty() {
-        writer.post(tx, postings).await?;
-    }
-
-    Ok(outcomes)
-}
-
-/// In the payers' unit: completes transfers that were credited.
-pub(crate) async fn complete(tx: &Transaction, messages: &[&Message]) -> Result<(), Failure> {
-    let ids: Vec<Uuid> = messages.iter().map(|message| message.id).collect();
-    if tx.query(COMPLETE_ALL, &[&ids]).await?.len() == ids.len() {
-        Ok(())
-    } else {
-        Err(Failure::internal("a message is settled twice"))
-    }
 }
 
 /// In the payer's unit: completes or returns the transfer.

@@ -22,12 +22,12 @@ macro_rules! holds {
 
 const FIND: &str = holds!("hold = $1 AND account = $2");
 pub(crate) const LIST: &str = holds!("account = $1 AND state = 'open' ORDER BY hold");
-pub(super) const LOCK_HOLDS: &str =
+pub(crate) const LOCK_HOLDS: &str =
     holds!("hold = ANY(ARRAY(SELECT unnest($1::uuid[]))) ORDER BY hold FOR NO KEY UPDATE");
-pub(super) const TRY_LOCK_HOLDS: &str =
+pub(crate) const TRY_LOCK_HOLDS: &str =
     holds!("hold = ANY(ARRAY(SELECT unnest($1::uuid[]))) FOR NO KEY UPDATE SKIP LOCKED");
 
-pub(super) fn not_found(hold: Uuid) -> Problem {
+pub(crate) fn not_found(hold: Uuid) -> Problem {
     Problem::new(
         BankCode::HoldNotFound,
         format!("the account has no hold {hold}"),
@@ -77,13 +77,13 @@ pub(crate) struct Hold {
     pub(crate) state: HoldState,
     /// ID of the capture posting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) capture: Option<Uuid>,
+    pub(crate) capture: Option<Uuid>,
     /// Earliest expiry time.
     #[schema(value_type = String, format = DateTime)]
-    pub(super) expires_at: Timestamp,
+    pub(crate) expires_at: Timestamp,
     /// Creation time.
     #[schema(value_type = String, format = DateTime)]
-    pub(super) created_at: Timestamp,
+    pub(crate) created_at: Timestamp,
 }
 
 impl Hold {

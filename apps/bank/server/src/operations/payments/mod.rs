@@ -2,7 +2,6 @@
 
 pub(crate) mod cross_unit;
 pub(crate) mod files;
-pub(crate) mod hold_batch;
 pub(crate) mod holds;
 pub(crate) mod interbank_in;
 pub(crate) mod interbank_out;

@@ -11,10 +11,12 @@ use uuid::Uuid;
 
 use super::suspense;
 use crate::common::errors::internal_error;
-use crate::common::rows::{currency_of, parse_account_number, text_enum};
+use crate::common::rows::{parse_account_number, text_enum};
 use crate::engine::instruction::Receipt;
+use crate::ledger::account::LockedAccount;
 use crate::ledger::internal_accounts::IN_TRANSIT;
 use crate::ledger::locking::LockedAccounts;
+use crate::ledger::originals::Original;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::{Leg, NewPosting};
 use crate::policy::lookup::Delegation;
@@ -26,16 +28,9 @@ pub(crate) const RECALL_MESSAGE: &str = "recall";
 const INSERT: &str = "INSERT INTO recalls (recall, posting, idempotency_key) VALUES ($1, $2, $3)";
 const LATEST: &str = "
     SELECT recall, state, reason FROM recalls WHERE posting = $1 ORDER BY recall DESC LIMIT 1";
-const PENDING: &str = "
-    SELECT posting, idempotency_key FROM recalls WHERE recall = $1 AND state = 'pending' FOR NO KEY UPDATE";
+const FIND: &str = "SELECT state, idempotency_key FROM recalls WHERE recall = $1";
 const END: &str = "UPDATE recalls SET state = $2, reason = $3 WHERE recall = $1";
-/// The credit of a transfer, which is the transfer itself if it was local before a split.
-const ARRIVED: &str = "
-    SELECT posting, state, CASE kind WHEN 'transfer' THEN to_account ELSE account END AS account, amount_minor, currency, value_day
-    FROM postings WHERE peer_posting = $1 OR posting = $1 AND kind = 'transfer' FOR NO KEY UPDATE";
-const HAS_OPEN_GAP: &str = "SELECT has_open_gap()";
-const SENT: &str = "
-    SELECT account, amount_minor, currency, value_day FROM postings WHERE posting = $1 FOR NO KEY UPDATE";
+pub(crate) const HAS_OPEN_GAP: &str = "SELECT has_open_gap()";
 const REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
 
 text_enum! {
@@ -64,11 +59,83 @@ pub(crate) struct Recall {
 
 /// The message to the payee's unit.
 #[derive(Debug, Serialize, Deserialize)]
-struct RecallMessage {
+pub(crate) struct RecallMessage {
     /// The `transfer_out`.
-    transfer: Uuid,
+    pub(crate) transfer: Uuid,
     text: String,
     requester: Delegation,
+}
+
+impl RecallMessage {
+    pub(crate) fn new(principal: &Principal, transfer: Uuid, text: &str) -> Self {
+        Self {
+            transfer,
+            text: text.to_owned(),
+            requester: Delegation::of(principal),
+        }
+    }
+
+    /// The reversal of the transfer's `credit`, or a rejection with the balance unchanged.
+    pub(crate) fn debit(
+        &self,
+        credit: &Original,
+        payee: &mut LockedAccount,
+        has_open_gap: bool,
+    ) -> Result<NewPosting, Failure> {
+        let not_reversible = |detail: &str| Err(Failure::rejected(BankCode::NotReversible, detail));
+        if credit.state == PostingState::Reversed {
+            return not_reversible("the transfer is already reversed");
+        }
+        if has_open_gap {
+            return not_reversible(
+                "a restore may have lost debits of the payee; recall the transfer once that gap is closed",
+            );
+        }
+        if !self.requester.reaches(&payee.owner) {
+            return not_reversible(
+                "the payee belongs to another member; a channel of the centre can recall the transfer",
+            );
+        }
+
+        let debit = payee
+            .reverse_out(credit.amount.minor)
+            .map_err(Failure::Rejected)?;
+        let legs = [debit, Leg::internal(IN_TRANSIT, credit.amount)];
+        Ok(credit.reversal(Uuid::now_v7(), &payee.number.to_string(), &self.text, legs))
+    }
+
+    /// The reversal of the `transfer`, under the ID and the idempotency key of the recall.
+    pub(crate) fn refund(
+        &self,
+        recall: Uuid,
+        key: &str,
+        transfer: &Original,
+        credit: Leg,
+    ) -> NewPosting {
+        let amount = transfer.amount;
+        let debit = Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency));
+
+        NewPosting {
+            key: Some(key.to_owned()),
+            ..transfer.reversal(recall, &transfer.account, &self.text, [debit, credit])
+        }
+    }
+}
+
+pub(crate) fn already_pending() -> Failure {
+    Failure::rejected(
+        BankCode::NotReversible,
+        "a recall of this transfer is already pending",
+    )
+}
+
+/// The response to the request for a recall.
+pub(crate) fn receipt(recall: Uuid) -> Receipt {
+    Receipt {
+        posting: recall,
+        kind: PostingKind::Reversal,
+        state: PostingState::InTransit,
+    }
 }
 
 /// Recalls a completed transfer. The caller has locked its posting.
@@ -82,29 +149,18 @@ pub(crate) async fn request_recall(
 ) -> Result<Receipt, Failure> {
     let latest = latest(tx, transfer).await?;
     if latest.is_some_and(|recall| recall.state == RecallState::Pending) {
-        return Err(Failure::rejected(
-            BankCode::NotReversible,
-            "a recall of this transfer is already pending",
-        ));
+        return Err(already_pending());
     }
 
     let recall = Uuid::now_v7();
     tx.query(INSERT, &[&recall, &transfer, &key]).await?;
 
-    let request = serde_json::to_value(RecallMessage {
-        transfer,
-        text: text.to_owned(),
-        requester: Delegation::of(principal),
-    })
-    .map_err(|error| internal_error(&error))?;
+    let request = serde_json::to_value(RecallMessage::new(principal, transfer, text))
+        .map_err(|error| internal_error(&error))?;
     tx.send(recall, &to.to_string(), RECALL_MESSAGE, &request)
         .await?;
 
-    Ok(Receipt {
-        posting: recall,
-        kind: PostingKind::Reversal,
-        state: PostingState::InTransit,
-    })
+    Ok(receipt(recall))
 }
 
 /// The latest recall of a transfer.
@@ -125,67 +181,26 @@ pub(crate) async fn latest(tx: &Transaction, transfer: Uuid) -> Result<Option<Re
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
     let request: RecallMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
-    let row = tx.query_opt(ARRIVED, &[&request.transfer]).await?;
-    let row = row.ok_or_else(|| {
-        Failure::rejected(
-            BankCode::PostingNotFound,
-            "the transfer has not arrived here",
-        )
-    })?;
+    let credit = Original::lock_credit(tx, request.transfer)
+        .await?
+        .ok_or_else(|| {
+            Failure::rejected(
+                BankCode::PostingNotFound,
+                "the transfer has not arrived here",
+            )
+        })?;
+    let number = match &credit.to_account {
+        Some(payee) if credit.kind == PostingKind::Transfer => parse_account_number(payee)?,
+        _ => parse_account_number(&credit.account)?,
+    };
 
-    if PostingState::parse(row.try_get("state")?)? == PostingState::Reversed {
-        return Err(Failure::rejected(
-            BankCode::NotReversible,
-            "the transfer is already reversed",
-        ));
-    }
+    let has_open_gap = tx.query_one(HAS_OPEN_GAP, &[]).await?.try_get(0)?;
+    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
+    let payee = accounts.get(number).map_err(Failure::Rejected)?;
+    let posting = request.debit(&credit, payee, has_open_gap)?;
 
-    if tx.query_one(HAS_OPEN_GAP, &[]).await?.try_get(0)? {
-        let detail = "a restore may have lost debits of the payee; recall the transfer once that gap is closed";
-        return Err(Failure::rejected(BankCode::NotReversible, detail));
-    }
-
-    let arrived: Uuid = row.try_get("posting")?;
-    let account = parse_account_number(row.try_get("account")?)?;
-    if !request.requester.reaches(tx, account).await? {
-        let detail =
-            "the payee belongs to another member; a channel of the centre can recall the transfer";
-        return Err(Failure::rejected(BankCode::NotReversible, detail));
-    }
-
-    let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
-    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[account], 2).await?;
-    let debit = accounts
-        .get(account)
-        .and_then(|account| account.reverse_out(amount.minor));
-    let legs = vec![
-        debit.map_err(Failure::Rejected)?,
-        Leg::internal(IN_TRANSIT, amount),
-    ];
-
-    let own = account.to_string();
-    let draft = NewPosting::new(
-        Uuid::now_v7(),
-        PostingKind::Reversal,
-        &own,
-        amount,
-        &request.text,
-    );
-    let reverses = Some(arrived);
-    let value_day = Some(row.try_get("value_day")?);
-    writer
-        .post(
-            tx,
-            vec![NewPosting {
-                reverses,
-                value_day,
-                legs,
-                ..draft
-            }],
-        )
-        .await?;
-
-    tx.query(REVERSED, &[&arrived]).await.map(drop)
+    writer.post(tx, vec![posting]).await?;
+    tx.query(REVERSED, &[&credit.posting]).await.map(drop)
 }
 
 /// In the payer's unit: refunds the payer or records the rejection.
@@ -194,61 +209,42 @@ pub(crate) async fn settle(
     message: &Message,
     outcome: &MessageOutcome,
 ) -> Result<(), Failure> {
-    let pending = tx.query_opt(PENDING, &[&message.id]).await?;
-    let pending = pending.ok_or_else(|| Failure::internal("a recall is settled twice"))?;
-    if let MessageOutcome::Rejected { code, .. } = outcome {
-        let state = RecallState::Rejected.as_str();
-        let reason = code.as_str();
-        return tx
-            .query(END, &[&message.id, &state, &Some(reason)])
-            .await
-            .map(drop);
-    }
-
-    let transfer: Uuid = pending.try_get("posting")?;
-    let row = tx.query_one(SENT, &[&transfer]).await?;
-    let account = parse_account_number(row.try_get("account")?)?;
-    let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
-    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[account], 2).await?;
-    let credit =
-        suspense::credit_or_suspend(tx, &mut accounts, account, amount, message.id).await?;
-    let legs = vec![
-        Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
-        credit,
-    ];
-
     let request: RecallMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::internal(format!("malformed recall message: {error}")))?;
-    let own = account.to_string();
-    let draft = NewPosting::new(
-        message.id,
-        PostingKind::Reversal,
-        &own,
-        amount,
-        &request.text,
-    );
+    let transfer = Original::lock(tx, request.transfer)
+        .await?
+        .ok_or_else(|| Failure::internal("the posting of a recalled transfer is missing"))?;
+    let (state, reason) = match outcome {
+        MessageOutcome::Rejected { code, .. } => (RecallState::Rejected, Some(code.as_str())),
+        _ => (RecallState::Done, None),
+    };
 
-    let key = Some(pending.try_get("idempotency_key")?);
-    let reverses = Some(transfer);
-    let value_day = Some(row.try_get("value_day")?);
-    writer
-        .post(
-            tx,
-            vec![NewPosting {
-                key,
-                reverses,
-                value_day,
-                legs,
-                ..draft
-            }],
-        )
-        .await?;
-    tx.query(REVERSED, &[&transfer]).await?;
+    let recall = tx.query_one(FIND, &[&message.id]).await?;
+    match RecallState::parse(recall.try_get("state")?)? {
+        RecallState::Pending => {}
+        // A batch refunds before the outbox records the delivery.
+        earlier if earlier == state => return Ok(()),
+        _ => return Err(Failure::internal("a recall has two different outcomes")),
+    }
 
-    tx.query(
-        END,
-        &[&message.id, &RecallState::Done.as_str(), &None::<&str>],
-    )
-    .await
-    .map(drop)
+    if state == RecallState::Done {
+        let payer = parse_account_number(&transfer.account)?;
+        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[payer], 2).await?;
+        let credit =
+            suspense::credit_or_suspend(tx, &mut accounts, payer, transfer.amount, message.id)
+                .await?;
+        let refund = request.refund(
+            message.id,
+            recall.try_get("idempotency_key")?,
+            &transfer,
+            credit,
+        );
+
+        writer.post(tx, vec![refund]).await?;
+        tx.query(REVERSED, &[&transfer.posting]).await?;
+    }
+
+    tx.query(END, &[&message.id, &state.as_str(), &reason])
+        .await
+        .map(drop)
 }

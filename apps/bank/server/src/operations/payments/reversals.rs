@@ -7,21 +7,17 @@ use uuid::Uuid;
 
 use super::recalls;
 use crate::common::errors::forbidden;
-use crate::common::rows::{currency_of, parse_account_number};
+use crate::common::input;
+use crate::common::rows::parse_account_number;
 use crate::engine::instruction::Receipt;
 use crate::ledger::internal_accounts::CASH;
 use crate::ledger::locking::LockedAccounts;
+use crate::ledger::originals::Original;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::{Leg, NewPosting};
 use crate::policy::principal::{Principal, PrincipalType};
 use crate::subledgers::loan_corrections;
 
-/// Lock order: postings before accounts.
-const LOCK: &str = "
-    SELECT kind, state, account, to_account, amount_minor, currency, value_day FROM postings
-    WHERE posting = $1 AND EXISTS (SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry
-        AND entries.booking_day = postings.booking_day AND entries.posting = $1 AND entries.account = $2)
-    FOR NO KEY UPDATE";
 pub(crate) const MARK_REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
 
 pub(crate) fn posting_not_found(posting: Uuid) -> Failure {
@@ -29,6 +25,34 @@ pub(crate) fn posting_not_found(posting: Uuid) -> Failure {
         BankCode::PostingNotFound,
         format!("the account has no posting {posting}"),
     )
+}
+
+/// Rejects a reversal unless the payer can receive the refund.
+pub(crate) fn require_refundable(
+    accounts: &mut LockedAccounts,
+    payer: AccountNumber,
+) -> Result<(), Failure> {
+    accounts
+        .get(payer)
+        .and_then(|account| account.blocked_minor(AccountAction::ReversalIn))
+        .map(drop)
+        .map_err(Failure::Rejected)
+}
+
+/// How a posting is undone.
+pub(crate) enum Method {
+    /// By one posting in this unit. A cash movement has no payee.
+    Local {
+        payer: AccountNumber,
+        payee: Option<AccountNumber>,
+    },
+    /// By asking the payee's unit.
+    Recall {
+        payer: AccountNumber,
+        payee: AccountNumber,
+    },
+    /// By correcting a term loan.
+    Loan { account: AccountNumber },
 }
 
 pub(crate) struct ReversePosting<'a> {
@@ -43,72 +67,105 @@ pub(crate) struct ReversePosting<'a> {
 impl TransactionBody for ReversePosting<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let row = tx
-            .query_opt(LOCK, &[&self.posting, &self.account.to_string()])
-            .await?;
-        let row = row.ok_or_else(|| posting_not_found(self.posting))?;
-        let kind = PostingKind::parse(row.try_get("kind")?)?;
-        match PostingState::parse(row.try_get("state")?)? {
-            PostingState::Completed => {}
-            state => {
-                return Err(Failure::rejected(
-                    BankCode::NotReversible,
-                    format!("the posting is {state}"),
+        let original = Original::lock(tx, self.posting)
+            .await?
+            .ok_or_else(|| posting_not_found(self.posting))?;
+        let (payer, payee) = match self.method(&original)? {
+            Method::Local { payer, payee } => (payer, payee),
+            Method::Recall { payer, payee } => return self.recall(tx, payer, payee).await,
+            Method::Loan { account } => {
+                return self.reverse_loan_posting(tx, account, original.kind).await;
+            }
+        };
+
+        let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
+        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
+        let posting = self.local_reversal(&mut accounts, &original, payer, payee)?;
+        let receipt = Receipt::of(&posting);
+        writer.post(tx, vec![posting]).await?;
+        tx.query(MARK_REVERSED, &[&self.posting]).await?;
+
+        if original.kind != PostingKind::Deposit && original.value_day < writer.day() {
+            loan_corrections::recollect(tx, payer, original.value_day).await?;
+        }
+
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+}
+
+impl ReversePosting<'_> {
+    /// Chooses how to undo the posting, or rejects the request.
+    pub(crate) fn method(&self, original: &Original) -> Result<Method, Failure> {
+        let not_reversible = |detail: &str| Err(Failure::rejected(BankCode::NotReversible, detail));
+        if !original.has_entry_in(self.account) {
+            return Err(posting_not_found(self.posting));
+        }
+        if original.state != PostingState::Completed {
+            return not_reversible(&format!("the posting is {}", original.state));
+        }
+
+        match original.kind {
+            PostingKind::Deposit
+            | PostingKind::Withdrawal
+            | PostingKind::Transfer
+            | PostingKind::TransferOut => {}
+            PostingKind::Repayment | PostingKind::LoanDrawn => {
+                let account = parse_account_number(&original.account)?;
+                return Ok(Method::Loan { account });
+            }
+            kind => {
+                return not_reversible(&format!(
+                    "a {kind} cannot be reversed; only cash movements, transfers, loan disbursements and repayments can"
                 ));
             }
         }
 
-        let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
-        let payer = parse_account_number(row.try_get("account")?)?;
-        if matches!(kind, PostingKind::Repayment | PostingKind::LoanDrawn) {
-            return self.reverse_loan_posting(tx, payer, kind).await;
+        let payer = parse_account_number(&original.account)?;
+        let payee = original.to_account.as_deref();
+        if payee.is_some_and(|payee| input::legacy_number(payee).is_ok()) {
+            return not_reversible("a transfer to a legacy number cannot be recalled");
         }
-
-        let payee: Option<&str> = row.try_get("to_account")?;
-        if payee.is_some_and(|payee| crate::common::input::legacy_number(payee).is_ok()) {
-            return Err(Failure::rejected(
-                BankCode::NotReversible,
-                "a transfer to a legacy number cannot be recalled",
-            ));
-        }
-
-        let payee = payee.map(parse_account_number).transpose()?;
-        let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
 
         // A split may have separated the parties of a local transfer. It is then recalled like one between units.
         if !self.unit.owns(payer.slot()) {
-            let detail =
-                "the payer is now in another unit; reverse the transfer at the payer's account";
-            return Err(Failure::rejected(BankCode::NotReversible, detail));
+            return not_reversible(
+                "the payer is now in another unit; reverse the transfer at the payer's account",
+            );
         }
 
-        let is_local = payee.is_none_or(|payee| self.unit.owns(payee.slot()));
-        let (mut accounts, mut writer) = match (kind, payee) {
-            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _)
-                if is_local =>
-            {
-                LockedAccounts::lock(tx, &numbers, 2).await?
+        let was_sent = original.kind == PostingKind::TransferOut;
+        match payee.map(parse_account_number).transpose()? {
+            Some(payee) if was_sent || !self.unit.owns(payee.slot()) => {
+                Ok(Method::Recall { payer, payee })
             }
-            (PostingKind::TransferOut | PostingKind::Transfer, Some(payee)) => {
-                return self.recall(tx, payer, payee).await;
-            }
-            _ => {
-                let detail = format!(
-                    "a {kind} cannot be reversed; only cash movements, transfers, loan disbursements and repayments can"
-                );
-                return Err(Failure::rejected(BankCode::NotReversible, detail));
-            }
-        };
+            None if was_sent => not_reversible("the transfer's payee is unknown"),
+            payee => Ok(Method::Local { payer, payee }),
+        }
+    }
 
-        let debit = if kind == PostingKind::Withdrawal {
+    /// The posting of [`Method::Local`], or a rejection with the balances unchanged.
+    pub(crate) fn local_reversal(
+        &self,
+        accounts: &mut LockedAccounts,
+        original: &Original,
+        payer: AccountNumber,
+        payee: Option<AccountNumber>,
+    ) -> Result<NewPosting, Failure> {
+        // The credit must not be rejected after the debit is applied.
+        if original.kind != PostingKind::Deposit {
+            require_refundable(accounts, payer)?;
+        }
+
+        let amount = original.amount;
+        let debit = if original.kind == PostingKind::Withdrawal {
             Leg::internal(CASH, Money::new(-amount.minor, amount.currency))
         } else {
-            let credited = accounts.get(payee.unwrap_or(payer));
-            credited
+            accounts
+                .get(payee.unwrap_or(payer))
                 .and_then(|account| account.reverse_out(amount.minor))
                 .map_err(Failure::Rejected)?
         };
-        let credit = if kind == PostingKind::Deposit {
+        let credit = if original.kind == PostingKind::Deposit {
             Leg::internal(CASH, amount)
         } else {
             accounts
@@ -117,46 +174,13 @@ impl TransactionBody for ReversePosting<'_> {
                 .reverse_in(amount.minor)?
         };
 
-        let legs = vec![debit, credit];
-        let own = self.account.to_string();
-        let draft = NewPosting::new(
-            Uuid::now_v7(),
-            PostingKind::Reversal,
-            &own,
-            amount,
-            self.text,
-        );
-
-        let key = Some(self.key.to_owned());
-        let reverses = Some(self.posting);
-
-        // The original value date also undoes the effect on interest.
-        let value_day = Some(row.try_get("value_day")?);
-        let receipt = Receipt::of(&draft);
-        writer
-            .post(
-                tx,
-                vec![NewPosting {
-                    key,
-                    reverses,
-                    value_day,
-                    legs,
-                    ..draft
-                }],
-            )
-            .await?;
-        tx.query(MARK_REVERSED, &[&self.posting]).await?;
-
-        let original_day = row.try_get("value_day")?;
-        if kind != PostingKind::Deposit && original_day < writer.day() {
-            loan_corrections::recollect(tx, payer, original_day).await?;
-        }
-
-        StoredResponse::json(receipt.status(), &receipt)
+        let account = self.account.to_string();
+        Ok(NewPosting {
+            key: Some(self.key.to_owned()),
+            ..original.reversal(Uuid::now_v7(), &account, self.text, [debit, credit])
+        })
     }
-}
 
-impl ReversePosting<'_> {
     async fn reverse_loan_posting(
         &self,
         tx: &Transaction,
@@ -188,12 +212,8 @@ impl ReversePosting<'_> {
         payer: AccountNumber,
         payee: AccountNumber,
     ) -> Result<StoredResponse, Failure> {
-        // Recall only if the payer can receive the refund.
         let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
-        let back = accounts
-            .get(payer)
-            .and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
-        back.map_err(Failure::Rejected)?;
+        require_refundable(&mut accounts, payer)?;
 
         let asked =
             recalls::request_recall(tx, self.principal, self.posting, payee, self.text, self.key)

@@ -1,0 +1,63 @@
+//! Looks up the earlier uses of idempotency keys.
+
+use std::collections::HashMap;
+
+use dujiang_bank_domain::Money;
+use dujiang_sdk::{BoundStatement, Failure, IdempotencyRecords, Transaction};
+use tokio_postgres::Row;
+
+use super::decide::{KeyUse, PriorPosting};
+use crate::common::rows::currency_of;
+use crate::ledger::posting::PostingKind;
+
+const POSTINGS_BY_KEY: &str = "
+    SELECT idempotency_key, posting, kind, account, to_account, amount_minor, currency, text
+    FROM postings WHERE key_digest(idempotency_key) = ANY(ARRAY(SELECT key_digest(unnest($1::text[]))))";
+
+/// The postings and recorded outcomes of some keys.
+#[derive(Default)]
+pub(crate) struct UsedKeys {
+    posted: Vec<Row>,
+    recorded: IdempotencyRecords,
+}
+
+impl UsedKeys {
+    /// The result is reliable only if the requests' accounts are locked.
+    pub(crate) async fn read(tx: &Transaction, keys: &[&str]) -> Result<Self, Failure> {
+        let [posted, recorded] = tx
+            .batch(&[
+                BoundStatement::new(POSTINGS_BY_KEY, &[&keys]),
+                IdempotencyRecords::find(&keys),
+            ])
+            .await?;
+
+        Ok(Self {
+            posted,
+            recorded: IdempotencyRecords::from_rows(&recorded)?,
+        })
+    }
+
+    /// A recorded outcome takes precedence over a posting, because it identifies the request.
+    pub(crate) fn by_key(&self) -> Result<HashMap<&str, KeyUse<'_>>, Failure> {
+        let mut used_keys: HashMap<&str, KeyUse<'_>> = self
+            .recorded
+            .iter()
+            .map(|recorded| (recorded.key, KeyUse::Recorded(recorded)))
+            .collect();
+        for row in &self.posted {
+            let prior = PriorPosting {
+                posting: row.try_get(1)?,
+                kind: PostingKind::parse(row.try_get(2)?)?,
+                account: row.try_get(3)?,
+                to_account: row.try_get(4)?,
+                amount: Money::new(row.try_get(5)?, currency_of(row)?),
+                text: row.try_get(7)?,
+            };
+            used_keys
+                .entry(row.try_get(0)?)
+                .or_insert(KeyUse::Posted(prior));
+        }
+
+        Ok(used_keys)
+    }
+}

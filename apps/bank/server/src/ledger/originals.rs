@@ -1,0 +1,109 @@
+//! Locks the postings that reversals and recalls undo. Lock order: postings before accounts.
+
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::posting::{PostingKind, PostingState};
+use super::writer::{Leg, NewPosting};
+use crate::common::rows::currency_of;
+
+/// The query that [`Original::from_row`] decodes.
+macro_rules! originals {
+    ($which:literal) => {
+        concat!(
+            "SELECT posting, kind, state, account, to_account, amount_minor, currency, value_day, peer_posting, ARRAY(
+                SELECT leg.account FROM entries_between(first_entry, last_entry) AS leg WHERE leg.posting = postings.posting
+            ) AS booked_to FROM postings WHERE ",
+            $which
+        )
+    };
+}
+
+const LOCK: &str = originals!("posting = $1 FOR NO KEY UPDATE");
+const LOCK_CREDIT: &str =
+    originals!("peer_posting = $1 OR posting = $1 AND kind = 'transfer' FOR NO KEY UPDATE");
+/// Locks the postings `$1` and the credits of the transfers `$2`, except those that another transaction has locked.
+pub(crate) const TRY_LOCK_ORIGINALS: &str = originals!(
+    "posting = ANY(ARRAY(
+        SELECT unnest($1::uuid[])
+        UNION ALL SELECT posting FROM postings WHERE peer_posting = ANY(ARRAY(SELECT unnest($2::uuid[])))
+    )) FOR NO KEY UPDATE SKIP LOCKED"
+);
+
+/// A posting whose row is locked.
+#[derive(Debug)]
+pub(crate) struct Original {
+    pub(crate) posting: Uuid,
+    pub(crate) kind: PostingKind,
+    pub(crate) state: PostingState,
+    /// Ordering account.
+    pub(crate) account: String,
+    pub(crate) to_account: Option<String>,
+    pub(crate) amount: Money,
+    pub(crate) value_day: Date,
+    /// The paying side's posting in another unit.
+    pub(crate) peer: Option<Uuid>,
+    /// The accounts of its entries.
+    booked_to: Vec<String>,
+}
+
+impl Original {
+    pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
+        Ok(Self {
+            posting: row.try_get("posting")?,
+            kind: PostingKind::parse(row.try_get("kind")?)?,
+            state: PostingState::parse(row.try_get("state")?)?,
+            account: row.try_get("account")?,
+            to_account: row.try_get("to_account")?,
+            amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+            value_day: row.try_get("value_day")?,
+            peer: row.try_get("peer_posting")?,
+            booked_to: row.try_get("booked_to")?,
+        })
+    }
+
+    /// Locks a posting, if it exists.
+    pub(crate) async fn lock(tx: &Transaction, posting: Uuid) -> Result<Option<Self>, Failure> {
+        let row = tx.query_opt(LOCK, &[&posting]).await?;
+        row.as_ref().map(Self::from_row).transpose()
+    }
+
+    /// Locks the credit of a transfer, which is the transfer itself if it was local before a split.
+    pub(crate) async fn lock_credit(
+        tx: &Transaction,
+        transfer: Uuid,
+    ) -> Result<Option<Self>, Failure> {
+        let row = tx.query_opt(LOCK_CREDIT, &[&transfer]).await?;
+        row.as_ref().map(Self::from_row).transpose()
+    }
+
+    pub(crate) fn has_entry_in(&self, account: AccountNumber) -> bool {
+        self.booked_to.contains(&account.to_string())
+    }
+
+    /// The ordering account and the payee, as far as they are accounts of this bank.
+    pub(crate) fn parties(&self) -> impl Iterator<Item = AccountNumber> {
+        std::iter::once(&self.account)
+            .chain(&self.to_account)
+            .filter_map(|number| number.parse().ok())
+    }
+
+    /// Its reversal. The original value date also undoes the effect on interest.
+    pub(crate) fn reversal(
+        &self,
+        id: Uuid,
+        account: &str,
+        text: &str,
+        legs: [Leg; 2],
+    ) -> NewPosting {
+        NewPosting {
+            reverses: Some(self.posting),
+            value_day: Some(self.value_day),
+            legs: legs.into(),
+            ..NewPosting::new(id, PostingKind::Reversal, account, self.amount, text)
+        }
+    }
+}

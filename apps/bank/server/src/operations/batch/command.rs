@@ -1,0 +1,122 @@
+//! What a batch executes, and how each command ends.
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{Incoming, Message, RelayToken, Reply, RequestKey, Unit};
+use serde::Deserialize as _;
+use uuid::Uuid;
+
+use super::holds::HoldCommand;
+use super::reversals::ReversalCommand;
+use crate::engine::instruction::{
+    CREDIT_MESSAGE, CreditMessage, InstructionResult, PostingInstruction,
+};
+use crate::operations::payments::recalls::{RECALL_MESSAGE, RecallMessage};
+use crate::policy::principal::Principal;
+
+pub(super) enum Command {
+    /// A cash movement, transfer or interbank payment.
+    Post(Principal, PostingInstruction),
+    Hold(Principal, HoldCommand),
+    Reverse(Principal, ReversalCommand),
+    /// The payee's side of a transfer between units.
+    Credit(Box<Received<CreditMessage>>),
+    /// The payee's side of a recall.
+    Recall(Box<Received<RecallMessage>>),
+    /// The payer's side of a recall that the payee's unit has applied.
+    Refund {
+        recall: Uuid,
+        request: RecallMessage,
+        relay: RelayToken,
+    },
+}
+
+/// A message for an account of this unit, with its decoded payload.
+pub(super) struct Received<T> {
+    pub(super) incoming: Incoming,
+    pub(super) to: AccountNumber,
+    pub(super) content: T,
+}
+
+pub(super) enum Outcome {
+    /// Of [`Command::Post`].
+    Posted(InstructionResult),
+    /// Of a hold or a reversal.
+    Replied(Reply),
+    /// The message has taken effect, now or earlier.
+    Applied,
+    /// The command had no effect, and needs a transaction of its own.
+    Declined,
+}
+
+impl Command {
+    /// The command for a message from another unit, unless it must be received alone.
+    pub(super) fn receiving(unit: &Unit, incoming: Incoming) -> Option<Self> {
+        let to: AccountNumber = incoming.message.to.parse().ok()?;
+        if !unit.owns(to.slot()) {
+            return None;
+        }
+
+        match incoming.message.kind.as_str() {
+            CREDIT_MESSAGE => {
+                let content = CreditMessage::deserialize(&incoming.message.payload).ok()?;
+                Some(Self::Credit(Box::new(Received {
+                    incoming,
+                    to,
+                    content,
+                })))
+            }
+            RECALL_MESSAGE => {
+                let content = RecallMessage::deserialize(&incoming.message.payload).ok()?;
+                Some(Self::Recall(Box::new(Received {
+                    incoming,
+                    to,
+                    content,
+                })))
+            }
+            _ => None,
+        }
+    }
+
+    /// The command for a message that another unit has applied, unless it must be settled alone.
+    pub(super) fn settling(message: &Message, relay: RelayToken) -> Option<Self> {
+        if message.kind != RECALL_MESSAGE {
+            return None;
+        }
+
+        Some(Self::Refund {
+            recall: message.id,
+            request: RecallMessage::deserialize(&message.payload).ok()?,
+            relay,
+        })
+    }
+
+    /// The idempotency key of a client's request.
+    pub(super) fn key(&self) -> Option<&RequestKey> {
+        match self {
+            Self::Post(_, instruction) => Some(&instruction.key),
+            Self::Hold(_, hold) => Some(&hold.key),
+            Self::Reverse(_, reversal) => Some(&reversal.key),
+            Self::Credit(_) | Self::Recall(_) | Self::Refund { .. } => None,
+        }
+    }
+
+    /// Visits the accounts that it changes, except those that only an original posting names.
+    pub(super) fn for_each_account(&self, mut visit: impl FnMut(AccountNumber)) {
+        match self {
+            Self::Post(_, instruction) => instruction.accounts().for_each(visit),
+            Self::Hold(_, hold) => hold.accounts().for_each(visit),
+            Self::Reverse(_, reversal) => visit(reversal.account),
+            Self::Credit(credit) => visit(credit.to),
+            Self::Recall(recall) => visit(recall.to),
+            Self::Refund { .. } => {}
+        }
+    }
+
+    pub(super) fn incoming(&self) -> Option<&Incoming> {
+        match self {
+            Self::Credit(credit) => Some(&credit.incoming),
+            Self::Recall(recall) => Some(&recall.incoming),
+            _ => None,
+        }
+    }
+}

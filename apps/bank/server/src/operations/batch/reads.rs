@@ -1,0 +1,304 @@
+//! Locks and reads what a batch's commands need, usually in one round trip. Lock order: postings, holds, accounts.
+//!
+//! Duplicates name the same account, which is locked before keys and messages are looked up. The second therefore sees the
+//! first one's outcome, even from another process.
+
+use std::collections::{HashMap, HashSet};
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{
+    BoundStatement, Failure, FencedConnection, InboxCheck, Problem, RelayToken, Transaction,
+};
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::command::Command;
+use super::holds::{HOLD_CONTEXT, HoldBook};
+use super::reversals::{PENDING_RECALLS, ReversalBook};
+use crate::common::rows::parse_account_number;
+use crate::engine::keys::UsedKeys;
+use crate::ledger::locking::{LOCK_FOR_BATCH, LockedAccounts, TRY_LOCK_FOR_BATCH};
+use crate::ledger::originals::{Original, TRY_LOCK_ORIGINALS};
+use crate::ledger::usage::read_conditions;
+use crate::ledger::writer::{ALLOCATE_AND_CHECK_KEYS, PostingWriter};
+use crate::operations::payments::cross_unit::{CREDITED, CreditedTransfers};
+use crate::operations::payments::holds::{LOCK_HOLDS, TRY_LOCK_HOLDS};
+use crate::operations::payments::recalls::HAS_OPEN_GAP;
+use crate::policy::lookup::{AccountUse, denials};
+use crate::policy::principal::Mode;
+
+/// Entries per command, without fees.
+const ENTRIES_MAX: i64 = 2;
+
+const EXISTING: &str =
+    "SELECT account FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[])))";
+
+/// The state in which a batch finds the unit.
+pub(super) struct Reads {
+    pub(super) accounts: LockedAccounts,
+    /// Accounts that exist and could not be locked, or are fenced.
+    pub(super) busy: HashSet<AccountNumber>,
+    pub(super) writer: PostingWriter,
+    pub(super) keys: UsedKeys,
+    /// The access policy's denials of instructions and holds, by the index of the command.
+    pub(super) denied: HashMap<usize, Problem>,
+    pub(super) holds: HoldBook,
+    pub(super) reversals: ReversalBook,
+    pub(super) credited: CreditedTransfers,
+    /// Messages that only the inbox may decide.
+    pub(super) excluded: HashSet<Uuid>,
+}
+
+/// The parameters of the statements.
+#[derive(Default)]
+struct Parameters<'a> {
+    accounts: Vec<String>,
+    /// The accounts whose holder's name is needed.
+    named: Vec<String>,
+    entries: i64,
+    keys: Vec<&'a str>,
+    hold_keys: Vec<&'a str>,
+    /// The holds to end.
+    holds: Vec<Uuid>,
+    /// The accounts to place holds on.
+    placing: Vec<String>,
+    /// The postings to reverse, recall or refund.
+    originals: Vec<Uuid>,
+    /// The transfers that other units recall.
+    recalled: Vec<Uuid>,
+    /// The transfers to credit.
+    credits: Vec<Uuid>,
+    /// The relays that ask for refunds.
+    relays: Vec<RelayToken>,
+}
+
+impl<'a> Parameters<'a> {
+    fn add(&mut self, command: &'a Command) {
+        self.entries += ENTRIES_MAX;
+        command.for_each_account(|account| self.accounts.push(account.to_string()));
+        if let Some(key) = command.key() {
+            self.keys.push(key.as_str());
+        }
+
+        match command {
+            Command::Post(_, instruction) => {
+                self.named
+                    .extend(instruction.named_account().map(String::from));
+            }
+            Command::Hold(_, hold) => {
+                self.hold_keys.push(hold.key.as_str());
+                if let Some(id) = hold.hold() {
+                    self.holds.push(id);
+                    self.named.push(hold.account.to_string());
+                } else {
+                    self.placing.push(hold.account.to_string());
+                }
+            }
+            Command::Reverse(_, reversal) => self.originals.push(reversal.posting),
+            Command::Credit(credit) => {
+                self.credits.push(credit.incoming.message.id);
+                if credit.content.details.creditor.is_some() {
+                    self.named.push(credit.to.to_string());
+                }
+            }
+            Command::Recall(recall) => self.recalled.push(recall.content.transfer),
+            Command::Refund { request, relay, .. } => {
+                self.originals.push(request.transfer);
+                if !self.relays.contains(relay) {
+                    self.relays.push(*relay);
+                }
+            }
+        }
+    }
+
+    /// The statements in the order of their execution; `None` for one that no command needs.
+    fn statements<'s>(
+        &'s self,
+        inbox: &'s InboxCheck,
+        wait_for_locks: bool,
+    ) -> [Option<BoundStatement<'s>>; 9] {
+        let (lock_holds, lock_accounts) = if wait_for_locks {
+            (LOCK_HOLDS, LOCK_FOR_BATCH)
+        } else {
+            (TRY_LOCK_HOLDS, TRY_LOCK_FOR_BATCH)
+        };
+
+        [
+            (!self.holds.is_empty()).then(|| BoundStatement::new(lock_holds, &[&self.holds])),
+            Some(BoundStatement::new(
+                lock_accounts,
+                &[&self.accounts, &self.named],
+            )),
+            (!wait_for_locks).then(|| BoundStatement::new(EXISTING, &[&self.accounts])),
+            Some(BoundStatement::new(
+                ALLOCATE_AND_CHECK_KEYS,
+                &[&self.entries, &self.keys],
+            )),
+            (!self.hold_keys.is_empty())
+                .then(|| BoundStatement::new(HOLD_CONTEXT, &[&self.hold_keys, &self.placing])),
+            inbox.statement(),
+            (!self.credits.is_empty()).then(|| BoundStatement::new(CREDITED, &[&self.credits])),
+            (!self.originals.is_empty())
+                .then(|| BoundStatement::new(PENDING_RECALLS, &[&self.originals])),
+            (!self.recalled.is_empty()).then(|| BoundStatement::new(HAS_OPEN_GAP, &[])),
+        ]
+    }
+}
+
+/// Begins the batch's transaction.
+pub(super) async fn read(
+    connection: FencedConnection<'_>,
+    commands: &[&Command],
+) -> Result<(Transaction, Reads), Failure> {
+    let mut parameters = Parameters::default();
+    for command in commands {
+        parameters.add(command);
+    }
+
+    let (begun, originals) = lock_originals(connection, &mut parameters).await?;
+    let inbox = InboxCheck::of(commands.iter().copied().filter_map(Command::incoming));
+    let statements = parameters.statements(&inbox, connection.wait_for_locks);
+    let (tx, rows) = pipeline(connection, begun, statements).await?;
+    let [
+        holds,
+        locked,
+        existing,
+        allocated,
+        hold_context,
+        excluded,
+        credited,
+        recalls,
+        gap,
+    ] = rows;
+
+    let mut accounts = LockedAccounts::from_rows(&locked)?;
+    let mut writer = PostingWriter::from_rows(&allocated)?;
+    accounts.read_restrictions(&tx, writer.day()).await?;
+    read_conditions(&tx, &mut accounts, &mut writer, parameters.keys.len()).await?;
+
+    let any_key_used = allocated.first().map_or(Ok(false), |row| row.try_get(2))?;
+    let keys = if any_key_used {
+        UsedKeys::read(&tx, &parameters.keys).await?
+    } else {
+        UsedKeys::default()
+    };
+    let denied = authorize(&tx, commands, &accounts).await?;
+    let has_open_gap = gap.first().map_or(Ok(false), |row| row.try_get(0))?;
+
+    let reads = Reads {
+        busy: busy(&existing, &accounts)?,
+        holds: HoldBook::from_rows(
+            &holds,
+            &hold_context,
+            &parameters.placing,
+            connection.wait_for_locks,
+        )?,
+        reversals: ReversalBook::new(originals, &recalls, writer.day(), has_open_gap)?,
+        credited: CreditedTransfers::from_rows(&credited)?,
+        excluded: InboxCheck::excluded(&excluded)?,
+        accounts,
+        writer,
+        keys,
+        denied,
+    };
+    Ok((tx, reads))
+}
+
+/// Takes a round trip of its own if there are reversals, because their originals name further accounts to lock.
+async fn lock_originals(
+    connection: FencedConnection<'_>,
+    parameters: &mut Parameters<'_>,
+) -> Result<(Option<Transaction>, Vec<Original>), Failure> {
+    if parameters.originals.is_empty() && parameters.recalled.is_empty() {
+        return Ok((None, Vec::new()));
+    }
+
+    let lock = BoundStatement::new(
+        TRY_LOCK_ORIGINALS,
+        &[&parameters.originals, &parameters.recalled],
+    );
+    let mut opening: Vec<_> = parameters.relays.iter().map(RelayToken::check).collect();
+    opening.push(lock);
+
+    let (tx, rows) = connection.begin(&opening).await?;
+    let originals: Vec<Original> = rows
+        .last()
+        .into_iter()
+        .flatten()
+        .map(Original::from_row)
+        .collect::<Result<_, _>>()?;
+
+    let parties = originals
+        .iter()
+        .flat_map(Original::parties)
+        .filter(|account| connection.unit().owns(account.slot()));
+    parameters.accounts.extend(parties.map(String::from));
+
+    Ok((Some(tx), originals))
+}
+
+/// Executes the statements that are present, beginning the transaction if necessary. An absent one has no rows.
+async fn pipeline<const N: usize>(
+    connection: FencedConnection<'_>,
+    begun: Option<Transaction>,
+    statements: [Option<BoundStatement<'_>>; N],
+) -> Result<(Transaction, [Vec<Row>; N]), Failure> {
+    let present = statements.each_ref().map(Option::is_some);
+    let statements: Vec<_> = statements.into_iter().flatten().collect();
+    let (tx, results) = if let Some(tx) = begun {
+        let results = tx.pipeline(&statements).await?;
+        (tx, results)
+    } else {
+        connection.begin(&statements).await?
+    };
+
+    let mut results = results.into_iter();
+    let rows = present.map(|is_present| {
+        if is_present {
+            results.next().unwrap_or_default()
+        } else {
+            Vec::new()
+        }
+    });
+    Ok((tx, rows))
+}
+
+async fn authorize(
+    tx: &Transaction,
+    commands: &[&Command],
+    accounts: &LockedAccounts,
+) -> Result<HashMap<usize, Problem>, Failure> {
+    let mut indexes = Vec::with_capacity(commands.len());
+    let mut uses = Vec::with_capacity(commands.len());
+    for (index, command) in commands.iter().enumerate() {
+        let (principal, account) = match command {
+            Command::Post(principal, instruction) => (principal, instruction.subject()),
+            Command::Hold(principal, hold) => (principal, hold.account),
+            _ => continue,
+        };
+        indexes.push(index);
+        uses.push(AccountUse {
+            principal,
+            account,
+            owner: accounts.owner(account),
+        });
+    }
+
+    let denied = denials(tx, Mode::Write, &uses).await?;
+    Ok(denied
+        .into_iter()
+        .map(|(position, denial)| (indexes[position], denial))
+        .collect())
+}
+
+fn busy(existing: &[Row], locked: &LockedAccounts) -> Result<HashSet<AccountNumber>, Failure> {
+    let mut busy: HashSet<_> = locked.fenced().collect();
+    for row in existing {
+        let number = parse_account_number(row.try_get(0)?)?;
+        if locked.owner(number).is_none() {
+            busy.insert(number);
+        }
+    }
+
+    Ok(busy)
+}

@@ -1,0 +1,260 @@
+//! Reversals and the three steps of a recall within a batch. The lock on a transfer's posting also guards its recalls.
+
+use std::collections::HashMap;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{BoundStatement, Failure, RequestKey, StoredResponse, Trace, Unit};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use crate::engine::decide::Decisions;
+use crate::engine::instruction::Receipt;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::originals::Original;
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::writer::NewPosting;
+use crate::operations::payments::recalls::{self, RECALL_MESSAGE, RecallMessage};
+use crate::operations::payments::reversals::{Method, ReversePosting, require_refundable};
+use crate::policy::principal::{Mode, Principal};
+
+pub(super) const PENDING_RECALLS: &str = "
+    SELECT posting, recall, idempotency_key FROM recalls
+    WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state = 'pending'";
+const MARK_REVERSED: &str =
+    "UPDATE postings SET state = 'reversed' WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[])))";
+const INSERT_RECALLS: &str = "
+    INSERT INTO recalls (recall, posting, idempotency_key) SELECT * FROM unnest($1::uuid[], $2::uuid[], $3::text[])";
+const END_RECALLS: &str =
+    "UPDATE recalls SET state = 'done' WHERE recall = ANY(ARRAY(SELECT unnest($1::uuid[])))";
+
+/// A request to reverse a posting of an account.
+#[derive(Debug, Clone)]
+pub(crate) struct ReversalCommand {
+    pub(crate) key: RequestKey,
+    pub(crate) account: AccountNumber,
+    pub(crate) posting: Uuid,
+    pub(crate) text: String,
+    /// Trace context, if the request is sampled.
+    pub(crate) trace: Option<Trace>,
+}
+
+impl ReversalCommand {
+    pub(super) fn request<'a>(
+        &'a self,
+        principal: &'a Principal,
+        unit: &'a Unit,
+    ) -> ReversePosting<'a> {
+        ReversePosting {
+            account: self.account,
+            posting: self.posting,
+            text: &self.text,
+            key: self.key.as_str(),
+            principal,
+            unit,
+        }
+    }
+}
+
+/// Changes to postings and recalls, in columnar form.
+#[derive(Default)]
+pub(super) struct ReversalRows {
+    reversed: Vec<Uuid>,
+    recalls: Vec<Uuid>,
+    recall_transfers: Vec<Uuid>,
+    recall_keys: Vec<String>,
+    refunded: Vec<Uuid>,
+}
+
+impl ReversalRows {
+    pub(super) fn statements(&self) -> [Option<BoundStatement<'_>>; 3] {
+        [
+            (!self.reversed.is_empty())
+                .then(|| BoundStatement::new(MARK_REVERSED, &[&self.reversed])),
+            (!self.recalls.is_empty()).then(|| {
+                BoundStatement::new(
+                    INSERT_RECALLS,
+                    &[&self.recalls, &self.recall_transfers, &self.recall_keys],
+                )
+            }),
+            (!self.refunded.is_empty())
+                .then(|| BoundStatement::new(END_RECALLS, &[&self.refunded])),
+        ]
+    }
+
+    fn mark_reversed(&mut self, original: &mut Original) {
+        original.state = PostingState::Reversed;
+        self.reversed.push(original.posting);
+    }
+}
+
+struct PendingRecall {
+    recall: Uuid,
+    key: String,
+}
+
+/// The locked originals, as the commands so far have left them. A method that returns `None` has changed nothing.
+pub(super) struct ReversalBook {
+    originals: HashMap<Uuid, Original>,
+    /// By transfer.
+    pending: HashMap<Uuid, PendingRecall>,
+    day: Date,
+    has_open_gap: bool,
+    pub(super) rows: ReversalRows,
+}
+
+impl ReversalBook {
+    /// `recalls` are the rows of [`PENDING_RECALLS`], read after the originals were locked.
+    pub(super) fn new(
+        originals: Vec<Original>,
+        recalls: &[Row],
+        day: Date,
+        has_open_gap: bool,
+    ) -> Result<Self, Failure> {
+        let mut pending = HashMap::new();
+        for row in recalls {
+            let recall = PendingRecall {
+                recall: row.try_get(1)?,
+                key: row.try_get(2)?,
+            };
+            pending.insert(row.try_get(0)?, recall);
+        }
+
+        Ok(Self {
+            originals: originals
+                .into_iter()
+                .map(|original| (original.posting, original))
+                .collect(),
+            pending,
+            day,
+            has_open_gap,
+            rows: ReversalRows::default(),
+        })
+    }
+
+    /// Reverses or recalls a posting. A rejection changes nothing.
+    pub(super) fn reverse(
+        &mut self,
+        accounts: &mut LockedAccounts,
+        decisions: &mut Decisions,
+        request: &ReversePosting<'_>,
+        trace: Option<Trace>,
+    ) -> Result<Option<StoredResponse>, Failure> {
+        let original = self.originals.get_mut(&request.posting);
+        let Some(original) =
+            original.filter(|original| is_within_reach(accounts, request, original))
+        else {
+            return Ok(None);
+        };
+
+        let receipt = match request.method(original)? {
+            // An earlier value date can change what loans have collected since.
+            Method::Local { payer, payee } if original.value_day >= self.day => {
+                let posting = request.local_reversal(accounts, original, payer, payee)?;
+                let receipt = Receipt::of(&posting);
+                decisions.postings.push(posting);
+                self.rows.mark_reversed(original);
+                receipt
+            }
+            Method::Recall { payer, payee } => {
+                require_refundable(accounts, payer)?;
+                let recall = self.add_recall(request)?;
+                let message = RecallMessage::new(request.principal, request.posting, request.text);
+                decisions.outbox.add(
+                    recall,
+                    payee.to_string(),
+                    Some(payee.slot()),
+                    RECALL_MESSAGE,
+                    &message,
+                    trace,
+                )?;
+                recalls::receipt(recall)
+            }
+            Method::Local { .. } | Method::Loan { .. } => return Ok(None),
+        };
+
+        StoredResponse::json(receipt.status(), &receipt).map(Some)
+    }
+
+    fn add_recall(&mut self, request: &ReversePosting<'_>) -> Result<Uuid, Failure> {
+        if self.pending.contains_key(&request.posting) {
+            return Err(recalls::already_pending());
+        }
+
+        let recall = Uuid::now_v7();
+        let key = request.key.to_owned();
+        self.rows.recalls.push(recall);
+        self.rows.recall_transfers.push(request.posting);
+        self.rows.recall_keys.push(key.clone());
+        self.pending
+            .insert(request.posting, PendingRecall { recall, key });
+
+        Ok(recall)
+    }
+
+    /// In the payee's unit: the reversal of the credit.
+    pub(super) fn debit_payee(
+        &mut self,
+        accounts: &mut LockedAccounts,
+        request: &RecallMessage,
+    ) -> Option<NewPosting> {
+        let credit = self
+            .originals
+            .values_mut()
+            .find(|original| original.peer == Some(request.transfer))?;
+        let payee = accounts.unfenced(credit.account.parse().ok()?)?;
+        let posting = request.debit(credit, payee, self.has_open_gap).ok()?;
+
+        self.rows.mark_reversed(credit);
+        Some(posting)
+    }
+
+    /// In the payer's unit: the refund, unless it has to go into suspense.
+    pub(super) fn refund_payer(
+        &mut self,
+        accounts: &mut LockedAccounts,
+        recall: Uuid,
+        request: &RecallMessage,
+    ) -> Option<NewPosting> {
+        let transfer = self.originals.get_mut(&request.transfer)?;
+        let pending = self
+            .pending
+            .get(&request.transfer)
+            .filter(|pending| pending.recall == recall)?;
+        let payer = accounts.unfenced(transfer.account.parse().ok()?)?;
+        let credit = payer.reverse_in(transfer.amount.minor).ok()?;
+        let posting = request.refund(recall, &pending.key, transfer, credit);
+
+        self.pending.remove(&request.transfer);
+        self.rows.refunded.push(recall);
+        self.rows.mark_reversed(transfer);
+        Some(posting)
+    }
+}
+
+/// Whether the batch can change every account involved in this unit, and the caller reaches them all without a mandate.
+fn is_within_reach(
+    accounts: &mut LockedAccounts,
+    request: &ReversePosting<'_>,
+    original: &Original,
+) -> bool {
+    // The payee of a `transfer_out` is authorized when the recall arrives.
+    let parties = if original.kind == PostingKind::TransferOut {
+        1
+    } else {
+        2
+    };
+
+    original
+        .parties()
+        .take(parties)
+        .chain([request.account])
+        .all(|number| {
+            accounts.unfenced(number).is_some_and(|account| {
+                request
+                    .principal
+                    .reach(Mode::Write, Some(&account.owner), false)
+                    .is_ok()
+            })
+        })
+}

@@ -1,0 +1,38 @@
+//! What a batch writes: at most one statement for each kind of change.
+
+use dujiang_sdk::{BoundStatement, IdempotencyRecords, InboxRecords, Outbox};
+
+use super::holds::HoldRows;
+use super::reversals::ReversalRows;
+use crate::engine::payee::PaymentQueue;
+use crate::ledger::usage::UsageRows;
+use crate::ledger::writer::PostingRows;
+
+pub(super) struct Writes {
+    pub(super) postings: PostingRows,
+    pub(super) outbox: Outbox,
+    pub(super) inbox: InboxRecords,
+    pub(super) payments: PaymentQueue,
+    pub(super) records: IdempotencyRecords,
+    pub(super) usage: UsageRows,
+    pub(super) holds: HoldRows,
+    pub(super) reversals: ReversalRows,
+}
+
+impl Writes {
+    pub(super) fn statements(&self) -> Vec<BoundStatement<'_>> {
+        [
+            self.postings.post(),
+            self.outbox.send(),
+            self.inbox.record(),
+            self.payments.queue(),
+            self.records.record(),
+            self.usage.upsert(),
+        ]
+        .into_iter()
+        .chain(self.holds.statements())
+        .chain(self.reversals.statements())
+        .flatten()
+        .collect()
+    }
+}
