@@ -17,7 +17,8 @@ const COLUMNS: [&str; 6] = [
     "currency",
 ];
 const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
-    UNION SELECT idempotency_key FROM postings WHERE idempotency_key = ANY ($1) \
+    UNION SELECT idempotency_key FROM postings \
+        WHERE key_digest(idempotency_key) = ANY (ARRAY(SELECT key_digest(unnest($1::text[])))) \
     UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";

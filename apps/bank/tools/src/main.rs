@@ -111,6 +111,9 @@ struct VerifyArgs {
     settle: Duration,
 }
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 // One thread suffices for thousands of requests per second, and leaves the other CPUs to the platform.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

@@ -17,6 +17,8 @@ use super::client::{CONCURRENCY, Client, HttpRequest, RetryPolicy};
 
 /// Enough for all units to be held for several seconds at 300 operations per second.
 const IN_FLIGHT_MAX: usize = 4_096;
+/// How often the schedule is caught up at that limit, where a wake-up for every tick would only cost CPU time.
+const SATURATED_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request and the gateway that its client tries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -209,7 +211,8 @@ impl<R: HttpRequest> Worker<R> {
         let mut in_flight = JoinSet::new();
         // Missed ticks fire in a burst, so the schedule does not slip.
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
-        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        let mut resumed = tokio::time::Instant::now();
+        while let Some(due) = stop.run_until_cancelled(ticks.tick()).await {
             while let Some(result) = in_flight.try_join_next() {
                 joined(result)?;
             }
@@ -217,6 +220,10 @@ impl<R: HttpRequest> Worker<R> {
                 in_flight.spawn(self.clone().perform(lock(&self.generator).generate()));
             } else {
                 lock(&self.progress).not_started += 1;
+                if due > resumed {
+                    tokio::time::sleep(SATURATED_PAUSE).await;
+                    resumed = tokio::time::Instant::now();
+                }
             }
         }
 

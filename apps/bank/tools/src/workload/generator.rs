@@ -86,11 +86,13 @@ impl BankGenerator {
     /// A full or partial capture in favor of a random account.
     fn capture(&mut self, (account, hold, held_minor): OpenHold) -> Request {
         let unit = self.rng.random_range(0..self.accounts.len());
-        let others: Vec<&String> = self.accounts[unit]
-            .iter()
-            .filter(|other| **other != account)
-            .collect();
-        let to = others[self.rng.random_range(0..others.len())].clone();
+        let payees = &self.accounts[unit];
+        let mut index = self.rng.random_range(0..payees.len());
+        if payees[index] == account {
+            index = (index + 1) % payees.len();
+        }
+
+        let to = payees[index].clone();
         let minor = if self.rng.random_bool(0.5) {
             held_minor
         } else {
