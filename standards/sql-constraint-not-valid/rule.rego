@@ -3,8 +3,21 @@ package standard
 violations contains {"message": sprintf("the constraint is validated while %s is locked", [statement.table]), "line": statement.line} if {
 	some statement in input.statements
 	statement.is_new_table == false
-	"add_constraint" in statement.clauses
-	some clause in ["check_constraint", "foreign_key_constraint"]
-	clause in statement.clauses
+	some lint in statement.lints
+	lint in {"adding-foreign-key-constraint", "adding-not-nullable-field", "constraint-missing-not-valid"}
+}
+
+violations contains {"message": sprintf("the constraint is validated while %s is locked", [statement.table]), "line": statement.line} if {
+	some statement in input.statements
+	statement.is_new_table == false
+	statement.kind == "alter_table"
+	some column in statement.columns
+	"check_constraint" in column.clauses
+}
+
+violations contains {"message": "the constraint is validated while all tables with the domain are locked", "line": statement.line} if {
+	some statement in input.statements
+	statement.kind == "alter_domain"
+	statement.blocks_writes
 	not "not_valid" in statement.clauses
 }

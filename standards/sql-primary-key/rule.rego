@@ -1,7 +1,14 @@
 package standard
 
+keyed_later contains statement.table if {
+	some statement in input.statements
+	statement.kind == "alter_table"
+	"primary_key_constraint" in statement.clauses
+}
+
 violations contains {"message": sprintf("the table %s has no primary key", [statement.table]), "line": statement.line} if {
 	some statement in input.statements
-	statement.kind == "create_table"
-	count({clause | some clause in statement.clauses; clause in {"like_clause", "partition_of", "primary_key_constraint"}}) == 0
+	statement.kind in {"create_table", "create_table_as", "select_into"}
+	count({clause | some clause in statement.clauses; clause in {"like_clause", "partition_of", "primary_key_constraint", "temp"}}) == 0
+	not statement.table in keyed_later
 }

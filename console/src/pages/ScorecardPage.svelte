@@ -21,23 +21,25 @@
   const text = $derived(t().standards);
   const categories = $derived(Object.keys(text.categories) as StandardCategory[]);
   const teams = $derived(Object.entries(scan.value ?? {}));
-  const percent = ({ passed, checks }: Score) => Math.floor((100 * passed) / (checks || 1));
+  const checks = (score: Score) => score.passed + score.failed + score.not_examined;
+  const percent = (score: Score) => Math.floor((100 * score.passed) / (checks(score) || 1));
 </script>
 
 {#snippet mark(score: Score | undefined)}
-  {#if score?.checks}<StatusLabel tone={score.passed === score.checks ? 'ok' : 'warning'}>{percent(score)}%</StatusLabel>{:else}–{/if}
+  {#if score && checks(score)}<StatusLabel tone={score.passed === checks(score) ? 'ok' : 'warning'}>{percent(score)}%</StatusLabel>{:else}–{/if}
 {/snippet}
 
 <h1>{t().nav.scorecards}</h1>
 <ErrorMessage problem={scan.problem} />
 {#if scan.value}
   <div class="marks">
-    <Table label={t().nav.scorecards} columns={[text.team, text.score, text.trend, ...categories.map((it) => text.categories[it])]} items={teams}>
+    <Table label={t().nav.scorecards} columns={[text.team, text.score, text.outcomes, text.trend, ...categories.map((it) => text.categories[it])]} items={teams}>
       {#snippet row([team, card])}
         {@const days = Object.entries(card.trend).slice(-TREND.days)}
         {@const step = TREND.width / TREND.days}
         <td>{team}</td>
         <td>{@render mark(card.total)}</td>
+        <td>{card.total.passed} / {card.total.failed} / {card.total.not_examined}</td>
         <td>
           <svg width={TREND.width} height={TREND.height} role="img" aria-label="{text.trend}: {days.map(([, it]) => `${percent(it)}%`).join(', ')}">
             {#each days as [day, score], index (day)}
@@ -53,9 +55,9 @@
   {#each teams.filter(([, card]) => card.findings.length > 0) as [team, { findings }] (team)}
     <Section title="{text.findings} · {team}">
       <Table label="{text.findings} · {team}" columns={[text.standard, t().fields.state, text.subject, text.finding, text.remedy]} items={findings}>
-        {#snippet row({ standard, enforcement, waiver, kind, name, message, remedy })}
+        {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, message, remedy })}
           <td><a href="/handbook{queryString({ search: standard })}">{standard}</a></td>
-          <td>{waiver ? text.waived : text.enforcements[enforcement]}</td>
+          <td>{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
           <td>{kind} {name}</td>
           <td>{message}</td>
           <td>{localize(remedy).replaceAll('`', '')}</td>

@@ -1,6 +1,8 @@
 -- The double-entry ledger: business day, postings, entries and accounts.
 -- Invariants are checked once per statement, because one statement writes hundreds of postings.
 
+SET LOCAL lock_timeout = '5s';
+
 -- Numbers entries and events. Allocated while the accounts are locked, so numbers increase within each account.
 CREATE SEQUENCE entry_number;
 -- The 12-digit serial part of account numbers. Imported accounts have the upper half of the range.

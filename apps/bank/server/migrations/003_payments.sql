@@ -1,5 +1,7 @@
 -- Holds, blocks, usage limits, recalls, suspense items, interbank payments and currency exchanges.
 
+SET LOCAL lock_timeout = '5s';
+
 -- Authorization holds.
 CREATE TABLE holds (
     hold uuid PRIMARY KEY,

@@ -1,6 +1,8 @@
 -- Subledgers of deposits, loans and receivables.
 -- Exact interest is stored as whole minor units, rounded down, plus atoms of 1/(26280 * 10^10) minor unit.
 
+SET LOCAL lock_timeout = '5s';
+
 -- Interest accrual of current accounts, updated in place once a day.
 CREATE TABLE deposit_state (
     account text COLLATE "C" PRIMARY KEY,

@@ -1,5 +1,7 @@
 -- Closed business days and general ledger totals by key (member/branch/code).
 
+SET LOCAL lock_timeout = '5s';
+
 CREATE TABLE closed_days (
     day date PRIMARY KEY,
     -- The highest entry number of this or any earlier day.

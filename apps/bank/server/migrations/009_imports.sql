@@ -1,5 +1,7 @@
 -- Imports from a legacy system, and the numbers by which its customers keep reaching their accounts.
 
+SET LOCAL lock_timeout = '5s';
+
 CREATE TABLE imports (
     import_id text COLLATE "C" PRIMARY KEY,
     state text COLLATE "C" NOT NULL

@@ -3,6 +3,8 @@
 -- What another unit, another bank or the legacy system has acted on is booked again. Cash becomes a discrepancy, because only
 -- the till can tell whether it moved. Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
 
+SET LOCAL lock_timeout = '5s';
+
 CREATE TABLE restores (
     -- The platform's operation.
     restore text COLLATE "C" PRIMARY KEY,

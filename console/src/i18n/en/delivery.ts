@@ -38,6 +38,8 @@ export const messages = {
     source: 'Rule and examples',
     team: 'Team',
     score: 'Score',
+    outcomes: 'Passed / failed / not examined',
+    notExamined: 'Not examined',
     trend: 'Trend',
     findings: 'Findings',
     standard: 'Standard',

@@ -38,6 +38,8 @@ export const messages = {
     source: '规则与示例',
     team: '团队',
     score: '得分',
+    outcomes: '通过 / 未通过 / 未检查',
+    notExamined: '未检查',
     trend: '趋势',
     findings: '检查结果',
     standard: '规范',

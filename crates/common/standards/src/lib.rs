@@ -11,6 +11,7 @@ mod input_error;
 mod job;
 mod kinds;
 mod openapi;
+mod outcome;
 mod references;
 mod rule;
 mod rulebook;

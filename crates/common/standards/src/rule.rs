@@ -46,6 +46,9 @@ pub(crate) struct Violation {
     pub(crate) path: String,
     /// The line, where a path does not apply.
     pub(crate) line: Option<usize>,
+    /// Set if the rule cannot tell whether the subject complies there.
+    #[serde(default)]
+    pub(crate) not_examined: bool,
 }
 
 pub(crate) struct Rule {

@@ -12,8 +12,9 @@ use serde_json::json;
 use utoipa::ToSchema;
 
 use crate::kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, WaiverSpec};
+use crate::outcome::{Outcome, Score};
 use crate::rule::{Rule, Violation};
-use crate::subject::Subject;
+use crate::subject::{SOURCE_KINDS, Subject};
 
 /// The `standard` of a finding about the input itself.
 const INPUT: &str = "input";
@@ -67,6 +68,8 @@ pub struct Finding {
     pub remedy: LocalizedText,
     /// True if the rule could not be evaluated.
     pub is_error: bool,
+    /// True if compliance is unknown: after an error, or for a part that the rule does not understand.
+    pub not_examined: bool,
     /// The waiver that covers it.
     pub waiver: Option<String>,
 }
@@ -133,19 +136,30 @@ impl fmt::Display for Finding {
 pub struct Report {
     /// The pairs of a standard and a subject that were evaluated.
     pub checks: usize,
+    /// Their outcomes, and one for each unreadable subject.
+    pub score: Score,
+    /// The standards for source files for which a project has no file.
+    pub without_input: Vec<String>,
     /// The findings, by subject.
     pub findings: Vec<Finding>,
     #[serde(skip)]
     pub(crate) marks: Marks,
 }
 
-/// The team and category of each check beyond `audit`, and whether it passed or is waived.
-pub(crate) type Marks = Vec<(String, Category, bool)>;
+/// The team and category of each check beyond `audit`, and its outcome.
+pub(crate) type Marks = Vec<(String, Category, Outcome)>;
 
 impl Report {
+    fn add_input_error(&mut self, finding: Finding) {
+        self.score.count(Outcome::NotExamined);
+        self.findings.push(finding);
+    }
+
     /// Adds the result of another check.
     pub fn append(&mut self, other: Self) {
         self.checks += other.checks;
+        self.score.merge(other.score);
+        self.without_input.extend(other.without_input);
         self.findings.extend(other.findings);
         self.marks.extend(other.marks);
     }
@@ -163,9 +177,10 @@ impl Rulebook {
 
     /// Checks subjects. It blocks, and never panics. Without any of the group's standards, the result is an error.
     pub fn check(&self, subjects: &[Subject], now: Timestamp) -> Report {
-        let failed = |cause: &str| Report {
-            findings: vec![Finding::unchecked(cause)],
-            ..Report::default()
+        let failed = |cause: &str| {
+            let mut report = Report::default();
+            report.add_input_error(Finding::unchecked(cause));
+            report
         };
 
         if self.standards.is_empty() && !self.is_partial {
@@ -190,11 +205,21 @@ impl Rulebook {
         let mut report = self.check(subjects, now);
         if report.checks == 0 && report.findings.is_empty() {
             let cause = "no standard applies to any file; expected dujiang.yaml, migrations/*.sql, openapi.yaml, *.cdx.json or resources";
-            report.findings.push(input_error(
+            report.add_input_error(input_error(
                 &Subject::new("Project", "files", Ok(json!({}))),
                 None,
                 cause,
             ));
+        }
+
+        for (id, standard) in &self.standards {
+            if SOURCE_KINDS.contains(&standard.scope.as_str())
+                && subjects
+                    .iter()
+                    .all(|subject| subject.kind != standard.scope)
+            {
+                report.without_input.push(id.clone());
+            }
         }
 
         report
@@ -203,7 +228,9 @@ impl Rulebook {
     fn check_subject(&self, subject: &Subject, now: Timestamp, report: &mut Report) {
         let mut input = match &subject.facts {
             Ok(facts) => facts.clone(),
-            Err((line, cause)) => return report.findings.push(input_error(subject, *line, cause)),
+            Err((line, cause)) => {
+                return report.add_input_error(input_error(subject, *line, cause));
+            }
         };
         input["name"] = json!(subject.name);
         input["zone"] = json!(subject.zone);
@@ -251,38 +278,46 @@ impl Rulebook {
             let violations = result.unwrap_or_else(|cause| {
                 vec![Violation {
                     message: format!("the rule cannot be evaluated: {cause}"),
+                    not_examined: true,
                     ..Violation::default()
                 }]
             });
 
+            let outcome = outcome_of(&violations, waiver.is_some(), input["is_partial"] == true);
             report.checks += 1;
+            report.score.count(outcome);
             if spec.enforcement > Enforcement::Audit {
-                report.marks.push((
-                    subject.team.clone(),
-                    spec.category,
-                    violations.is_empty() || waiver.is_some(),
-                ));
+                report
+                    .marks
+                    .push((subject.team.clone(), spec.category, outcome));
             }
 
-            report
-                .findings
-                .extend(violations.into_iter().take(VIOLATIONS_MAX).map(
-                    |Violation {
-                         message,
-                         path,
-                         line,
-                     }| Finding {
-                        standard: id.clone(),
-                        level: spec.level,
-                        enforcement: spec.enforcement,
-                        remedy: spec.remedy.clone(),
-                        is_error,
-                        waiver: waiver.clone(),
-                        path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
-                        ..input_error(subject, line.or_else(|| locate(&path)), &message)
-                    },
-                ));
+            for violation in violations.into_iter().take(VIOLATIONS_MAX) {
+                let line = violation.line.or_else(|| locate(&violation.path));
+                report.findings.push(Finding {
+                    standard: id.clone(),
+                    level: spec.level,
+                    enforcement: spec.enforcement,
+                    remedy: spec.remedy.clone(),
+                    is_error,
+                    not_examined: violation.not_examined,
+                    waiver: waiver.clone(),
+                    path: violation.path.chars().take(MESSAGE_CHARS_MAX).collect(),
+                    ..input_error(subject, line, &violation.message)
+                });
+            }
         }
+    }
+}
+
+/// A waiver accepts a violation, but does not make anything examined. `is_partial` says that the facts omit a part of the subject.
+fn outcome_of(violations: &[Violation], is_waived: bool, is_partial: bool) -> Outcome {
+    if !is_waived && violations.iter().any(|violation| !violation.not_examined) {
+        Outcome::Failed
+    } else if is_partial || violations.iter().any(|violation| violation.not_examined) {
+        Outcome::NotExamined
+    } else {
+        Outcome::Passed
     }
 }
 
@@ -321,6 +356,7 @@ fn input_error(subject: &Subject, line: Option<usize>, message: &str) -> Finding
             zh: "修正输入，使其可以被检查。".to_owned(),
         },
         is_error: true,
+        not_examined: true,
         waiver: None,
     }
 }

@@ -6,18 +6,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::kinds::Category;
+use crate::outcome::Outcome;
+pub use crate::outcome::Score;
 use crate::rulebook::{Finding, Report};
 
-/// Checks of standards at `warn` or `enforce`. A waived one counts as passed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Score {
-    /// Those that passed.
-    pub passed: u32,
-    /// All.
-    pub checks: u32,
-}
-
-/// One team's compliance.
+/// One team's compliance. Its scores count the standards at `warn` or `enforce`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct Scorecard {
     /// The overall score.
@@ -33,23 +26,22 @@ pub struct Scorecard {
 /// The scorecards by team, without trends.
 pub fn scorecards(report: Report) -> BTreeMap<String, Scorecard> {
     let mut all = BTreeMap::<String, Scorecard>::new();
-    for (team, category, is_passed) in report.marks {
-        let Scorecard {
-            total, categories, ..
-        } = all.entry(team).or_default();
-        for score in [total, categories.entry(category).or_default()] {
-            *score = Score {
-                passed: score.passed + u32::from(is_passed),
-                checks: score.checks + 1,
-            };
-        }
+    for (team, category, outcome) in report.marks {
+        let scorecard = all.entry(team).or_default();
+        scorecard.total.count(outcome);
+        scorecard
+            .categories
+            .entry(category)
+            .or_default()
+            .count(outcome);
     }
 
     for finding in report.findings {
-        all.entry(finding.team.clone())
-            .or_default()
-            .findings
-            .push(finding);
+        let scorecard = all.entry(finding.team.clone()).or_default();
+        if finding.is_about_input() {
+            scorecard.total.count(Outcome::NotExamined);
+        }
+        scorecard.findings.push(finding);
     }
 
     all

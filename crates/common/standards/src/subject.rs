@@ -83,9 +83,7 @@ impl Subject {
     }
 
     pub(crate) fn migration(name: &str, migration: &Migration) -> Self {
-        let facts = sql::statements(migration)
-            .map(|all| json!({"is_contract": migration.is_contract(), "statements": all}));
-        Self::new("Migration", name, facts)
+        Self::new("Migration", name, sql::facts(migration))
     }
 
     pub(crate) fn openapi(name: &str, document: &Value, previous: Option<&Value>) -> Self {

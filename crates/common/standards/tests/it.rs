@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use dujiang_standards::scorecard::scorecards;
 use dujiang_standards::{
     Files, Finding, Rulebook, SourceOptions, WaiverSpec, built_in, read_project, subjects_of_files,
     test_examples,
@@ -98,6 +99,73 @@ fn findings_have_file_and_line() {
     assert!(check(&shipped(), "dujiang.yaml", &project)[0].starts_with("dujiang.yaml:10: "));
     let sql = "-- A comment.\nCREATE TABLE a (\n  id int PRIMARY KEY,\n  amount real\n);";
     assert!(check(&shipped(), "migrations/1.sql", sql)[0].starts_with("migrations/1.sql:4: "));
+}
+
+#[test]
+fn only_known_statements_are_expand_steps() {
+    let rulebook = shipped();
+    for sql in [
+        "DROP VIEW v",
+        "TRUNCATE entries CASCADE",
+        "ALTER TABLE a SET SCHEMA old",
+        "ALTER TYPE state RENAME VALUE 'a' TO 'b'",
+        "CREATE TABLE t (id int); DROP TABLE t, accounts",
+        "CREATE TEMP TABLE t (id int); DROP TABLE public.t",
+        "CREATE TEMP TABLE t (id int); DROP TABLE t; DROP TABLE t",
+        "CREATE TABLE t (id int); SET search_path = other; DROP TABLE t",
+        "CREATE VIEW v AS TABLE accounts; DELETE FROM v",
+        "WITH gone AS (DELETE FROM a) SELECT 1",
+        "SELECT drop_everything()",
+    ] {
+        let findings = check(&rulebook, "migrations/1.sql", sql).concat();
+        assert!(
+            findings.contains("[sql-expand-contract]"),
+            "{sql}: {findings}"
+        );
+    }
+}
+
+#[test]
+fn reads_a_dump_but_lets_no_comment_pose_as_its_rows() {
+    let dump = "\\restrict key\nSET lock_timeout = 0; SELECT pg_catalog.set_config('search_path', '', false);
+        CREATE TABLE public.a (id int NOT NULL, 备注 text); ALTER TABLE public.a OWNER TO shop;
+        ALTER TABLE public.a ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (SEQUENCE NAME public.s START WITH 1);
+        \nCOPY public.a (id, 备注) FROM stdin;\n1\tit's\n\\.
+        ALTER TABLE ONLY public.a ADD CONSTRAINT k PRIMARY KEY (id); CREATE INDEX i ON public.a USING gin (备注 public.gin_trgm_ops);";
+    assert_eq!(check(&shipped(), "migrations/1.sql", dump), [""; 0]);
+
+    let hidden = "/*\nCOPY a FROM stdin;\n*/ DROP TABLE a; /*\n\\.\n*/";
+    assert!(check_at(&shipped(), "migrations/1.sql", hidden, 0)[0].not_examined);
+}
+
+#[test]
+fn reports_and_scorecards_count_what_was_not_examined() {
+    let rulebook = custom("Migration", &rule("input.is_contract"));
+    let migrations = [
+        "SELECT 1",
+        "-- dujiang: contract",
+        "CALL unknown()",
+        "SELEC",
+    ];
+    let files: Files = migrations
+        .into_iter()
+        .enumerate()
+        .map(|(index, sql)| (format!("migrations/{index}.sql"), sql.to_owned()))
+        .collect();
+
+    let report = rulebook.check_project(
+        &subjects_of_files(&files, &SourceOptions::default()),
+        Timestamp::UNIX_EPOCH,
+    );
+    let score = report.score;
+    assert_eq!(score.to_string(), "1 passed, 1 failed, 2 not examined");
+    assert_eq!(scorecards(report)[""].total, score);
+    assert_eq!(
+        rulebook
+            .check_project(&[], Timestamp::UNIX_EPOCH)
+            .without_input,
+        ["custom"]
+    );
 }
 
 #[test]

@@ -423,11 +423,14 @@ impl Run<'_> {
             ));
         }
 
-        self.log.line(&format!(
-            "{} checks, {} findings",
-            report.checks,
-            report.findings.len()
-        ));
+        self.log.line(&report.score.to_string());
+        if !report.without_input.is_empty() {
+            self.log.line(&format!(
+                "no input for: {}",
+                report.without_input.join(", ")
+            ));
+        }
+
         report
             .findings
             .iter()

@@ -17,6 +17,7 @@ mod import;
 mod lineage;
 mod logical;
 mod metrics;
+mod migration_standards;
 mod read_only;
 mod reconciliation;
 mod rejoin;

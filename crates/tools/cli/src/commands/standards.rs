@@ -39,7 +39,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Check the files of a directory; exits with 1 on a violation
+    /// Check the files of a directory; exits with 1 on a violation, and with 2 if an input is unreadable
     #[command(
         after_help = "Examples:\n  dujiang standards check hello\n  dujiang standards check hello --published -o sarif"
     )]
@@ -295,30 +295,30 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         *file = args.dir.join(&file).display().to_string();
     }
 
-    let violations = report
-        .findings
-        .iter()
-        .filter(|finding| finding.is_violation())
-        .count();
     match args.output.as_str() {
         "json" => output::json(&report)?,
-        "sarif" => output::json(&sarif(&rulebook, &report.findings))?,
+        "sarif" => output::json(&sarif(&rulebook, &report))?,
         _ => {
             report
                 .findings
                 .iter()
                 .try_for_each(|finding| print_finding(finding, args.language == "zh"))?;
-            output::line(format_args!(
-                "{} checks, {violations} violations",
-                report.checks
-            ))?;
+            if !report.without_input.is_empty() {
+                output::line(format_args!(
+                    "no input for: {}",
+                    report.without_input.join(", ")
+                ))?;
+            }
+            output::line(format_args!("{}", report.score))?;
         }
     }
 
-    if violations == 0 {
-        Ok(())
-    } else {
+    if report.findings.iter().any(Finding::is_about_input) {
+        Err(Failure::silent(2))
+    } else if report.findings.iter().any(Finding::is_violation) {
         Err(Failure::silent(1))
+    } else {
+        Ok(())
     }
 }
 
@@ -331,7 +331,7 @@ fn print_finding(finding: &Finding, is_chinese: bool) -> Result<(), Failure> {
                 paint.cyan("waived:")
             ));
         }
-        _ if finding.is_error => paint.red("error:"),
+        _ if finding.not_examined => paint.red("not examined:"),
         (_, Level::Must) => paint.red("must:"),
         (_, Level::Should) => paint.yellow("should:"),
         (_, Level::May) => paint.cyan("may:"),
@@ -429,7 +429,14 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
         return output::json(&teams);
     }
 
-    let mut table = Table::new(&["TEAM", "SCORE", "PASSED", "FINDINGS"]);
+    let mut table = Table::new(&[
+        "TEAM",
+        "SCORE",
+        "PASSED",
+        "FAILED",
+        "NOT EXAMINED",
+        "FINDINGS",
+    ]);
     for (
         team,
         Scorecard {
@@ -437,14 +444,16 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
         },
     ) in &teams
     {
-        let score = (total.passed * 100)
-            .checked_div(total.checks)
+        let score = total
+            .percent()
             .map_or_else(|| "-".to_owned(), |percent| format!("{percent} %"));
         table.row(
             [
                 team.clone(),
                 score,
-                format!("{} of {}", total.passed, total.checks),
+                total.passed.to_string(),
+                total.failed.to_string(),
+                total.not_examined.to_string(),
                 findings.len().to_string(),
             ]
             .map(Into::into),

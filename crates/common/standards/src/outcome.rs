@@ -1,0 +1,56 @@
+//! The three outcomes of a check, and their counts.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The result of one standard on one subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Passed,
+    Failed,
+    NotExamined,
+}
+
+/// Checks by their outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Score {
+    /// Those without a violation, or with a waived one.
+    pub passed: u32,
+    /// Those with a violation.
+    pub failed: u32,
+    /// Those whose rule failed, or whose subject was not wholly understood. An unreadable subject counts once.
+    pub not_examined: u32,
+}
+
+impl Score {
+    /// The share of the checks that passed, rounded down; `None` without any check.
+    pub fn percent(self) -> Option<u32> {
+        (self.passed * 100).checked_div(self.passed + self.failed + self.not_examined)
+    }
+
+    pub(crate) fn count(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Passed => self.passed += 1,
+            Outcome::Failed => self.failed += 1,
+            Outcome::NotExamined => self.not_examined += 1,
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.passed += other.passed;
+        self.failed += other.failed;
+        self.not_examined += other.not_examined;
+    }
+}
+
+impl fmt::Display for Score {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{} passed, {} failed, {} not examined",
+            self.passed, self.failed, self.not_examined
+        )
+    }
+}

@@ -1,0 +1,181 @@
+//! Follows a migration's session from statement to statement: its transactions, locks, lock timeout and new objects.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use squawk_syntax::SyntaxNode;
+
+use super::statement::Statement;
+use super::syntax::{ObjectName, text};
+
+/// The circumstances in which a statement runs; see `docs/reference/standards.md`.
+#[derive(Serialize)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts for rules")]
+pub(super) struct Context {
+    is_new_table: bool,
+    in_transaction: bool,
+    has_lock_timeout: bool,
+    blocks_writes: bool,
+    is_table_locked: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    in_transaction: bool,
+    has_lock_timeout: bool,
+    /// The effect of `SET LOCAL`.
+    has_local_lock_timeout: Option<bool>,
+    /// What the migration has certainly created, and so no release uses.
+    created: BTreeSet<ObjectName>,
+    /// The tables in use on which the transaction blocks writes.
+    locked: BTreeSet<ObjectName>,
+}
+
+impl Session {
+    pub(super) fn new(in_transaction: bool) -> Self {
+        Self {
+            in_transaction,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the context of the next statement, and applies its effects.
+    pub(super) fn run(&mut self, statement: &Statement, node: &SyntaxNode) -> Context {
+        let is_new_table = self.changes_only_new_objects(statement);
+        self.track_objects(statement, is_new_table);
+
+        let locks_targets = !is_new_table && statement.locks_targets();
+        let mut locks: Vec<&ObjectName> = statement
+            .referenced
+            .iter()
+            .filter(|name| !self.created.contains(*name) && !statement.defined.contains(*name))
+            .collect();
+        if locks_targets {
+            locks.extend(&statement.targets);
+        }
+
+        let context = Context {
+            is_new_table,
+            in_transaction: self.in_transaction,
+            has_lock_timeout: self.has_local_lock_timeout.unwrap_or(self.has_lock_timeout),
+            blocks_writes: locks_targets || !locks.is_empty(),
+            is_table_locked: statement
+                .targets
+                .iter()
+                .any(|name| self.locked.contains(name)),
+        };
+
+        self.locked
+            .extend(locks.into_iter().flat_map(ObjectName::spellings));
+        self.track_settings(statement, node);
+        self.track_transaction(statement);
+        context
+    }
+
+    fn changes_only_new_objects(&self, statement: &Statement) -> bool {
+        // A routine's name may be overloaded, a new view may show existing rows, and CASCADE reaches whatever depends on a new object.
+        let kind = statement.kind.as_str();
+        let reaches_others = matches!(
+            kind,
+            "alter_function"
+                | "alter_procedure"
+                | "delete"
+                | "drop_function"
+                | "drop_procedure"
+                | "merge"
+        ) || statement.keywords.contains("cascade")
+            && (kind == "truncate" || kind.starts_with("drop_"));
+        let changed = if kind == "create_view" {
+            &statement.defined
+        } else {
+            &statement.targets
+        };
+
+        !reaches_others
+            && !changed.is_empty()
+            && changed.iter().all(|name| self.created.contains(name))
+    }
+
+    fn track_objects(&mut self, statement: &Statement, is_new_table: bool) {
+        let has = |clause: &str| statement.clauses.contains(clause);
+        let frees_name =
+            statement.kind.starts_with("drop_") && !has("on_relation") && !has("on_table")
+                || statement
+                    .clauses
+                    .iter()
+                    .any(|clause| clause.ends_with("rename_to"))
+                || has("set_schema");
+        if frees_name || has("attach_partition") && !is_new_table {
+            for name in statement.targets.iter().flat_map(ObjectName::spellings) {
+                self.created.remove(&name);
+            }
+        }
+
+        if has("if_not_exists") || has("or_replace") {
+            return;
+        }
+        for name in &statement.defined {
+            if has("temp") {
+                self.created.insert(name.clone());
+            } else {
+                self.created.extend(name.spellings());
+            }
+        }
+    }
+
+    fn track_settings(&mut self, statement: &Statement, node: &SyntaxNode) {
+        if !matches!(
+            statement.kind.as_str(),
+            "discard" | "reset" | "select" | "set"
+        ) {
+            return;
+        }
+
+        let sql = text(node);
+        let words: Vec<&str> = sql.split(' ').collect();
+        let is_positive =
+            |value: &str| value.contains(|character: char| ('1'..='9').contains(&character));
+        let resets_all = matches!(words[..], ["discard" | "reset", "all", ..]);
+        match words[..] {
+            ["set", "local", "lock_timeout", _, value, ..] => {
+                self.has_local_lock_timeout = Some(is_positive(value))
+            }
+            ["set", "lock_timeout", _, value, ..]
+            | ["set", "session", "lock_timeout", _, value, ..] => {
+                self.set_lock_timeout(is_positive(value))
+            }
+            _ if resets_all || sql.contains("lock_timeout") => self.set_lock_timeout(false),
+            _ => {}
+        }
+
+        // The same names may now mean other objects.
+        if resets_all || sql.contains("search_path") || statement.keywords.contains("schema") {
+            self.created.clear();
+        }
+    }
+
+    fn set_lock_timeout(&mut self, is_positive: bool) {
+        self.has_lock_timeout = is_positive;
+        self.has_local_lock_timeout = None;
+    }
+
+    fn track_transaction(&mut self, statement: &Statement) {
+        let kind = statement.kind.as_str();
+        if kind == "rollback" {
+            self.created.clear();
+            self.set_lock_timeout(false);
+        }
+
+        let ends =
+            matches!(kind, "commit" | "rollback") && !statement.clauses.contains("savepoint_ref");
+        if ends {
+            self.in_transaction =
+                statement.keywords.contains("chain") && !statement.keywords.contains("no");
+        }
+        if ends || !self.in_transaction {
+            self.locked.clear();
+            self.has_local_lock_timeout = None;
+        }
+        self.in_transaction |= kind == "begin";
+    }
+}

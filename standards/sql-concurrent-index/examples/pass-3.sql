@@ -1,0 +1,1 @@
+ALTER TABLE accounts ADD UNIQUE USING INDEX by_number;

@@ -1,0 +1,1 @@
+ALTER TABLE orders ALTER COLUMN txn_amt TYPE float8;

@@ -1,0 +1,1 @@
+CREATE TABLE orders (金额 real);

@@ -1,0 +1,1 @@
+CREATE TABLE models (strategy_score real);

@@ -1,0 +1,1 @@
+DO $$ BEGIN ALTER TABLE accounts DROP COLUMN note; END $$;

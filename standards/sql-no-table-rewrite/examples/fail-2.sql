@@ -1,0 +1,2 @@
+-- dujiang: no-transaction
+VACUUM FULL accounts;

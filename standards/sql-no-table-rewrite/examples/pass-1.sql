@@ -1,0 +1,1 @@
+ALTER TABLE accounts ADD COLUMN opened_at timestamptz DEFAULT now();

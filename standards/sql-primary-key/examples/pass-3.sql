@@ -1,0 +1,2 @@
+CREATE TABLE notes (id bigint);
+ALTER TABLE ONLY public.notes ADD PRIMARY KEY (id);

@@ -1,0 +1,2 @@
+ALTER TABLE accounts ADD COLUMN note text;
+UPDATE accounts SET note = '';

@@ -1,0 +1,1 @@
+UPDATE accounts SET note = '' WHERE note IS NULL;
