@@ -380,8 +380,15 @@ pub(crate) async fn copy_sequences(from: &Session, to: &Session) -> Result<(), P
         let (name, value) = field::<String>(row, 0)
             .zip(field::<i64>(row, 1))
             .ok_or_else(|| PostgresError::State("a sequence has no value".to_owned()))?;
+
+        // The source of an import may have no outbox. `setval` ignores a null.
+        let lookup = if dujiang_outbox::OBJECTS.contains(&name.as_str()) {
+            "to_regclass"
+        } else {
+            "regclass"
+        };
         statements.push(format!(
-            "SELECT setval({}, {value}, {});",
+            "SELECT setval({lookup}({}), {value}, {});",
             literal(&name),
             flag(row, 2)
         ));
