@@ -110,8 +110,8 @@ def stock():
 
 @functools.cache
 def intruder():
-    """Shares the environment and the home host of `shop`, but declares only `stock`."""
-    return Application("intruder", services=["stock"]).start()
+    """Shares the environment and the home host of `shop`, but declares only `stock` and `echo`."""
+    return Application("intruder", services=["stock", "echo"]).start()
 
 
 @functools.cache

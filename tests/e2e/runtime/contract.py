@@ -76,7 +76,8 @@ class Contract(RuntimeTestCase):
         env = description["env"]
         self.assert_unprivileged(description["uid"])
         self.assertEqual([name for name in env if name.startswith("DUJIANG_")], [])
-        self.assertEqual([name for name in env if name.startswith("SERVICE_")], ["SERVICE_STOCK_URL"])
+        services = [name for name in env if name.startswith("SERVICE_")]
+        self.assertCountEqual(services, ["SERVICE_STOCK_URL", "SERVICE_STOCK_ADDRESS", "SERVICE_STOCK_AUTHORITY"])
         self.assertEqual(env["OTEL_SERVICE_NAME"], shop().id)
         self.assertEqual(shop().sql("SELECT rolname, rolsuper FROM pg_roles WHERE rolname = current_user"), [[shop().id, False]])
 
@@ -345,6 +346,17 @@ class Contract(RuntimeTestCase):
 
                 failure = channel.unary_unary("/suite.Echo/Fail").future(b"", timeout=REQUEST_TIMEOUT)
                 self.assertEqual((failure.code(), failure.details()), (grpc.StatusCode.FAILED_PRECONDITION, "the account is closed"))
+
+    def test_grpc_service_call(self):
+        caller, _ = intruder(), echo()
+
+        def call(**metadata):
+            return caller.invoke("grpc", service="echo", message="order", metadata=metadata)
+
+        # Only a gateway starts a trace, and a call with an idempotency key always takes one.
+        direct = wait_for("a direct call", call, lambda seen: seen.get("is-traced") == "False")
+        self.assertEqual(direct, {"response": "ORDER", "request-bytes": "5", "caller": caller.id, "is-traced": "False"})
+        self.assertEqual(call(**{"idempotency-key": "1"}), direct | {"is-traced": "True"})
 
     def test_websocket(self):
         messages = ["都江堰", os.urandom(200), os.urandom(100_000)]

@@ -102,6 +102,17 @@ impl Acceptor {
         })
     }
 
+    /// Also offers HTTP/2 to clients that use ALPN.
+    #[must_use]
+    pub fn with_http2(self) -> Self {
+        let mut config = rustls::ServerConfig::clone(self.tls.config());
+        config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
+        Self {
+            tls: TlsAcceptor::from(Arc::new(config)),
+            ..self
+        }
+    }
+
     /// Performs the handshake, with a timeout of five seconds.
     pub async fn accept<S>(&self, stream: S) -> io::Result<(TlsStream<S>, Peer)>
     where

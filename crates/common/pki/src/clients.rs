@@ -77,8 +77,21 @@ impl Connector {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        Ok(self.connect_identified(address, stream).await?.1)
+    }
+
+    /// Like [`Self::connect`], and also returns the server's identity.
+    pub async fn connect_identified<S>(
+        &self,
+        address: IpAddr,
+        stream: S,
+    ) -> io::Result<(TlsStream<S>, Peer)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         let stream = self.connect(address, stream).await?;
-        Peer::from_chain(stream.get_ref().1.peer_certificates())
+        let peer = Peer::from_chain(stream.get_ref().1.peer_certificates())?;
+        Ok((stream, peer))
     }
 }
 

@@ -74,7 +74,7 @@ pub struct LocalBindings {
     pub secrets: BTreeMap<String, Secret>,
 }
 
-/// Response to a gateway's `GET /v1/units`: where the calling application's units are.
+/// Where an application's units are, as its host's gateway tells its sidecars.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitAssignments {
     /// Version of the routing table.
@@ -205,15 +205,20 @@ impl Ports {
             ("OTEL_TRACES_SAMPLER", "parentbased_always_off".to_owned()),
         ];
 
-        let urls = services.iter().map(|service| {
-            let variable = format!(
-                "SERVICE_{}_URL",
+        // A gRPC channel has no base path, so its authority names the service.
+        let urls = services.iter().flat_map(|service| {
+            let prefix = format!(
+                "SERVICE_{}",
                 service.as_str().to_uppercase().replace('-', "_")
             );
-            (
-                variable,
-                format!("http://127.0.0.1:{port}/{token}/{service}"),
-            )
+            [
+                (
+                    format!("{prefix}_URL"),
+                    format!("http://127.0.0.1:{port}/{token}/{service}"),
+                ),
+                (format!("{prefix}_ADDRESS"), format!("127.0.0.1:{port}")),
+                (format!("{prefix}_AUTHORITY"), format!("{token}.{service}")),
+            ]
         });
 
         variables

@@ -16,6 +16,7 @@ use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule};
 use dujiang_api::scope::{name_of, sibling_id};
 use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
 
+use crate::boundary::{is_internal_path, may_resolve_to};
 use crate::table::{ApplicationRoute, BackendRoute, Grant};
 use crate::{Mode, RoutingTable, slot_of, slot_of_key};
 
@@ -43,6 +44,9 @@ pub struct CompiledTable {
     pub restarting: Option<HostId>,
     /// The index of each hostname's application, and whether the hostname requires an API key.
     pub(crate) hostnames: BTreeMap<String, (usize, bool)>,
+    /// What it was compiled from, and for which host.
+    pub(crate) source: RoutingTable,
+    pub(crate) host: HostId,
 }
 
 /// A unit's route from one host.
@@ -101,7 +105,7 @@ pub struct CompiledApplication {
     /// The path of its metrics.
     pub metrics: Option<String>,
     has_local_cache: bool,
-    uid: String,
+    pub(crate) uid: String,
     cache: Option<CacheRoute>,
     pub(crate) is_private: bool,
     pub(crate) routes: Vec<RouteRule>,
@@ -191,6 +195,15 @@ impl CompiledApplication {
     /// Whether it serves the platform's own paths, as an application on the SDK or with aliases does.
     pub fn has_internal_paths(&self) -> bool {
         !self.has_sidecars || self.routes.iter().any(|rule| rule.aliases)
+    }
+
+    /// Whether only the platform may request a path, which has no query.
+    pub fn is_reserved(&self, path: &str) -> bool {
+        self.has_internal_paths() && is_internal_path(path)
+            || self
+                .metrics
+                .as_deref()
+                .is_some_and(|metrics| may_resolve_to(path, metrics))
     }
 
     /// The limits of the route that serves a path. An omitted one has the gateway's default.
@@ -350,6 +363,8 @@ impl CompiledTable {
             canaries,
             revoked,
             hostnames,
+            source: table.clone(),
+            host: host.clone(),
         }
     }
 

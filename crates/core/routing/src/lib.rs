@@ -1,8 +1,11 @@
 //! Request routing: keys, slots and the routing table. Performs no IO; shared by gateways and applications.
 
 pub mod authorization;
+pub mod boundary;
 pub mod canary;
+pub mod counts;
 pub mod decision;
+pub mod direct;
 mod dmz;
 mod incomplete;
 pub mod key;

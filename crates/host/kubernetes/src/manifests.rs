@@ -266,13 +266,18 @@ impl DesiredState {
             .iter()
             .map(|network| json!({"ipBlock": {"cidr": network}}))
             .collect();
+
+        // Service calls within the environment go from Pod to Pod. That port requires a client certificate.
+        let neighbors = json!([{"podSelector": {}}]);
+        let sidecars = json!([{"port": POD_PORT}]);
         [
             json!({"apiVersion": "v1", "kind": "Namespace",
                 "metadata": {"name": namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}),
             json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": {"hard": hard}}),
             json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {
                 "podSelector": {}, "policyTypes": ["Ingress", "Egress"],
-                "ingress": [{"from": hosts, "ports": [{"port": POD_PORT}]}], "egress": [{"to": hosts}]}}),
+                "ingress": [{"from": hosts, "ports": sidecars}, {"from": neighbors, "ports": sidecars}],
+                "egress": [{"to": hosts}, {"to": neighbors, "ports": sidecars}]}}),
         ]
     }
 

@@ -61,6 +61,11 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
 
     let result = match stream {
         Either::Right(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
+            // On the mesh port, a stream can inherit only the identity of an application.
+            if is_mesh && client.application.get().is_none() {
+                return;
+            }
+
             Box::pin(http2::serve(&worker, &client, stream))
                 .await
                 .map_err(io::Error::other)

@@ -81,7 +81,7 @@ async fn dmz_table(
     Json(table.dmz_table()).into_response()
 }
 
-/// Returns the calling application's units.
+/// Returns the calling application's units, and the routes of its direct calls.
 async fn assignments(
     State(metrics): State<Arc<Metrics>>,
     Extension(peer): Extension<Peer>,
@@ -101,7 +101,7 @@ async fn assignments(
                 .is_none_or(|host| !table.revoked.contains(host))
                 && table.has_application(name, peer.name.uid()) =>
         {
-            Json(table.assignments(name)).into_response()
+            Json(table.sidecar_routes(name)).into_response()
         }
         _ => reject(Code::Forbidden, "Only an application has units."),
     }

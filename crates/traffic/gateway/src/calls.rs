@@ -23,7 +23,7 @@ pub(crate) type EdgeLabels = [String; 3];
 /// An edge of the service map, shared by all threads.
 #[derive(Debug)]
 pub(crate) struct Edge {
-    /// By thread.
+    /// By thread, and a last one for direct calls.
     pub(crate) shards: Vec<Arc<Shard>>,
     limiter: Mutex<RateLimiter>,
     created_at: Instant,
@@ -38,7 +38,7 @@ impl Edges {
     pub(crate) fn view(&self, labels: [&str; 3], thread: usize, threads: usize) -> EdgeView {
         let mut edges = lock(&self.0);
         let edge = edges.entry(labels.map(str::to_owned)).or_insert_with(|| {
-            let shards = (0..threads).map(|_| Arc::default()).collect();
+            let shards = (0..=threads).map(|_| Arc::default()).collect();
             Arc::new(Edge {
                 shards,
                 limiter: Mutex::default(),

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use dujiang_api::AppId;
 use dujiang_api::canary::{CanarySample, TrackSample};
 use dujiang_routing::CompiledTable;
+use dujiang_routing::counts::LATENCY_BOUNDS;
 use dujiang_service::lock;
 
-use crate::stats::{LATENCY_BOUNDS, Shard};
+use crate::stats::Shard;
 
 /// The names of the tracks, in the order of their counters.
 pub(crate) const TRACKS: [&str; 2] = ["stable", "canary"];

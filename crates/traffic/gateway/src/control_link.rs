@@ -14,6 +14,7 @@ use dujiang_service::{control_servers, lock};
 use tokio::sync::watch;
 
 use crate::canary::CanaryCounts;
+use crate::direct::DirectCalls;
 use crate::health::{HealthRegistry, probe};
 use crate::limits::{LONG_POLL_MAX, REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT, TICK};
 use crate::options::HostGateway;
@@ -41,6 +42,7 @@ pub(crate) struct ControlLink {
     pub(crate) counts: Arc<Counts>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) canaries: Arc<CanaryCounts>,
+    pub(crate) direct: Arc<DirectCalls>,
 }
 
 impl ControlLink {
@@ -168,8 +170,14 @@ impl ControlLink {
             .set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
         self.health.set_stable(&stable);
         self.canaries.update(&compiled, self.counts.threads.len());
+        self.direct.drain(&compiled, &self.probe);
         for address in new {
-            tokio::spawn(probe(self.health.clone(), self.probe.clone(), address));
+            tokio::spawn(probe(
+                self.health.clone(),
+                self.direct.clone(),
+                self.probe.clone(),
+                address,
+            ));
         }
 
         tracing::info!(version = %table.version, "new routing table");

@@ -141,6 +141,19 @@ impl ClientState {
         self.enter(Phase::Serving);
     }
 
+    /// Gives a stream the application that its connection has authenticated, if any.
+    pub(crate) fn share_identity(&self, connection: &Self) {
+        if let Some(host) = connection.host.get() {
+            self.host.get_or_init(|| host.clone());
+        }
+        if let Some(application) = connection.application.get() {
+            self.application.get_or_init(|| application.clone());
+        }
+        if let Some(uid) = connection.application_uid.get() {
+            self.application_uid.get_or_init(|| uid.clone());
+        }
+    }
+
     /// Makes a stream abort its connection if it cannot be closed gracefully.
     pub(crate) fn share_task(&self, connection: &Self) {
         self.task.replace(connection.task.borrow().clone());

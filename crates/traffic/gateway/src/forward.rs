@@ -9,11 +9,11 @@ use bytes::Bytes;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR};
 use dujiang_api::{Code, Problem};
+use dujiang_routing::boundary::is_internal_path;
 use dujiang_routing::{Destination, Target};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 
-use crate::boundary::is_internal_path;
 use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
 use crate::payload::{Payload, PayloadError};

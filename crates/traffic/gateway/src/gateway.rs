@@ -15,6 +15,7 @@ use crate::access_log::{self, AccessLogQueue};
 use crate::calls::Edges;
 use crate::canary::CanaryCounts;
 use crate::control_link::ControlLink;
+use crate::direct::DirectCalls;
 use crate::error::Error;
 use crate::health::HealthRegistry;
 use crate::limits::CONNECT_MAX;
@@ -111,7 +112,9 @@ impl Gateway {
         )?;
         let gateways = http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?;
         let journal = gateway.start_journal(options.response_journal.as_deref(), threads)?;
+        let edges = Arc::<Edges>::default();
         let link = Arc::new(ControlLink {
+            direct: DirectCalls::new(&table_rx, &gateway.counts, &edges),
             control: Client::new(&options.control, &options.identity)?,
             probe: http_client(&options.identity, expect_instances(&options.identity))?,
             table,
@@ -127,7 +130,6 @@ impl Gateway {
             gateways: gateways.clone(),
         });
 
-        let edges = Arc::<Edges>::default();
         let metrics = Arc::new(Metrics {
             counts: gateway.counts.clone(),
             edges: edges.clone(),
@@ -300,7 +302,7 @@ fn tls_config(options: &Options, certificates: &CertificateReloader) -> Result<T
         clients: (!options.certificates.is_empty()).then(|| certificates.acceptor().with_http2()),
         instances: Connector::new(identity, expect_instances(identity))?,
         gateways: Connector::new(identity, AllowedPeers::roles(&[Role::Gateway]))?,
-        mesh: Acceptor::new(identity, mesh_peers)?,
+        mesh: Acceptor::new(identity, mesh_peers)?.with_http2(),
     })
 }
 

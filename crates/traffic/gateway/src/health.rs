@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::canary::HEADER_STABLE;
 use dujiang_service::lock;
 
+use crate::direct::DirectCalls;
 use crate::limits::{
     EJECTION_TIME, PASSIVE_FAILURES, PROBE_DOWN_INTERVAL, PROBE_FAILURES, PROBE_INTERVAL,
     PROBE_TIMEOUT,
@@ -159,6 +160,7 @@ impl HealthRegistry {
 /// Probes an instance's readiness until it is removed from the registry.
 pub(crate) async fn probe(
     registry: Arc<HealthRegistry>,
+    direct: Arc<DirectCalls>,
     client: reqwest::Client,
     address: SocketAddr,
 ) {
@@ -176,6 +178,9 @@ pub(crate) async fn probe(
             .is_ok_and(|response| response.status().is_success());
         if health.record_probe(healthy) {
             tracing::info!(instance = %address, healthy, "instance readiness changed");
+        }
+        if let Ok(response) = response {
+            direct.collect(address, response).await;
         }
 
         let delay = if healthy {

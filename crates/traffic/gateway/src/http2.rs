@@ -32,7 +32,8 @@ pub(crate) async fn serve(
 ) -> hyper::Result<()> {
     let open_streams = Rc::new(Cell::new(0));
     let service = service_fn(|request| {
-        let (state, guard) = worker.register(client.peer, false);
+        let (state, guard) = worker.register(client.peer, !client.is_external());
+        state.share_identity(client);
         state.share_task(client);
         client.on_request();
         open_streams.update(|count| count + 1);

@@ -77,6 +77,10 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 pub const PROBE_DOWN_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a readiness probe.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Size of the response to a probe, in which a sidecar reports its direct calls.
+pub const PROBE_BYTES_MAX: u64 = 1 << 20;
+/// Time without a response after which a drain no longer waits for a sidecar; well below the deadline of a move.
+pub const DIRECT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Consecutive probe failures that mark an instance down.
 pub const PROBE_FAILURES: u32 = 2;
 /// Consecutive request failures that eject an instance.

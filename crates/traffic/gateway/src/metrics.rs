@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use dujiang_routing::CompiledTable;
+use dujiang_routing::counts::LATENCY_BOUNDS;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -16,7 +17,7 @@ use crate::calls::Edges;
 use crate::canary::{CanaryCounts, TRACKS};
 use crate::counter::Counter;
 use crate::health::HealthRegistry;
-use crate::stats::{Counts, Histogram, LATENCY_BOUNDS, Shard, ThreadCounts};
+use crate::stats::{Counts, Histogram, Shard, ThreadCounts};
 
 pub(crate) struct Metrics {
     pub(crate) counts: Arc<Counts>,

@@ -11,12 +11,12 @@ use dujiang_api::protocol::{
 };
 use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
+use dujiang_routing::boundary::is_internal_path;
 use http::header::{self, HeaderValue};
 use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 
 use crate::access_log::Entry;
-use crate::boundary::{is_internal_path, may_resolve_to};
 use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
 use crate::downstream::ClientState;
 use crate::forward::AttemptResult;
@@ -91,13 +91,10 @@ fn forwarded_address(client: &ClientState, request: &request::Parts) -> Option<S
 
 /// Whether only the platform may request a path.
 fn is_reserved(route: &Route, path: &str) -> bool {
-    let Some(application) = route.application() else {
-        return is_internal_path(path);
-    };
-    let metrics = application.metrics.as_deref();
-
-    application.has_internal_paths() && is_internal_path(path)
-        || metrics.is_some_and(|metrics| may_resolve_to(path, metrics))
+    match route.application() {
+        Some(application) => application.is_reserved(path),
+        None => is_internal_path(path),
+    }
 }
 
 impl RequestContext<'_> {

@@ -8,12 +8,13 @@ use dujiang_api::protocol::{
     HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY,
     HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
 };
+use dujiang_routing::boundary::{self, is_forwarding_header, is_proxy_header};
 use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
+use dujiang_routing::direct::HEADER_DIRECT;
 use dujiang_routing::{HeaderText, RoutingRejection};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 
-use crate::boundary::{is_forwarding_header, is_proxy_header};
 use crate::trace::{TRACEPARENT, TraceContext};
 
 /// The header of W3C Baggage.
@@ -23,16 +24,7 @@ pub(crate) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
 /// Whether the header is hop-by-hop (RFC 9110, section 7.6.1).
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
-    matches!(
-        *name,
-        header::CONNECTION
-            | header::TE
-            | header::TRAILER
-            | header::TRANSFER_ENCODING
-            | header::UPGRADE
-            | header::PROXY_AUTHENTICATE
-            | header::PROXY_AUTHORIZATION
-    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
+    boundary::is_hop_by_hop(name.as_str())
 }
 
 /// Header names listed in a `Connection` value, except `Host` and the framing headers.
@@ -242,7 +234,7 @@ impl<'r> ValidRequest<'r> {
         let text = name.as_str();
         let reserved = matches!(
             text,
-            HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_SERVICE | TRACEPARENT
+            HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_DIRECT | HEADER_SERVICE | TRACEPARENT
         ) || text == "tracestate" && !trace.is_remote
             || origin.must_not_set(text);
 

@@ -8,32 +8,13 @@ use std::time::Duration;
 
 use dujiang_api::report::RequestTotals;
 use dujiang_api::{Revision, UnitId};
+use dujiang_routing::counts::{CallCounts, LATENCY_BOUNDS, latency_bucket};
 use dujiang_service::lock;
 use tokio::sync::watch;
 
 use crate::counter::{Counter, micros};
 use crate::cutover::CutoverCounters;
 use crate::shedding::LoadShedder;
-
-/// Upper bounds of the latency buckets in seconds.
-pub(crate) const LATENCY_BOUNDS: [f64; 16] = [
-    0.000_25,
-    0.000_5,
-    0.001,
-    0.002_5,
-    0.005,
-    0.01,
-    0.025,
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1.0,
-    2.5,
-    5.0,
-    10.0,
-    f64::INFINITY,
-];
 
 /// Latency histogram.
 #[derive(Debug, Default)]
@@ -44,12 +25,7 @@ pub(crate) struct Histogram {
 
 impl Histogram {
     pub(crate) fn add(&self, duration: Duration) {
-        let seconds = duration.as_secs_f64();
-        let bucket = LATENCY_BOUNDS
-            .iter()
-            .position(|bound| seconds <= *bound)
-            .unwrap_or_default();
-        self.buckets[bucket].add(1);
+        self.buckets[latency_bucket(duration)].add(1);
         self.sum_us.add(micros(duration));
     }
 }
@@ -84,6 +60,21 @@ impl Shard {
     pub(crate) fn record_client_response(&self, status: u16) {
         self.client_responses.add(1);
         self.client_errors.add(u64::from(status >= 500));
+    }
+
+    /// Adds the responses that a sidecar has counted.
+    pub(crate) fn add(&self, calls: &CallCounts) {
+        for (counter, count) in self.responses.iter().zip(calls.responses) {
+            counter.add(count);
+            self.client_responses.add(count);
+        }
+        let [.., errors] = calls.responses;
+        self.client_errors.add(errors);
+
+        for (counter, count) in self.latency.buckets.iter().zip(calls.latency) {
+            counter.add(count);
+        }
+        self.latency.sum_us.add(micros(calls.duration));
     }
 
     pub(crate) fn record_hold(&self, duration: Duration) {
@@ -151,7 +142,7 @@ impl Drop for HoldPermit {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UnitCounts {
     pub(crate) waiting: Arc<HoldQueue>,
-    /// By thread.
+    /// By thread, and a last one for direct calls.
     pub(crate) shards: Vec<Arc<Shard>>,
 }
 
@@ -219,7 +210,7 @@ impl Counts {
             return counts.clone();
         }
 
-        let shards = self.threads.iter().map(|_| Arc::default()).collect();
+        let shards = (0..=self.threads.len()).map(|_| Arc::default()).collect();
         let counts = UnitCounts {
             waiting: Arc::default(),
             shards,
@@ -244,6 +235,11 @@ impl Counts {
 }
 
 impl UnitCounts {
+    /// The shard for the calls that go from sidecar to sidecar.
+    pub(crate) fn direct(&self) -> &Arc<Shard> {
+        &self.shards[self.shards.len() - 1]
+    }
+
     /// Response totals for direct clients, across all threads.
     pub(crate) fn totals(&self) -> RequestTotals {
         let sum = |field: fn(&Shard) -> &Counter| {

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use axum::http::HeaderValue;
 use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::error::chain;
-use dujiang_api::{Epoch, Revision, UnitId};
+use dujiang_api::{Epoch, Revision, UnitId, tolerant};
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
+use dujiang_routing::direct::{DirectRouter, SidecarRoutes};
 use dujiang_service::{files, lock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -35,6 +37,10 @@ pub(crate) struct Context {
     /// A client for the host's gateway.
     pub(crate) client: reqwest::Client,
     pub(crate) mesh: SocketAddr,
+    /// The `Host` of every service call: the mesh address.
+    pub(crate) authority: HeaderValue,
+    /// `None` while the gateway is down, because a grant could then be revoked, or a unit held, unnoticed.
+    pub(crate) direct: watch::Sender<Option<Arc<DirectRouter>>>,
     pub(crate) routes: watch::Sender<Routes>,
     pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
     /// Notified after a commit of the program has been proven.
@@ -65,6 +71,8 @@ impl Context {
             name: name.to_owned(),
             key: ApplicationKey(key),
             client: client.map_err(io::Error::other)?,
+            authority: HeaderValue::try_from(mesh.to_string()).map_err(io::Error::other)?,
+            direct: watch::Sender::default(),
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
             commits: Notify::new(),
@@ -91,21 +99,25 @@ impl Context {
                 self.gateway, version.0
             ));
             let response = async {
-                request
-                    .timeout(POLL_TIMEOUT)
-                    .send()
-                    .await?
-                    .error_for_status()?
-                    .json()
-                    .await
+                let response = request.timeout(POLL_TIMEOUT).send().await?;
+                let body = response.error_for_status()?.bytes().await?;
+                Ok::<SidecarRoutes, Box<dyn std::error::Error + Send + Sync>>(tolerant::from_slice(
+                    &body,
+                )?)
             };
 
             match response.await {
-                Ok(UnitAssignments {
-                    version: new,
-                    units,
-                    cache,
+                Ok(SidecarRoutes {
+                    assignments,
+                    direct,
                 }) => {
+                    let UnitAssignments {
+                        version: new,
+                        units,
+                        cache,
+                    } = assignments;
+                    self.direct
+                        .send_replace(direct.map(DirectRouter::new).map(Arc::new));
                     version = new;
                     is_failing = false;
                     self.cache_route
@@ -114,9 +126,11 @@ impl Context {
                         .send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
                 }
                 Err(error) => {
+                    self.direct.send_replace(None);
+                    version = Revision(0);
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::warn!(
-                            error = chain(&error),
+                            error = chain(&*error),
                             "cannot read the units from the gateway"
                         );
                     }
@@ -166,7 +180,18 @@ pub(crate) async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream) -
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
+    accept_up_to(CLIENTS_MAX, listener, serve).await;
+}
+
+/// [`accept`] with another limit.
+pub(crate) async fn accept_up_to<F>(
+    limit: usize,
+    listener: TcpListener,
+    serve: impl Fn(TcpStream) -> F,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let permits = Arc::new(Semaphore::new(limit));
     loop {
         let permit = permits.clone().acquire_owned().await;
         let Ok((stream, _)) = listener.accept().await else {

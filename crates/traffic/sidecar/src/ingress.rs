@@ -1,4 +1,4 @@
-//! Terminates mutual TLS, forwards the gateway's requests to the program, and serves readiness and metrics for it.
+//! Terminates mutual TLS, forwards the requests of gateways and callers to the program, and serves readiness and metrics for it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
 use dujiang_api::canary::HEADER_STABLE;
 use dujiang_api::error::chain;
 use dujiang_api::instances::InstanceTemplate;
@@ -21,7 +21,8 @@ use dujiang_api::protocol::{
 };
 use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
-use dujiang_service::http::{Limits, Server, Stream, problem_response};
+use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
+use dujiang_service::http::{Disconnect, Limits, Server, Stream, problem_response};
 use dujiang_service::metrics;
 use dujiang_service::sandbox::{Connector, Network};
 use http_body_util::BodyExt as _;
@@ -35,6 +36,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
+use crate::direct::callee::Callee;
+use crate::direct::message::refusal;
 use crate::health::{Check, Health, Monitored};
 use crate::metrics::Metrics;
 
@@ -66,6 +69,7 @@ struct Inner {
     /// Opens a connection for each request.
     client: Client<Connector, Body>,
     pooled_client: Client<Connector, Body>,
+    callee: Callee,
     health: Health,
     is_in_pod: bool,
     network: Network,
@@ -83,7 +87,13 @@ pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<T
         .name()
         .dc()
         .ok_or_else(|| io::Error::other("the certificate names no data center"))?;
-    let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
+    let callers = AllowedPeers::roles(&[
+        Role::Gateway,
+        Role::Agent,
+        Role::Telemetry,
+        Role::Application,
+    ])
+    .within(dc);
     let acceptor = Acceptor::new(&context.identity, callers).map_err(io::Error::other)?;
 
     Ok(TlsListener::mutual(TcpListener::bind(address).await?, acceptor).with_uds())
@@ -100,15 +110,20 @@ pub(crate) async fn serve(
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
         .with_state(upstream.clone());
+    let calls: Router = Router::new()
+        .fallback(serve_caller)
+        .with_state(upstream.clone());
     let all: Router = Router::new().fallback(serve_gateway).with_state(upstream);
     let select = move |extensions: &mut Extensions| {
-        let is_gateway = extensions
-            .remove::<Peer>()
-            .is_none_or(|peer| peer.name.role() == Role::Gateway);
-        if is_gateway {
-            all.clone()
-        } else {
-            admin.clone()
+        // Those that remain are copied for each request.
+        extensions.remove::<Disconnect>();
+        match extensions.remove::<Peer>() {
+            Some(peer) if peer.name.role() == Role::Application => {
+                extensions.insert(peer);
+                calls.clone()
+            }
+            Some(peer) if peer.name.role() != Role::Gateway => admin.clone(),
+            _ => all.clone(),
         }
     };
 
@@ -143,6 +158,7 @@ impl Upstream {
         let metrics = Metrics::new(is_in_pod);
 
         Self(Arc::new(Inner {
+            callee: Callee::new(context.clone()),
             context,
             network,
             client,
@@ -314,6 +330,33 @@ impl Upstream {
             })
     }
 
+    /// Serves a direct call, unless it returns `None`.
+    async fn call(&self, request: Request) -> Option<Response> {
+        let (call, request) = self.0.callee.admit(request).await?;
+        if !self.is_stable()
+            || !self.0.health.is_ready()
+            || !self.0.health.admits(Box::pin(self.ping())).await
+        {
+            return None;
+        }
+
+        let response = if call.is_grpc {
+            let program = self.connect().await.ok()?;
+            call.relay_grpc(request, program)?
+        } else {
+            let result = timeout(call.timeout, self.send(request)).await;
+            call.finish(result.unwrap_or_else(|_| {
+                Err(Problem::new(
+                    Code::RouteTimeout,
+                    "the application did not respond in time",
+                ))
+            }))?
+        };
+
+        self.0.metrics.record_response(response.status().as_u16());
+        Some(response)
+    }
+
     async fn forward(&self, mut request: Request) -> Result<Response, Problem> {
         let protocol = request.headers().get(header::UPGRADE).cloned();
         let upgrade = protocol.as_ref().map(|_| upgrade::on(&mut request));
@@ -438,14 +481,41 @@ async fn scrape(State(upstream): State<Upstream>) -> Response {
     }
 }
 
-/// Serves a gateway. Every path belongs to the program, because only the gateway's own probe names no application.
+/// Serves the sidecar of another application.
+async fn serve_caller(State(upstream): State<Upstream>, request: Request) -> Response {
+    upstream.call(request).await.unwrap_or_else(refusal)
+}
+
+async fn drain(callee: &Callee, uri: Uri) -> StatusCode {
+    let Ok(Query(request)) = Query::<DrainRequest>::try_from_uri(&uri) else {
+        return StatusCode::BAD_REQUEST;
+    };
+
+    if callee.is_drained(&request).await {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    }
+}
+
+/// Serves a gateway. Every path belongs to the program, because only the gateway's own requests name no application.
 async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Response {
+    // The sidecars of this host use the same Unix domain socket.
+    if request.headers().contains_key(HEADER_DIRECT) {
+        return serve_caller(State(upstream), request).await;
+    }
+
     let Inner {
         context,
+        callee,
         health,
         is_stable,
         ..
     } = &*upstream.0;
+    if request.uri().path() == DRAIN_PATH && !request.headers().contains_key(HEADER_SERVICE) {
+        let uri = request.uri().clone();
+        return drain(callee, uri).await.into_response();
+    }
 
     match request.headers().get(HEADER_SERVICE) {
         Some(service) if *service == context.name => {}
@@ -456,7 +526,7 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
             );
 
             // An unresponsive program counts as ready, or the gateway would abandon the long request that it may be working on.
-            return readiness(health.is_ready()).into_response();
+            return (readiness(health.is_ready()), Json(callee.take_counts())).into_response();
         }
         // The address of a Pod is soon reused.
         _ => {

@@ -4,16 +4,17 @@
 //! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
 //!                                ├─► cache endpoint ────► the cache's server
 //!                                ├─► bucket endpoint ───► the nearest S3 gateway
-//!                                └─► egress ────────────► gateway ─► another application
+//!                                └─► egress ────────────► another application's ingress, or the gateway
 //! ```
 //!
-//! The program sees only plain protocols on the loopback interface, and never a platform credential. The sidecar talks
-//! only to the host's gateway, so it needs no control plane.
+//! The program sees only plain protocols on the loopback interface, and never a platform credential. The sidecar gets
+//! its routes from the host's gateway, so it needs no control plane.
 
 mod bucket;
 mod cache;
 mod context;
 mod database;
+mod direct;
 mod egress;
 mod health;
 mod ingress;
@@ -40,6 +41,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
+use crate::egress::Egress;
 use crate::ingress::Upstream;
 use crate::program::Program;
 pub use crate::program::{Launch, Sandbox};
@@ -112,7 +114,7 @@ async fn serve(
     endpoints.spawn(database::serve(context.clone(), databases));
     endpoints.spawn(cache::serve(context.clone(), caches));
     endpoints.spawn(bucket::serve(context.clone(), buckets));
-    endpoints.spawn(egress::serve(context.clone(), calls));
+    endpoints.spawn(Egress::new(context.clone(), options.launch.is_none())?.serve(calls));
 
     let listener = match options.listen {
         Some(address) if options.process_type == ProcessType::Web => {

@@ -7,7 +7,9 @@ import grpc
 
 
 def unary(request, context):
-    context.set_trailing_metadata([("request-bytes", str(len(request)))])
+    headers = dict(context.invocation_metadata())
+    seen = {"request-bytes": len(request), "caller": headers.get("dujiang-caller"), "is-traced": "traceparent" in headers}
+    context.set_trailing_metadata([(name, str(value)) for name, value in seen.items()])
     return request.upper()
 
 

@@ -172,6 +172,14 @@ class Actions:
         headers = {name: value for name, value in self.request.headers.items() if name.lower() == "traceparent"}
         return call_service((url or os.environ[f"SERVICE_{service.upper()}_URL"]) + path, headers=headers)
 
+    def grpc(self, service, message, metadata):
+        import grpc  # Only this action pays for its memory.
+
+        address, authority = (os.environ[f"SERVICE_{service.upper()}_{name}"] for name in ("ADDRESS", "AUTHORITY"))
+        with grpc.insecure_channel(address, [("grpc.default_authority", authority)]) as channel:
+            response, call = channel.unary_unary("/suite.Echo/Unary").with_call(message.encode(), 30, list(metadata.items()))
+        return {"response": response.decode(), **dict(call.trailing_metadata())}
+
     def job(self):
         with connect() as connection:
             execute(connection, ["INSERT INTO job_runs (instance, key) VALUES (%s, %s)", INSTANCE, self.request.headers["Idempotency-Key"]])

@@ -13,4 +13,5 @@ mod nginx;
 mod overload;
 mod retry;
 mod routing;
+mod service_calls;
 mod support;

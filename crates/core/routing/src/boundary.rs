@@ -1,4 +1,4 @@
-//! The trust boundary of the client port: paths that clients cannot reach and headers that they cannot set.
+//! The trust boundary before an application: paths that clients and callers cannot reach and headers that they cannot set.
 
 /// First path segments of the metrics and health endpoints of an instance.
 const INTERNAL_ROOTS: [&str; 4] = ["metrics", "healthz", "readyz", "livez"];
@@ -21,9 +21,25 @@ const PROXY_HEADER_PREFIXES: [&str; 13] = [
 /// Other headers with that purpose.
 const PROXY_HEADERS: [&str; 4] = ["x-host", "x-scheme", "x-url-scheme", "front-end-https"];
 
+/// True for a hop-by-hop header (lower case; RFC 9110, section 7.6.1).
+pub fn is_hop_by_hop(name: &str) -> bool {
+    matches!(
+        name,
+        "connection"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+    )
+}
+
 /// True for a header (lower case) that only a gateway may set, whatever the application. Like nginx, it includes names with
 /// characters other than letters, digits and hyphens, because CGI-style servers read `x_real_ip` as `x-real-ip`.
-pub(crate) fn is_forwarding_header(name: &str) -> bool {
+pub fn is_forwarding_header(name: &str) -> bool {
     // CGI turns `Proxy` into the variable `HTTP_PROXY`.
     matches!(name, "forwarded" | "x-real-ip" | "proxy")
         || name.starts_with("x-forwarded")
@@ -33,7 +49,7 @@ pub(crate) fn is_forwarding_header(name: &str) -> bool {
 }
 
 /// True for a further header (lower case) that some applications assume a proxy has set.
-pub(crate) fn is_proxy_header(name: &str) -> bool {
+pub fn is_proxy_header(name: &str) -> bool {
     PROXY_HEADER_PREFIXES
         .iter()
         .any(|prefix| name.starts_with(prefix))
@@ -42,7 +58,7 @@ pub(crate) fn is_proxy_header(name: &str) -> bool {
 }
 
 /// True if a server could resolve `path` to `target`, in the lenient reading of [`is_internal_path`].
-pub(crate) fn may_resolve_to(path: &str, target: &str) -> bool {
+pub fn may_resolve_to(path: &str, target: &str) -> bool {
     let normalize = |path: &str| {
         let decoded = percent_decode(&percent_decode(path.as_bytes()));
         let mut names = Vec::new();
@@ -64,7 +80,7 @@ pub(crate) fn may_resolve_to(path: &str, target: &str) -> bool {
 /// Servers normalize differently, so the most lenient reading counts: percent-decoded twice, case-insensitive, with
 /// backslashes as separators, and without empty segments, path parameters or file extensions. A disguised `..` could lead
 /// anywhere and counts as internal.
-pub(crate) fn is_internal_path(path: &str) -> bool {
+pub fn is_internal_path(path: &str) -> bool {
     if path.contains('%') {
         resolves_to_internal(&percent_decode(&percent_decode(path.as_bytes())))
     } else {

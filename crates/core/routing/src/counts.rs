@@ -1,0 +1,59 @@
+//! The latency buckets of gateways, and the counts of direct calls that sidecars contribute to them.
+
+use std::time::Duration;
+
+use dujiang_api::UnitId;
+use serde::{Deserialize, Serialize};
+
+/// Upper bounds of the latency buckets in seconds.
+pub const LATENCY_BOUNDS: [f64; 16] = [
+    0.000_25,
+    0.000_5,
+    0.001,
+    0.002_5,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+    f64::INFINITY,
+];
+
+/// The index of the first of [`LATENCY_BOUNDS`] that a duration does not exceed.
+pub fn latency_bucket(duration: Duration) -> usize {
+    let seconds = duration.as_secs_f64();
+    LATENCY_BOUNDS
+        .iter()
+        .position(|bound| seconds <= *bound)
+        .unwrap_or_default()
+}
+
+/// The calls of one caller and unit since the gateway's last readiness probe, whose response is a list of these.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct CallCounts {
+    /// The calling application.
+    pub caller: String,
+    /// The callee's unit.
+    pub unit: Option<UnitId>,
+    /// By status class, from 1xx to 5xx.
+    pub responses: [u64; 5],
+    /// By [`latency_bucket`].
+    pub latency: [u64; LATENCY_BOUNDS.len()],
+    /// The sum of the latencies.
+    pub duration: Duration,
+}
+
+impl CallCounts {
+    /// Counts a response.
+    pub fn record(&mut self, status: u16, duration: Duration) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+        self.latency[latency_bucket(duration)] += 1;
+        self.duration += duration;
+    }
+}

@@ -1,0 +1,421 @@
+//! Routes service calls from sidecar to sidecar (ADR 0104). This file decides what a sidecar may learn.
+//!
+//! Both sidecars run the gateway's router on a reduced table. Whatever either declines goes through the gateway.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use dujiang_api::bindings::UnitAssignments;
+use dujiang_api::platform::RouteLimits;
+use dujiang_api::scope::name_of;
+use dujiang_api::{AppId, Epoch, HostId, Revision, UnitId};
+use serde::{Deserialize, Serialize};
+
+use crate::authorization::{Caller, authorize};
+use crate::decision::{CompiledApplication, CompiledTable, HeaderText, Target};
+use crate::table::{ApplicationRoute, BackendRoute, Grant, Mode, RoutingTable, UnitRoute};
+
+/// Marks a direct call. Its value is the UID of the caller's application. Gateways remove it from requests.
+pub const HEADER_DIRECT: &str = "dujiang-direct";
+/// The path on which a gateway sends a sidecar a [`DrainRequest`]. The response is 200 if the unit is drained, and 202 if not yet.
+pub const DRAIN_PATH: &str = "/drain";
+
+/// The query with which a gateway waits for the direct calls of a unit.
+#[derive(Debug, Clone, Deserialize)]
+pub struct DrainRequest {
+    /// The unit.
+    pub unit: UnitId,
+    /// The version of a routing table that holds it.
+    pub version: Revision,
+}
+
+/// Response to a gateway's `GET /v1/units`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SidecarRoutes {
+    /// The application's own units and cache.
+    pub assignments: UnitAssignments,
+    /// `None` if it neither makes nor receives direct calls.
+    pub direct: Option<DirectTable>,
+}
+
+/// What one application's sidecars on one host need for direct calls.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectTable {
+    application: AppId,
+    host: HostId,
+    /// The application, and those that it may call, with their instances in this data center.
+    table: RoutingTable,
+    /// The UID of each application that may call it.
+    callers: BTreeMap<String, String>,
+}
+
+impl Grant {
+    /// Whether it needs no gateway. A subscription does, because all instances share its rate limit.
+    pub fn is_direct(&self) -> bool {
+        self.api.is_empty()
+            && self.key_sha256.is_none()
+            && self.requests_per_second.is_none()
+            && self.prefixes == ["/"]
+    }
+}
+
+impl CompiledApplication {
+    /// The applications whose calls can reach it without a gateway.
+    pub fn direct_callers(&self) -> impl Iterator<Item = &str> {
+        self.grants
+            .iter()
+            .filter(|grant| self.has_sidecars && grant.is_direct())
+            .map(|grant| grant.caller.as_str())
+    }
+}
+
+impl CompiledTable {
+    /// Everything that the sidecars of the application `id` learn.
+    pub fn sidecar_routes(&self, id: &str) -> SidecarRoutes {
+        SidecarRoutes {
+            assignments: self.assignments(id),
+            direct: self.direct_table(id),
+        }
+    }
+
+    fn direct_table(&self, id: &str) -> Option<DirectTable> {
+        let own = Some(&self.applications[self.application(id)?]).filter(|own| own.has_sidecars)?;
+        let mut table = RoutingTable {
+            version: self.version,
+            revoked: self.revoked.clone(),
+            ..RoutingTable::default()
+        };
+
+        for (index, callee) in self.applications.iter().enumerate() {
+            // The reduced table must not resolve a name that the whole one resolves differently.
+            if callee.id != own.id
+                && callee.direct_callers().any(|caller| caller == id)
+                && self.service(id, name_of(callee.id.as_str())) == Some(index)
+                && !self.is_near_canary(callee)
+            {
+                self.disclose(callee, &|caller| caller == id, &mut table);
+            }
+        }
+
+        let callers: BTreeMap<String, String> = own
+            .direct_callers()
+            .filter(|_| own.canary.is_none())
+            .filter_map(|caller| {
+                Some((
+                    caller.to_owned(),
+                    self.applications[self.application(caller)?].uid.clone(),
+                ))
+            })
+            .collect();
+        if callers.is_empty() && table.applications.is_empty() {
+            return None;
+        }
+        self.disclose(own, &|caller| callers.contains_key(caller), &mut table);
+
+        // An external system can take paths from a public application.
+        if !own.is_private {
+            table
+                .backends
+                .extend(self.backends.iter().map(|backend| BackendRoute {
+                    address: (Ipv4Addr::UNSPECIFIED, 0).into(),
+                    prefixes: backend.prefixes.clone(),
+                    legacy_of: None,
+                }));
+        }
+
+        Some(DirectTable {
+            application: own.id.clone(),
+            host: self.host.clone(),
+            table,
+            callers,
+        })
+    }
+
+    /// Whether the application has a canary, or may call one. A gateway must then identify the customer of each call.
+    fn is_near_canary(&self, application: &CompiledApplication) -> bool {
+        self.canaries.iter().any(|index| {
+            let other = &self.applications[*index];
+            other.id == application.id
+                || other
+                    .grants
+                    .iter()
+                    .any(|grant| grant.caller == application.id.as_str())
+        })
+    }
+
+    /// Adds an application to `table`, with the grants of some callers, and without hostnames, databases and caches.
+    fn disclose(
+        &self,
+        application: &CompiledApplication,
+        is_caller: &dyn Fn(&str) -> bool,
+        table: &mut RoutingTable,
+    ) {
+        let source = &self.source;
+        let Some(route) = source.applications.get(&application.id) else {
+            return;
+        };
+
+        let mut instances = route.instances.clone();
+        instances
+            .retain(|host, _| source.data_centers.get(host) == source.data_centers.get(&self.host));
+        let grants = route
+            .grants
+            .iter()
+            .filter(|grant| grant.key_sha256.is_none() && is_caller(&grant.caller));
+        let reduced = ApplicationRoute {
+            uid: route.uid.clone(),
+            routes: route.routes.clone(),
+            instances,
+            grants: grants.cloned().collect(),
+            is_private: route.is_private,
+            has_sidecars: route.has_sidecars,
+            has_local_cache: route.has_local_cache,
+            is_in_dmz: route.is_in_dmz,
+            metrics: route.metrics.clone(),
+            ..ApplicationRoute::default()
+        };
+        table.applications.insert(application.id.clone(), reduced);
+
+        let units = source
+            .units
+            .iter()
+            .filter(|unit| unit.application == application.id);
+        table.units.extend(units.map(|unit| UnitRoute {
+            database: None,
+            ..unit.clone()
+        }));
+    }
+}
+
+/// The authenticated sender of a direct call.
+#[derive(Debug, Clone, Copy)]
+pub struct CallerIdentity<'a> {
+    /// Its application's id.
+    pub id: &'a str,
+    /// Its application's UID.
+    pub uid: &'a str,
+    /// Its host; `None` for the callee's.
+    pub host: Option<&'a HostId>,
+}
+
+/// Where a direct call may go.
+#[derive(Debug, Clone, Copy)]
+pub struct DirectRoute<'a> {
+    /// The callee's id.
+    pub id: &'a str,
+    /// The callee's UID.
+    pub uid: &'a str,
+    /// The unit that the call belongs to.
+    pub unit: Option<(&'a UnitId, Epoch)>,
+    /// The limits of its route.
+    pub limits: RouteLimits,
+    /// Whether [`Self::instances`] are on this host.
+    pub is_local: bool,
+    hosts: &'a BTreeMap<HostId, Vec<SocketAddr>>,
+    /// `None` for any of `hosts`.
+    host: Option<&'a HostId>,
+}
+
+impl DirectRoute<'_> {
+    /// The nearest instances that may serve the call.
+    pub fn instances(&self) -> Vec<SocketAddr> {
+        match self.host {
+            Some(host) => self.hosts.get(host).cloned().unwrap_or_default(),
+            None => self.hosts.values().flatten().copied().collect(),
+        }
+    }
+}
+
+/// A compiled [`DirectTable`].
+#[derive(Debug)]
+pub struct DirectRouter {
+    application: AppId,
+    table: CompiledTable,
+    callers: BTreeMap<String, String>,
+}
+
+impl DirectRouter {
+    /// Compiles the table.
+    pub fn new(direct: DirectTable) -> Self {
+        Self {
+            table: CompiledTable::new(&direct.table, &direct.host),
+            application: direct.application,
+            callers: direct.callers,
+        }
+    }
+
+    /// The version of the routing table.
+    pub fn version(&self) -> Revision {
+        self.table.version
+    }
+
+    /// The epoch of a unit, and whether it takes requests.
+    pub fn unit(&self, unit: &UnitId) -> Option<(Epoch, Mode)> {
+        let route = self
+            .table
+            .source
+            .units
+            .iter()
+            .find(|route| route.unit == *unit)?;
+        Some((route.epoch, route.mode))
+    }
+
+    /// Routes a call of this application. `path` has no query. `None` leaves the call to the gateway.
+    pub fn outgoing<'h>(
+        &self,
+        service: &str,
+        path: &str,
+        header: &dyn Fn(&str) -> HeaderText<'h>,
+    ) -> Option<DirectRoute<'_>> {
+        let own = self.application.as_str();
+        self.route(own, self.table.service(own, service)?, path, header)
+    }
+
+    /// Authorizes and routes a call to this application. `None` if an instance on this host must not serve it.
+    pub fn incoming<'h>(
+        &self,
+        caller: CallerIdentity<'_>,
+        path: &str,
+        header: &dyn Fn(&str) -> HeaderText<'h>,
+    ) -> Option<DirectRoute<'_>> {
+        let is_revoked = caller
+            .host
+            .is_some_and(|host| self.table.revoked.contains(host));
+        if is_revoked || self.callers.get(caller.id)? != caller.uid {
+            return None;
+        }
+
+        let own = self.table.application(self.application.as_str())?;
+        self.route(caller.id, own, path, header)
+            .filter(|route| route.is_local)
+    }
+
+    fn route<'h>(
+        &self,
+        caller: &str,
+        callee: usize,
+        path: &str,
+        header: &dyn Fn(&str) -> HeaderText<'h>,
+    ) -> Option<DirectRoute<'_>> {
+        let table = &self.table;
+        let application = &table.applications[callee];
+        let grant = authorize(&application.grants, Caller::Application(caller), path).ok()?;
+        if !application.grants[grant].is_direct()
+            || application.is_reserved(path)
+            || application.alias(path).is_some()
+        {
+            return None;
+        }
+
+        let unit = match table.target(Some(callee), path, header).ok()? {
+            // Each unit of a reduced table has its application, so compiling has kept the indexes.
+            Target::Unit(index) => Some(table.source.units.get(index)?),
+            Target::Application(_) => None,
+            Target::Backend(_) => return None,
+        };
+        let host = match unit {
+            Some(unit) if unit.mode != Mode::Forward => return None,
+            Some(unit) if !application.is_active_active(path) => Some(&unit.home),
+            _ => (!application.instances.is_empty()).then_some(&table.host),
+        };
+
+        Some(DirectRoute {
+            id: application.id.as_str(),
+            uid: &application.uid,
+            unit: unit.map(|unit| (&unit.unit, unit.epoch)),
+            limits: application.limits(path),
+            is_local: host == Some(&table.host),
+            hosts: &table.source.applications.get(&application.id)?.instances,
+            host,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::table::CanaryRoute;
+
+    /// `front` may call `shop`, whose unit is on host `b`.
+    fn table() -> RoutingTable {
+        let grant = |caller| json!({"caller": caller, "api": "", "prefixes": ["/"]});
+        let subscription = json!({"caller": "front", "api": "v1", "prefixes": ["/limited"], "requests_per_second": 1});
+        let table = json!({
+            "version": 1, "mesh": {}, "data_centers": {"a": "near", "b": "near", "c": "far"}, "revoked": ["gone"],
+            "units": [{"unit": "shop", "application": "shop", "epoch": 3, "home": "b", "mode": "forward", "slots": []}],
+            "applications": {
+                "front": {"uid": "1", "has_sidecars": true},
+                "secret": {"uid": "2", "has_sidecars": true},
+                "shop": {
+                    "has_sidecars": true, "metrics": "/stats", "hostnames": ["secret.example"],
+                    "routes": [{"prefix": "/home", "key": {"in": "home"}}, {"prefix": "/"}],
+                    "instances": {"a": ["10.0.0.1:1"], "b": ["10.0.0.2:2"], "c": ["10.0.0.3:3"]},
+                    "grants": [subscription, grant("front"), grant("secret")],
+                },
+            },
+        });
+
+        serde_json::from_value(table).unwrap()
+    }
+
+    fn reduce(table: &RoutingTable, id: &str) -> Option<DirectTable> {
+        CompiledTable::new(table, &HostId::new("a").unwrap()).direct_table(id)
+    }
+
+    #[test]
+    fn sidecar_learns_only_what_it_may_call() {
+        let text = serde_json::to_string(&reduce(&table(), "front")).unwrap();
+        assert!(
+            text.contains("10.0.0.2") && !text.contains("10.0.0.3") && !text.contains("secret"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn caller_leaves_holds_limits_and_canaries_to_the_gateway() {
+        let port = |table: &RoutingTable, path| {
+            let router = DirectRouter::new(reduce(table, "front")?);
+            let route = router.outgoing("shop", path, &|_| HeaderText::Absent)?;
+            Some(route.instances()[0].port())
+        };
+        assert_eq!(port(&table(), "/"), Some(1));
+        assert_eq!(port(&table(), "/home"), Some(2));
+        assert_eq!(port(&table(), "/limited"), None);
+
+        let mut held = table();
+        held.units[0].mode = Mode::Hold;
+        assert_eq!(port(&held, "/"), None);
+
+        let mut canary = table();
+        canary.applications.values_mut().next_back().unwrap().canary = Some(CanaryRoute::default());
+        assert_eq!(port(&canary, "/"), None);
+        assert_eq!(reduce(&canary, "shop"), None);
+    }
+
+    #[test]
+    fn callee_trusts_no_decision_of_its_caller() {
+        let router = DirectRouter::new(reduce(&table(), "shop").unwrap());
+
+        for (id, uid, host, path, expected) in [
+            ("front", "1", "a", "/", true),
+            ("front", "2", "a", "/", false),
+            ("other", "1", "a", "/", false),
+            ("front", "1", "gone", "/", false),
+            ("front", "1", "a", "/home", false),
+            ("front", "1", "a", "/limited", false),
+            ("front", "1", "a", "//Stats", false),
+            ("front", "1", "a", "/a/../limited", false),
+        ] {
+            let host = HostId::new(host).unwrap();
+            let caller = CallerIdentity {
+                id,
+                uid,
+                host: Some(&host),
+            };
+            let route = router.incoming(caller, path, &|_| HeaderText::Absent);
+            assert_eq!(route.is_some(), expected, "{caller:?} {path}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Accounts for the calls that reach this host's sidecars without a gateway: in its metrics, and when a unit drains.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dujiang_api::tolerant;
+use dujiang_routing::counts::CallCounts;
+use dujiang_routing::direct::DRAIN_PATH;
+use dujiang_routing::{CompiledTable, Destination};
+use http::StatusCode;
+use tokio::sync::watch;
+
+use crate::calls::Edges;
+use crate::limits::{DIRECT_DRAIN_TIMEOUT, PROBE_BYTES_MAX};
+use crate::stats::Counts;
+
+/// Only the link thread uses it, which is thus the single writer of the shards for direct calls.
+pub(crate) struct DirectCalls {
+    table: watch::Receiver<Option<Arc<CompiledTable>>>,
+    counts: Arc<Counts>,
+    edges: Arc<Edges>,
+}
+
+impl DirectCalls {
+    pub(crate) fn new(
+        table: &watch::Receiver<Option<Arc<CompiledTable>>>,
+        counts: &Arc<Counts>,
+        edges: &Arc<Edges>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            table: table.clone(),
+            counts: counts.clone(),
+            edges: edges.clone(),
+        })
+    }
+
+    /// Counts each local instance of a held unit as a request in flight, until it holds the unit too and has finished its
+    /// calls. Call it before workers see the table.
+    pub(crate) fn drain(&self, table: &CompiledTable, client: &reqwest::Client) {
+        for unit in &table.units {
+            let application = &table.applications[unit.application];
+            if unit.destination != Destination::Hold
+                || application.direct_callers().next().is_none()
+            {
+                continue;
+            }
+
+            for address in &application.instances {
+                let url = format!(
+                    "https://{address}{DRAIN_PATH}?unit={}&version={}",
+                    unit.unit, table.version.0
+                );
+                let client = client.clone();
+                let trigger = self.counts.report_trigger.clone();
+                let shard = self.counts.unit(&unit.unit).direct().clone();
+
+                shard.in_flight.add(1);
+                tokio::spawn(async move {
+                    while is_draining(&client, &url).await {}
+                    shard.in_flight.sub(1);
+                    trigger.send_replace(());
+                });
+            }
+        }
+    }
+
+    /// Adds the counts in an instance's response to a probe. It can report only on its own application.
+    pub(crate) async fn collect(
+        &self,
+        instance: SocketAddr,
+        response: reqwest::Response,
+    ) -> Option<()> {
+        response
+            .content_length()
+            .filter(|length| (1..=PROBE_BYTES_MAX).contains(length))?;
+        let body = response.bytes().await.ok()?;
+        let reported: Vec<CallCounts> = tolerant::from_slice(&body).ok()?;
+
+        let table = self.table.borrow().clone()?;
+        let index = table
+            .applications
+            .iter()
+            .position(|application| application.instances.contains(&instance))?;
+        let application = &table.applications[index];
+        let threads = self.counts.threads.len();
+
+        for calls in reported {
+            if !application
+                .direct_callers()
+                .any(|caller| caller == calls.caller)
+            {
+                continue;
+            }
+
+            let labels = [calls.caller.as_str(), application.id.as_str(), ""];
+            self.edges.view(labels, threads, threads).shard.add(&calls);
+
+            let unit = table
+                .units
+                .iter()
+                .find(|unit| unit.application == index && Some(&unit.unit) == calls.unit.as_ref());
+            if let Some(unit) = unit {
+                self.counts.unit(&unit.unit).direct().add(&calls);
+            }
+        }
+
+        Some(())
+    }
+}
+
+/// Like an unreachable gateway, an unreachable sidecar is not waited for. The fence rejects what it still sends.
+async fn is_draining(client: &reqwest::Client, url: &str) -> bool {
+    let response = client.get(url).timeout(DIRECT_DRAIN_TIMEOUT).send().await;
+    response.is_ok_and(|response| response.status() == StatusCode::ACCEPTED)
+}

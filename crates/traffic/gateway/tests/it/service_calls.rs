@@ -1,0 +1,310 @@
+//! Calls between two real sidecars, directly and through the gateway. The test itself acts as their programs.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::body::Body;
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::process::ProcessType;
+use dujiang_api::{AppId, Epoch, Revision};
+use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
+use dujiang_routing::table::{ApplicationRoute, Grant};
+use dujiang_routing::{Mode, RoutingTable};
+use dujiang_service::ports::free_port;
+use dujiang_sidecar::{Launch, Options};
+use http::{HeaderMap, Request, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Barrier, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::support::{Fixture, TIMEOUT, authority, shop, sidecar_table, unit, wait_until};
+
+/// Publishes its bindings, and waits.
+const PROGRAM: &str = "printenv SERVICE_SHOP_URL SERVICE_SHOP_ADDRESS SERVICE_SHOP_AUTHORITY > new; mv new variables; exec sleep 600";
+
+/// `front` may call `shop`.
+fn table(version: u64, instance: SocketAddr) -> RoutingTable {
+    let mut table = sidecar_table(version, &[instance]);
+    shop(&mut table).grants = vec![Grant {
+        caller: "front".to_owned(),
+        prefixes: vec!["/".to_owned()],
+        ..Grant::default()
+    }];
+
+    for name in ["front", "intruder"] {
+        let route = ApplicationRoute {
+            has_sidecars: true,
+            ..ApplicationRoute::default()
+        };
+        table.applications.insert(AppId::new(name).unwrap(), route);
+    }
+    table
+}
+
+/// Returns the port of its program.
+async fn start_sidecar(
+    fixture: &Fixture,
+    name: &str,
+    listen: Option<SocketAddr>,
+    root: &Path,
+) -> u16 {
+    let gateway = fixture.gateway().addresses();
+    let dir = root.join(name);
+    let bindings = dir.join("bindings.json");
+    let content = json!({"key": name, "passwords": {}, "jobs": [], "gateway": gateway.admin, "mesh": gateway.mesh});
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(&bindings, content.to_string()).unwrap();
+
+    let options = Options {
+        listen,
+        identity: authority().identity(&format!("dc/a/application/{name}")),
+        bindings,
+        template: InstanceTemplate {
+            command: "/bin/sh".to_owned(),
+            args: vec!["-c".to_owned(), PROGRAM.to_owned()],
+            services: vec![AppId::new("shop").unwrap()],
+            ..InstanceTemplate::default()
+        },
+        process_type: ProcessType::Web,
+        launch: Some(Launch {
+            workdir: dir.clone(),
+            settings: dir,
+            sandbox: None,
+        }),
+    };
+
+    let (started, port) = oneshot::channel();
+    spawn_local(dujiang_sidecar::run(
+        options,
+        Box::new(move |port| started.send(port).unwrap()),
+        Box::pin(std::future::pending()),
+    ));
+    port.await.unwrap()
+}
+
+/// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`.
+async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let gate = gate.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            if head.uri.path() == "/slow" {
+                gate.wait().await;
+                gate.wait().await;
+            }
+
+            let mut response = Response::new(body);
+            *response.headers_mut() = head.headers;
+            Ok::<_, Infallible>(response)
+        }
+    });
+
+    let mut start = [0; 3];
+    if stream.peek(&mut start).await.is_ok() && start == *b"PRI" {
+        http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .await
+    } else {
+        http1::Builder::new()
+            .serve_connection(TokioIo::new(stream), service)
+            .await
+    }
+}
+
+/// Only a gateway starts a trace.
+fn is_direct(echoed: &HeaderMap) -> bool {
+    echoed.contains_key("dujiang-caller") && !echoed.contains_key("traceparent")
+}
+
+struct Services {
+    fixture: Fixture,
+    instance: SocketAddr,
+    gate: Arc<Barrier>,
+    client: reqwest::Client,
+    url: String,
+    address: String,
+    authority: String,
+}
+
+impl Services {
+    async fn start(dir: &Path) -> Self {
+        let instance = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let fixture = Fixture::start(table(1, instance)).await;
+        let port = start_sidecar(&fixture, "shop", Some(instance), dir).await;
+        let program = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .await
+            .unwrap();
+        let gate = Arc::new(Barrier::new(2));
+        let shared = gate.clone();
+        spawn_local(async move {
+            while let Ok((stream, _)) = program.accept().await {
+                spawn_local(echo(stream, shared.clone()));
+            }
+        });
+
+        start_sidecar(&fixture, "front", None, dir).await;
+        let file = dir.join("front/variables");
+        wait_until("the program has started", || file.exists()).await;
+        let text = std::fs::read_to_string(file).unwrap();
+        let mut variables = text.lines().map(str::to_owned);
+
+        Self {
+            fixture,
+            instance,
+            gate,
+            client: plain_http_client().build().unwrap(),
+            url: variables.next().unwrap(),
+            address: variables.next().unwrap(),
+            authority: variables.next().unwrap(),
+        }
+    }
+
+    async fn post(&self, path: &str) -> reqwest::Response {
+        let request = self
+            .client
+            .post(format!("{}{path}", self.url))
+            .body("order");
+        request.send().await.unwrap()
+    }
+
+    /// Returns the headers that the callee has seen.
+    async fn grpc(&self, extra_header: &str) -> HeaderMap {
+        let stream = TokioIo::new(TcpStream::connect(&self.address).await.unwrap());
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+                .await
+                .unwrap();
+        spawn_local(connection);
+
+        let request = Request::post(format!("http://{}/shop.Orders/Add", self.authority))
+            .header("content-type", "application/grpc")
+            .header(extra_header, "1")
+            .body(Body::from("order"));
+        let (head, body) = sender
+            .send_request(request.unwrap())
+            .await
+            .unwrap()
+            .into_parts();
+        assert_eq!(
+            axum::body::to_bytes(Body::new(body), 1_024).await.unwrap(),
+            "order"
+        );
+        assert_eq!(head.headers["dujiang-caller"], "front");
+
+        head.headers
+    }
+
+    /// Bypasses the caller's sidecar, and claims to be `front`.
+    async fn forge(&self, application: &str, address: SocketAddr) -> reqwest::Response {
+        let identity = authority().identity(&format!("dc/a/application/{application}"));
+        let servers = AllowedPeers::roles(&[Role::Application, Role::Gateway]);
+        let client = http_client(&identity, servers).unwrap().build().unwrap();
+
+        let request = client
+            .get(format!("https://{address}/"))
+            .header("dujiang-service", "shop")
+            .header("dujiang-caller", "front")
+            .header("dujiang-direct", "")
+            .header("dujiang-epoch", "9")
+            .header("x-original-url", "/admin");
+        request.send().await.unwrap()
+    }
+
+    async fn check_authorization(&self) {
+        assert_eq!(self.forge("intruder", self.instance).await.status(), 503);
+
+        let mesh = self.fixture.gateway().addresses().mesh;
+        for (application, address) in [("front", self.instance), ("shop", mesh)] {
+            let response = self.forge(application, address).await;
+            assert_eq!(response.headers()["dujiang-caller"], application);
+            assert_eq!(response.headers()["dujiang-epoch"], "1");
+            assert_eq!(
+                response.headers().contains_key("x-original-url"),
+                application == "shop"
+            );
+        }
+    }
+
+    async fn wait_for_in_flight(&self, count: u64) {
+        wait_until("the gateway reports the calls in flight", || {
+            self.fixture.control.reports().last().is_some_and(|report| {
+                report.table == Revision(2) && report.in_flight.get(&unit("unit-1")) == Some(&count)
+            })
+        })
+        .await;
+    }
+
+    async fn check_cutover(&self) {
+        let (drained, ()) = tokio::join!(self.post("/slow"), async {
+            self.gate.wait().await;
+            let mut moving = table(2, self.instance);
+            moving.units[0].mode = Mode::Hold;
+            self.fixture.publish(moving).await;
+            self.wait_for_in_flight(1).await;
+
+            let url = format!("https://{}/drain?unit=unit-1&version=2", self.instance);
+            let gateway = http_client(&self.fixture.options.identity, AllowedPeers::any());
+            let busy = gateway.unwrap().build().unwrap().get(url).send().await;
+            assert_eq!(busy.unwrap().status(), 202);
+            self.gate.wait().await;
+        });
+        assert!(is_direct(drained.headers()));
+        self.wait_for_in_flight(0).await;
+        assert_eq!(self.forge("front", self.instance).await.status(), 503);
+
+        let (held, ()) = tokio::join!(self.post("/"), async {
+            let is_held = || {
+                self.fixture
+                    .control
+                    .reports()
+                    .last()
+                    .is_some_and(|report| !report.held.is_empty())
+            };
+            wait_until("the gateway holds the call", is_held).await;
+
+            let mut moved = table(3, self.instance);
+            moved.units[0].epoch = Epoch(2);
+            self.fixture.publish(moved).await;
+        });
+        assert_eq!(held.headers()["dujiang-epoch"], "2");
+        assert_eq!(held.text().await.unwrap(), "order");
+    }
+}
+
+#[tokio::test]
+async fn direct_calls_keep_the_rules_of_the_gateway() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = Box::pin(async {
+        let services = Services::start(dir.path()).await;
+        let mut calls = 1.0;
+        while !is_direct(services.post("/").await.headers()) {
+            calls += 1.0;
+        }
+        services
+            .fixture
+            .metric_reaches("dujiang_gateway_calls_total", calls)
+            .await;
+
+        while !is_direct(&services.grpc("x-other").await) {}
+        assert!(!is_direct(&services.grpc("idempotency-key").await));
+        services.check_authorization().await;
+        while !is_direct(services.post("/").await.headers()) {}
+        services.check_cutover().await;
+
+        let mut revoked = table(4, services.instance);
+        shop(&mut revoked).grants.clear();
+        services.fixture.publish(revoked).await;
+        while services.post("/").await.status() != 403 {}
+        while services.forge("front", services.instance).await.status() != 503 {}
+    });
+
+    let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
+    LocalSet::new().run_until(bounded).await.unwrap();
+}

@@ -1,0 +1,120 @@
+//! Carries gRPC calls, each on an HTTP/2 connection of its own. Streams and handlers are boxed, so hyper is compiled once.
+
+use std::convert::Infallible;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Uri, Version, header};
+use axum::response::Response;
+use dujiang_api::error::chain;
+use dujiang_api::{Code, Problem};
+use dujiang_service::http::{Stream, problem_response};
+use dujiang_service::lock;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{client, server};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+
+use super::message::refusal;
+
+/// Detects a peer whose host is gone.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+pub(crate) fn is_grpc(request: &Parts) -> bool {
+    request.version == Version::HTTP_2
+        && request
+            .headers
+            .get(header::CONTENT_TYPE)
+            .is_some_and(|media_type| {
+                media_type == "application/grpc"
+                    || media_type.as_bytes().starts_with(b"application/grpc+")
+            })
+}
+
+/// Serves an HTTP/2 connection until it ends.
+pub(crate) fn serve(stream: Box<dyn Stream>, handler: Handler) -> BoxFuture<'static, ()> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        handler(request.map(Body::new)).map(Ok::<Response, Infallible>)
+    });
+    let mut builder = server::conn::http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL);
+
+    builder
+        .serve_connection(TokioIo::new(stream), service)
+        .map(drop)
+        .boxed()
+}
+
+/// Sends a call whose `head` has a path and a `Host`, as in HTTP/1.1.
+pub(crate) async fn send(
+    stream: Box<dyn Stream>,
+    mut head: Parts,
+    body: Body,
+) -> Result<Response<Incoming>, Problem> {
+    let failed = |error: hyper::Error| {
+        Problem::new(
+            Code::OutcomeUnknown,
+            format!("the gRPC call failed: {}", chain(&error)),
+        )
+    };
+
+    head.uri = take_absolute_uri(&mut head)
+        .ok_or_else(|| Problem::new(Code::RequestInvalid, "the request target must be a path"))?;
+    head.version = Version::HTTP_2;
+    head.headers
+        .insert(header::TE, HeaderValue::from_static("trailers"));
+
+    let handshake =
+        client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).boxed();
+    let (mut sender, connection) = handshake.await.map_err(failed)?;
+    tokio::spawn(connection);
+
+    let response = sender.send_request(Request::from_parts(head, body)).boxed();
+    response.await.map_err(failed)
+}
+
+fn take_absolute_uri(head: &mut Parts) -> Option<Uri> {
+    let host = head.headers.remove(header::HOST)?;
+    format!(
+        "http://{}{}",
+        host.to_str().ok()?,
+        head.uri.path_and_query()?
+    )
+    .parse()
+    .ok()
+}
+
+/// Passes the messages of one call from a caller to the program. The path and headers are those of `head`, which has been
+/// authorized, whatever the caller sends now.
+pub(super) fn relay(
+    caller: Box<dyn Stream>,
+    program: Box<dyn Stream>,
+    head: Parts,
+) -> BoxFuture<'static, ()> {
+    let unused = Mutex::new(Some((program, head)));
+    let handler = move |request: Request| {
+        let call = lock(&unused).take();
+        let response = async move {
+            let Some((program, head)) = call else {
+                return refusal();
+            };
+
+            match send(program, head, request.into_body()).await {
+                Ok(response) => response.map(Body::new),
+                Err(problem) => problem_response(&problem),
+            }
+        };
+        response.boxed()
+    };
+
+    serve(caller, Box::new(handler))
+}

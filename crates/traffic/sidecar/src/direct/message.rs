@@ -1,0 +1,94 @@
+//! The rules for the requests and responses of direct calls, which both sidecars apply.
+
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use dujiang_api::platform::RouteLimits;
+use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_IDEMPOTENCY_KEY};
+use dujiang_routing::HeaderText;
+use dujiang_routing::boundary::is_hop_by_hop;
+use tokio::time::timeout;
+
+/// Marks a response of the callee's sidecar after which the caller may send the call to the gateway.
+pub(super) const HEADER_REFUSED: &str = "dujiang-refused";
+/// The `Upgrade` protocol that carries one gRPC call.
+pub(super) const UPGRADE_GRPC: &str = "dujiang-grpc";
+/// A body stays in memory, in case the call is refused. A gateway can spool a larger one.
+const BODY_BYTES_MAX: u64 = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(crate) fn refusal() -> Response {
+    let headers = [(HEADER_REFUSED, "1"), ("connection", "close")];
+    (StatusCode::SERVICE_UNAVAILABLE, headers).into_response()
+}
+
+pub(super) fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+}
+
+/// Whether a gateway must reject the request, or journal and resend it.
+pub(super) fn needs_gateway(request: &Parts) -> bool {
+    matches!(request.method, Method::CONNECT | Method::TRACE)
+        || request.headers.contains_key(HEADER_AT_LEAST_ONCE)
+        || !is_read(&request.method) && request.headers.contains_key(HEADER_IDEMPOTENCY_KEY)
+}
+
+/// Whether the body has a known length that [`read_body`] accepts.
+pub(super) fn is_small(body: &Body) -> bool {
+    body.size_hint()
+        .exact()
+        .is_some_and(|length| length <= BODY_BYTES_MAX)
+}
+
+/// `None` if the body is not small, or does not arrive.
+pub(super) async fn read_body(body: Body) -> Option<Bytes> {
+    if body.is_end_stream() {
+        return Some(Bytes::new());
+    }
+
+    let read = axum::body::to_bytes(body, usize::try_from(BODY_BYTES_MAX).ok()?);
+    timeout(BODY_TIMEOUT, read).await.ok()?.ok()
+}
+
+/// The time until the response must begin.
+pub(super) fn response_timeout(limits: RouteLimits) -> Duration {
+    Duration::from_secs(limits.timeout_s.unwrap_or(RouteLimits::TIMEOUT_S).into())
+}
+
+pub(super) fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> HeaderText<'h> {
+    let mut values = headers.get_all(name).into_iter();
+    match (values.next(), values.next()) {
+        (None, _) => HeaderText::Absent,
+        (Some(value), None) => HeaderText::One(value.as_bytes()),
+        (Some(_), Some(_)) => HeaderText::Many,
+    }
+}
+
+/// Removes the hop-by-hop headers, those that `Connection` lists, and those for which `is_reserved` holds.
+pub(crate) fn remove_headers(headers: &mut HeaderMap, is_reserved: fn(&str) -> bool) {
+    let listed: Vec<&str> = headers
+        .get_all(header::CONNECTION)
+        .into_iter()
+        .flat_map(|value| value.to_str().unwrap_or_default().split(','))
+        .collect();
+    let is_removed = |name: &str| {
+        is_hop_by_hop(name)
+            || is_reserved(name)
+            || listed
+                .iter()
+                .any(|other| other.trim().eq_ignore_ascii_case(name))
+    };
+
+    let removed: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_removed(name.as_str()))
+        .cloned()
+        .collect();
+    for name in removed {
+        headers.remove(name);
+    }
+}
