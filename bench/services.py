@@ -13,18 +13,21 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.parse
 import urllib.request
 
+from distance import DATA_CENTERS, ROUND_TRIPS_MS, Network
 from dujiang import READY_S, Dujiang
 from gateway.run import free_port, microseconds, running
 
 # The Python template's application, whose database pgbench uses.
 APPLICATION = "hello"
 SCRIPTS = {"select-only": ["--select-only", "--protocol=prepared"], "TPC-B": []}
+# That of the caller and the callee. In the built-in environment, a call would need a subscription.
+ENVIRONMENT = "bench/services/dev"
 CLIENTS = 8
-PGBENCH_S = 4
+PGBENCH_S = 3
 WRK_S = 2
+WARM_UP_S = 1
 
 PGBOUNCER = """
 [databases]
@@ -83,7 +86,7 @@ def inside(instance):
 
 def measure(runs):
     """Returns all measurements. Needs root, pgbouncer, haproxy and wrk."""
-    with Dujiang() as platform, tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+    with Network() as network, Dujiang() as platform, tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         directory = pathlib.Path(directory)
         directory.chmod(0o755)  # PgBouncer runs as postgres.
         platform.up()
@@ -91,15 +94,22 @@ def measure(runs):
         first_response_s = first_response(platform)
         platform.wait_healthy()
         home = platform.home(APPLICATION)
+        create_environment(platform)
         deploy_responder(platform, "callee", home, services=[])
         deploy_responder(platform, "caller", home, services=["callee"])
         instances = {name: find_instance(platform, name, home) for name in (APPLICATION, "caller", "callee")}
         # Latency comes first, because pgbench leaves checkpoints and autovacuum behind.
         latency = call_latency(instances["caller"], instances["callee"], directory, runs)
-        with pgbouncer(platform, home, directory) as peer:
+        with pgbouncer(platform, instances[APPLICATION], home, directory) as peer:
             throughput = database_throughput(instances[APPLICATION], peer, runs)
+            far = DATA_CENTERS[0] if home == DATA_CENTERS[-1] else DATA_CENTERS[-1]
+            network.place_all({platform.data / "dc" / dc: far for dc in DATA_CENTERS if dc != home})
+            with network.distance():
+                waits = {"ours": round_trips(instances[APPLICATION], instances[APPLICATION].environment["DATABASE_URL"]),
+                         "peer": round_trips(None, peer)}
         memory = {name: memory_mb(instance.sidecar) for name, instance in instances.items()}
-    return {"first_response_s": first_response_s, "transactions_per_second": throughput, "median_latency_us": latency, "sidecar_mb": memory}
+    return {"first_response_s": first_response_s, "transactions_per_second": throughput, "round_trips": waits,
+            "median_latency_us": latency, "sidecar_mb": memory}
 
 
 def first_response(platform):
@@ -126,6 +136,14 @@ def wait_for_response(request, tls=None):
         time.sleep(0.05)
 
 
+def create_environment(platform):
+    tenant, project, environment = ENVIRONMENT.split("/")
+    for kind, name, spec in [("Zone", "dev-test", {"approval": False}), ("Tenant", tenant, {}), ("Project", project, {}),
+                             ("Environment", environment, {"zone": "dev-test", "quota": {"cpu": 8, "memory_mib": 4096}})]:
+        document = {"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+        platform.run("apply", "-f", "-", "--scope", ENVIRONMENT, stdin=json.dumps(document))
+
+
 def deploy_responder(platform, name, dc, services):
     """Deploys an HAProxy that responds by itself, so that the program's latency is small and constant."""
     project = pathlib.Path(name)
@@ -135,8 +153,8 @@ def deploy_responder(platform, name, dc, services):
     (project / "dujiang.yaml").write_text(json.dumps({
         "name": name, "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
         "files": ["haproxy.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
-        "services": services}))
-    platform.run("app", "deploy", name)
+        "environment": ENVIRONMENT, "hostnames": [f"{name}.localhost"], "services": services}))
+    platform.run("app", "deploy", name, "--scope", ENVIRONMENT)
 
 
 def find_instance(platform, name, dc):
@@ -144,7 +162,7 @@ def find_instance(platform, name, dc):
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         try:
             variables = (process / "environ").read_text(errors="replace").split("\0")
-            if f"OTEL_SERVICE_NAME={name}" not in variables:
+            if not any(re.fullmatch(f"OTEL_SERVICE_NAME={name}(--.+)?", variable) for variable in variables):
                 continue
             parent, words = process.name, ["bwrap"]
             while words[0].endswith("bwrap"):
@@ -157,18 +175,18 @@ def find_instance(platform, name, dc):
     raise RuntimeError(f"no instance of {name} runs in {dc}")
 
 
-def alternate(name, targets, runs, sample):
+def alternate(name, targets, runs, seconds, sample):
     """Samples each target, an instance and a URL in its network, once per run, after a warm-up. The order alternates to cancel drift."""
-    def sample_inside(instance, url):
+    def sample_inside(instance, url, duration):
         with inside(instance):
-            return sample(url)
+            return sample(url, duration)
 
     results = {side: [] for side in targets}
     for target in targets.values():
-        sample_inside(*target)
+        sample_inside(*target, WARM_UP_S)
     for run in range(runs):
         for side in sorted(targets, reverse=run % 2 == 1):
-            results[side].append(sample_inside(*targets[side]))
+            results[side].append(sample_inside(*targets[side], seconds))
         print(f"  {name}, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in results.items()}, file=sys.stderr, flush=True)
     return results
 
@@ -181,15 +199,19 @@ def output(*command):
 
 
 @contextlib.contextmanager
-def pgbouncer(platform, dc, directory):
+def pgbouncer(platform, instance, dc, directory):
     """Runs PgBouncer in front of the application's primary, with the sidecar's credentials. Yields its URL."""
-    host_directory, listen = platform.data / "dc" / dc, free_port()
-    identity = shutil.copy(host_directory / "identity" / f"application-{APPLICATION}.pem", directory)
+    words = pathlib.Path(f"/proc/{instance.sidecar}/cmdline").read_text().split("\0")
+    options = dict(zip(words, words[1:]))
+    bindings = json.loads(pathlib.Path(options["--bindings"]).read_text())
+    identity = shutil.copy(options["--identity"], directory)
     shutil.chown(identity, "postgres")
+
     # The database listens on the gateway's address.
-    host = urllib.parse.urlsplit(json.loads((host_directory / "units.json").read_text())["gateway"]).hostname
+    host = bindings["mesh"].rpartition(":")[0]
     port = platform.units()[APPLICATION]["unit"]["status"]["placement"][dc]["port"]
-    password = json.loads((host_directory / "keyring.json").read_text())["passwords"][APPLICATION][APPLICATION][0]["value"]
+    password = bindings["passwords"][APPLICATION][0]["value"]
+    listen = free_port()
     config = directory / "pgbouncer.ini"
     config.touch(0o600)
     config.write_text(PGBOUNCER.format(name=APPLICATION, host=host, port=port, password=password, listen=listen, identity=identity))
@@ -207,9 +229,23 @@ def database_throughput(instance, peer, runs):
         output("pgbench", "--initialize", "--quiet", f"--scale={CLIENTS}", url)
     results = {}
     for name, options in SCRIPTS.items():
-        command = ["pgbench", *options, "--no-vacuum", f"--client={CLIENTS}", "--jobs=2", f"--time={PGBENCH_S}"]
-        results[name] = alternate(name, targets, runs, lambda url: float(re.search(r"tps = ([0-9.]+)", output(*command, url))[1]))
+        def sample(url, seconds):
+            return float(re.search(r"tps = ([0-9.]+)", pgbench(url, seconds, *options))[1])
+
+        results[name] = alternate(name, targets, runs, PGBENCH_S, sample)
     return results
+
+
+def pgbench(url, seconds, *options):
+    return output("pgbench", *options, "--no-vacuum", f"--client={CLIENTS}", "--jobs=2", f"--time={seconds}", url)
+
+
+def round_trips(instance, url):
+    """The mean latencies of concurrent reads and writes while all standbys are in another region, in round trips to it."""
+    with inside(instance):
+        text = pgbench(url, PGBENCH_S, "--builtin=select-only", "--builtin=simple-update", "--protocol=prepared")
+    read_ms, write_ms = map(float, re.findall(r"- latency average = ([0-9.]+) ms", text))
+    return {"read": read_ms / ROUND_TRIPS_MS[-1], "write": write_ms / ROUND_TRIPS_MS[-1]}
 
 
 @contextlib.contextmanager
@@ -236,11 +272,11 @@ def call_latency(caller, callee, directory, runs):
         for instance, url in targets.values():
             with inside(instance):
                 wait_for_response(url)
-        return alternate("latency", targets, runs, median_latency_us)
+        return alternate("latency", targets, runs, WRK_S, median_latency_us)
 
 
-def median_latency_us(url):
-    text = output("wrk", "--threads=1", "--connections=1", f"--duration={WRK_S}s", "--latency", url)
+def median_latency_us(url, seconds):
+    text = output("wrk", "--threads=1", "--connections=1", f"--duration={seconds}s", "--latency", url)
     if "Socket errors" in text or "Non-2xx" in text:
         raise RuntimeError(f"requests failed:\n{text}")
     return microseconds(re.search(r"^\s+50%\s+(\S+)\s*$", text, re.MULTILINE)[1])
