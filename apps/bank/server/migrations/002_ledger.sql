@@ -13,7 +13,8 @@ CREATE SEQUENCE account_serial MINVALUE 1 MAXVALUE 499999999999;
 CREATE TABLE postings (
     posting uuid PRIMARY KEY, -- time-ordered
     kind text COLLATE "C" NOT NULL,
-    state text COLLATE "C" NOT NULL CHECK (state IN ('completed', 'in_transit', 'reversed')),
+    -- Read it with posting_state().
+    state text COLLATE "C" NOT NULL CHECK (state IN ('completed', 'in_transit', 'sent', 'reversed')),
     account text COLLATE "C" NOT NULL,
     to_account text COLLATE "C",
     amount_minor bigint NOT NULL CHECK (amount_minor > 0),
@@ -38,7 +39,7 @@ CREATE TABLE postings (
     -- A fee names an original only if it is a refund.
     CONSTRAINT original_required
         CHECK (kind = 'fee' OR (kind IN ('reversal', 'transit_return', 'payment_return')) = (reverses IS NOT NULL)),
-    CONSTRAINT only_outgoing_in_transit CHECK (state <> 'in_transit' OR kind IN ('transfer_out', 'payment_out'))
+    CONSTRAINT only_outgoing_in_transit CHECK (state NOT IN ('in_transit', 'sent') OR kind IN ('transfer_out', 'payment_out'))
 ) WITH (fillfactor = 95, autovacuum_vacuum_insert_scale_factor = 0, autovacuum_vacuum_insert_threshold = 1000000);
 -- No plan depends on these columns, which are the most expensive to analyze.
 ALTER TABLE postings ALTER text SET STATISTICS 0, ALTER details SET STATISTICS 0, ALTER idempotency_key SET STATISTICS 0;
@@ -54,6 +55,11 @@ CREATE UNIQUE INDEX postings_by_peer ON postings (peer_posting) WHERE peer_posti
 CREATE UNIQUE INDEX postings_by_reversed ON postings (reverses) WHERE reverses IS NOT NULL;
 CREATE TRIGGER postings_no_delete BEFORE DELETE OR TRUNCATE ON postings
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('reverse the posting');
+
+-- A transfer to another unit is stored as 'sent', and its delivery does not update it. A rejection does.
+CREATE FUNCTION posting_state(stored text, posting uuid) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN stored <> 'sent' THEN stored WHEN outbox.is_pending(posting) THEN 'in_transit' ELSE 'completed' END
+$$;
 
 -- Not partitioned: a query would plan and lock every partition that it cannot exclude in advance (ADR 0068).
 CREATE TABLE entries (

@@ -23,7 +23,7 @@ use crate::operations::payments::reversals::posting_not_found;
 
 /// Finds the posting only if it has an entry in the account.
 const FIND: &str = "
-    SELECT posting, kind, state, account, to_account, amount_minor, currency, text, peer_posting, reverses, reason,
+    SELECT posting, kind, posting_state(state, posting) AS state, account, to_account, amount_minor, currency, text, peer_posting, reverses, reason,
         (SELECT posting FROM postings AS later WHERE later.reverses = postings.posting) AS reversed_by,
         (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
     FROM postings

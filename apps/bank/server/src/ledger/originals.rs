@@ -14,7 +14,7 @@ use crate::common::rows::currency_of;
 macro_rules! originals {
     ($which:literal) => {
         concat!(
-            "SELECT posting, kind, state, account, to_account, amount_minor, currency, value_day, peer_posting, ARRAY(
+            "SELECT posting, kind, posting_state(state, posting) AS state, account, to_account, amount_minor, currency, value_day, peer_posting, ARRAY(
                 SELECT leg.account FROM entries_between(first_entry, last_entry) AS leg WHERE leg.posting = postings.posting
             ) AS booked_to FROM postings WHERE ",
             $which

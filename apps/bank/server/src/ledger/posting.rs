@@ -90,6 +90,9 @@ text_enum! {
     }
 }
 
+/// The stored state of a transfer to another unit. The SQL function `posting_state` derives its [`PostingState`] from the outbox.
+pub(crate) const SENT: &str = "sent";
+
 impl PostingKind {
     /// The state in which a posting of this type is created.
     pub(crate) fn initial_state(self) -> PostingState {

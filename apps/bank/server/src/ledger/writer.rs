@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::details::PaymentDetails;
 use super::internal_accounts::BANK;
-use super::posting::{PostingKind, PostingState};
+use super::posting::{PostingKind, PostingState, SENT};
 use crate::common::chart::{entry_gl_key, internal_gl_key};
 
 /// Reads the open day and allocates entry numbers. Runs after locking, so numbers increase within each
@@ -291,7 +291,10 @@ impl PostingRows {
         let postings = &mut self.postings;
         postings.posting.push(draft.posting);
         postings.kind.push(draft.kind.as_str());
-        postings.state.push(draft.state.as_str());
+        postings.state.push(match (draft.kind, draft.state) {
+            (PostingKind::TransferOut, PostingState::InTransit) => SENT,
+            (_, state) => state.as_str(),
+        });
         postings.account.push(draft.account);
         postings.to_account.push(draft.to_account);
         postings.amount_minor.push(draft.amount.minor);

@@ -15,13 +15,12 @@ use crate::engine::instruction::{CREDIT_MESSAGE, CreditMessage};
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{BANK, IN_TRANSIT, LEGACY_SETTLEMENT};
 use crate::ledger::locking::LockedAccounts;
-use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::posting::{PostingKind, SENT};
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{Leg, NewPosting};
 
 const OUTGOING: &str = "
     SELECT state FROM postings WHERE posting = $1 AND kind = 'transfer_out' FOR NO KEY UPDATE";
-const COMPLETE: &str = "UPDATE postings SET state = 'completed' WHERE posting = $1";
 const REVERSE: &str = "UPDATE postings SET state = 'reversed', reason = $2 WHERE posting = $1";
 
 /// The query that [`CreditedTransfers::from_rows`] decodes.
@@ -129,16 +128,13 @@ pub(crate) async fn settle(
     outcome: &MessageOutcome,
 ) -> Result<(), Failure> {
     let row = tx.query_one(OUTGOING, &[&message.id]).await?;
-    if PostingState::parse(row.try_get("state")?)? != PostingState::InTransit {
+    if row.try_get::<_, &str>("state")? != SENT {
         return Err(Failure::internal("a message is settled twice"));
     }
 
     match outcome {
-        MessageOutcome::Applied => tx.query(COMPLETE, &[&message.id]).await.map(drop),
-        MessageOutcome::External => {
-            post_legacy_arrival(tx, message).await?;
-            tx.query(COMPLETE, &[&message.id]).await.map(drop)
-        }
+        MessageOutcome::Applied => Ok(()),
+        MessageOutcome::External => post_legacy_arrival(tx, message).await,
         MessageOutcome::Rejected { code, .. } => {
             returns::post_return(tx, message.id).await?;
             tx.query(REVERSE, &[&message.id, &code.as_str()])

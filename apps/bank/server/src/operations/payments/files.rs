@@ -30,7 +30,8 @@ const FIND: &str = "
         received_at < now() - interval '30 days' AND $3::date < due_through() - 28 AS expired
     FROM payment_files WHERE account = ANY ($1) AND message_id = $2 ORDER BY digest = $4, received_at LIMIT 1";
 const ENDED: &str = "
-    SELECT posting, kind, reason FROM postings WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state <> 'in_transit'";
+    SELECT posting, kind, reason FROM postings WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[])))
+        AND posting_state(state, posting) <> 'in_transit'";
 const SCHEDULE: &str = "
     INSERT INTO scheduled_files (account, message_id, content, sender, due) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
 const SCHEDULED: &str = "SELECT count(*) FROM scheduled_files WHERE account = $1";
