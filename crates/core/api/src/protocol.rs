@@ -31,6 +31,8 @@ pub const HEADER_API_KEY: &str = "x-api-key";
 pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
 /// Header of a request that its sender repeats until it succeeds. Gateways refuse it unless the route deduplicates.
 pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
+/// Header of an outbox message with the sending unit and its epoch, as `UNIT/EPOCH`. Gateways refuse an epoch that has ended.
+pub const HEADER_SENDER: &str = "dujiang-sender";
 /// Response header with which a sidecar marks its program's errors. A program may relay another service's "not executed"
 /// after it has written something itself, so gateways do not take such an error as proof. They remove the header.
 pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";

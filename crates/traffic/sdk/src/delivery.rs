@@ -1,13 +1,13 @@
 //! Sends signed messages and alias lookups to their unit through the local gateway.
 
 use dujiang_api::import::{ALIASES_PATH, AliasTarget};
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
+use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_SENDER};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use crate::message::{HEADER_SENDER, HEADER_SIGNATURE, signed_bytes};
+use crate::message::{HEADER_SIGNATURE, signed_bytes};
 use crate::trace::{TRACEPARENT, Trace};
 use crate::units::Units;
 

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use dujiang_api::Code;
 use dujiang_api::import::is_alias;
+use dujiang_api::protocol::HEADER_SENDER;
 use http::{HeaderMap, StatusCode};
 use serde_json::value::RawValue;
 
@@ -18,8 +19,7 @@ use crate::failure::Failure;
 use crate::idempotency::{self, INBOX, Reply, RequestKey, StoredResponse};
 use crate::incoming::Incoming;
 use crate::message::{
-    DELIVERY_BYTES_MAX, HEADER_SENDER, HEADER_SIGNATURE, Message, MessageOutcome, Sender,
-    signed_bytes,
+    DELIVERY_BYTES_MAX, HEADER_SIGNATURE, Message, MessageOutcome, Sender, signed_bytes,
 };
 use crate::problem::Rejection;
 use crate::transaction::{Transaction, TransactionBody};

@@ -6,8 +6,6 @@ use uuid::Uuid;
 use crate::failure::Failure;
 use crate::session::BoundStatement;
 
-/// Header with the sending unit and its epoch, as `UNIT/EPOCH`.
-pub(crate) const HEADER_SENDER: &str = "dujiang-sender";
 /// Header with the signature of a delivery's sender, a line feed, and its body.
 pub const HEADER_SIGNATURE: &str = "dujiang-signature";
 /// The destination becomes a path segment.
@@ -70,7 +68,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Parses the value of [`HEADER_SENDER`].
+    /// Parses the value of [`dujiang_api::protocol::HEADER_SENDER`].
     pub(crate) fn parse(header: &str) -> Option<Self> {
         let (unit, epoch) = header.split_once('/')?;
         Some(Self {

@@ -104,6 +104,12 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
         );
         assert_eq!(status.activation.is_none(), is_moved);
         assert!(!status.holds());
+
+        let refused_before = status.ownership.unwrap().sender_epochs.into_values().next();
+        assert_eq!(
+            refused_before,
+            status.activation.map(|activation| activation.epoch)
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_PROGRAM_ERROR};
+use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_PROGRAM_ERROR, HEADER_SENDER};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::RoutingTable;
 use tokio::sync::Semaphore;
@@ -350,4 +350,19 @@ async fn message_needs_a_route_that_deduplicates() {
             .status,
         200
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_needs_the_current_epoch_of_its_sender() {
+    let instance = Instance::ok().await;
+    let fixture = Fixture::start(table(1, &[instance.address])).await;
+    let mesh = fixture.gateway().addresses().mesh;
+
+    for (sender, status) in [("unit-2/0", 503), ("unit-9/1", 503), ("unit-2/1", 200)] {
+        let header = format!("\r\n{HEADER_SENDER}: {sender}\r\n\r\n");
+        let message = post("/pay", "c1", Some("k"), "x").replace("\r\n\r\n", &header);
+        let mut client = RawClient::connect_mesh_as("dc/a/application/shop", mesh).await;
+        assert_eq!(client.request(&message).await.status, status, "{sender}");
+    }
+    assert_eq!(instance.requests().len(), 1);
 }

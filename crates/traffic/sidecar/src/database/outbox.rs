@@ -9,7 +9,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{
-    HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT,
+    HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER, HEADER_UNIT,
 };
 use dujiang_api::workload::JobSpec;
 use dujiang_api::{Problem, UnitId};
@@ -297,11 +297,11 @@ impl UnitRelay<'_> {
     }
 
     async fn send(&self, message: &Envelope) -> Result<Response<Body>, Attempt> {
+        let Primary { unit, epoch, .. } = self.primary;
         let headers = request_headers(message)?;
         let body = message.body.clone();
 
         if let Some(upstream) = self.upstream.filter(|_| message.destination == JOBS) {
-            let Primary { unit, epoch, .. } = self.primary;
             let mut request = Request::post(message.path.as_str())
                 .header(HEADER_UNIT, unit.as_str())
                 .header(HEADER_EPOCH, epoch.0)
@@ -326,6 +326,7 @@ impl UnitRelay<'_> {
         let request = request
             .headers(headers)
             .header(HEADER_AT_LEAST_ONCE, "1")
+            .header(HEADER_SENDER, format!("{unit}/{epoch}"))
             .body(body);
         let response = request.send().await.map_err(|error| Attempt::Failed {
             reason: chain(&error),

@@ -33,6 +33,8 @@ const END: &str = "UPDATE recalls SET state = $2, reason = $3 WHERE recall = $1"
 pub(crate) const HAS_OPEN_GAP: &str = "SELECT has_open_gap()";
 const REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
 
+const ALREADY_REVERSED: &str = "the transfer is already reversed";
+
 text_enum! {
     /// The state of a recall.
     pub(crate) RecallState {
@@ -84,7 +86,7 @@ impl RecallMessage {
     ) -> Result<NewPosting, Failure> {
         let not_reversible = |detail: &str| Err(Failure::rejected(BankCode::NotReversible, detail));
         if credit.state == PostingState::Reversed {
-            return not_reversible("the transfer is already reversed");
+            return not_reversible(ALREADY_REVERSED);
         }
         if has_open_gap {
             return not_reversible(
@@ -224,6 +226,11 @@ pub(crate) async fn settle(
         RecallState::Pending => {}
         // A batch refunds before the outbox records the delivery.
         earlier if earlier == state => return Ok(()),
+        // A restore of the payee's unit has replayed the debit from that refund, without its inbox row.
+        RecallState::Done if matches!(outcome, MessageOutcome::Rejected { detail, .. } if detail == ALREADY_REVERSED) =>
+        {
+            return Ok(());
+        }
         _ => return Err(Failure::internal("a recall has two different outcomes")),
     }
 
