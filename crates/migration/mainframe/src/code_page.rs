@@ -40,6 +40,19 @@ pub struct CodePage {
     codes: HashMap<char, u16>,
     /// The ASCII characters that JSON does not escape; 0 for all other bytes.
     pub(crate) plain: [u8; 256],
+    /// The codec's option of that name.
+    pub(crate) allows_dbcs_bytes: bool,
+}
+
+/// Whether the bytes have double-byte codes between a shift-out and a shift-in.
+pub(crate) fn has_shifted_pairs(bytes: &[u8]) -> bool {
+    bytes.split(|byte| *byte == SHIFT_OUT).skip(1).any(|run| {
+        let length = run
+            .iter()
+            .take_while(|byte| (0x40..=0xFE).contains(*byte))
+            .count();
+        length > 0 && length.is_multiple_of(2) && run.get(length) == Some(&SHIFT_IN)
+    })
 }
 
 /// Converts each sequence on its own line, which stays empty if the sequence is invalid.
@@ -130,7 +143,13 @@ impl CodePage {
             is_unique,
             codes,
             plain,
+            allows_dbcs_bytes: false,
         })
+    }
+
+    /// Whether it has double-byte characters.
+    pub(crate) fn is_mixed(&self) -> bool {
+        !self.double.is_empty()
     }
 
     /// For CCSID 1388, states the edition of the table. IBM has moved 25 characters out of the private use area.
@@ -171,7 +190,7 @@ impl CodePage {
     pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, ValueError> {
         let mut text = String::new();
         let mut is_shifted = is_graphic;
-        let can_shift = !is_graphic && !self.double.is_empty();
+        let can_shift = !is_graphic && self.is_mixed();
         while let [first, rest @ ..] = bytes {
             if can_shift && *first == [SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)] {
                 is_shifted = !is_shifted;

@@ -4,9 +4,13 @@ use std::ops::Range;
 
 use crate::code_page::CodePage;
 use crate::error::CodecError;
-use crate::field::FieldType;
+use crate::field::{FieldType, TextEncoding};
 use crate::layout::{Area, Item, Layout};
+use crate::nulls;
 use crate::number::{Number, Representation};
+use crate::options::{CodecOptions, NationalSymbol, TableSize};
+use crate::padding;
+use crate::picture::Usage;
 use crate::selection::Selection;
 
 /// The member of a decoded record that holds the bytes that its values do not determine, in hexadecimal by offset.
@@ -15,16 +19,16 @@ pub(crate) const BYTES_KEY: &str = "_bytes";
 pub(crate) const LENGTH_KEY: &str = "_length";
 /// Marks the first record of a block.
 pub(crate) const BLOCK_KEY: &str = "_block";
+/// The value of a counter that is null, or in a variant that the record lacks. No table accepts it.
+pub(crate) const NO_COUNT: i128 = -1;
 
-/// What a copybook does not say about a dataset.
-#[derive(Debug, Clone, Default)]
-pub struct CodecOptions {
-    /// `FIELD=VALUE:ITEM` or `CONDITION:ITEM`; the first match wins. An area without any is read as its first item.
-    pub selections: Vec<String>,
-    /// Whether a table with `DEPENDING ON` keeps its full size. Otherwise the following fields move up.
-    pub has_full_tables: bool,
-    /// Whether binary items may exceed their picture, as with the compiler option `TRUNC(BIN)`.
-    pub has_full_range_binary: bool,
+/// The current occurrence of a table.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Occurrence {
+    /// Its offset in the record.
+    pub(crate) start: usize,
+    /// The table's offset in the layout.
+    pub(crate) origin: usize,
 }
 
 /// Converts records to JSON objects and back.
@@ -32,7 +36,10 @@ pub struct CodecOptions {
 pub struct Codec {
     pub(crate) root: Item,
     pub(crate) code_page: CodePage,
-    pub(crate) has_full_tables: bool,
+    table_size: Option<TableSize>,
+    /// The name of the first field that moves up when a table shrinks.
+    pub(crate) first_moved: Option<String>,
+    pub(crate) allows_undeclared: bool,
     /// The greatest item ID.
     pub(crate) last_id: usize,
     pub(crate) has_variants: bool,
@@ -78,46 +85,99 @@ impl FieldError {
     }
 }
 
-fn widen_binary(item: &mut Item) {
-    if let Some(FieldType::Number(Number {
-        representation: Representation::Binary { is_full_range },
-        ..
-    })) = &mut item.field
-    {
-        *is_full_range = true;
+/// Whether the compiler option `NSYMBOL` decides the item's encoding.
+fn has_national_symbol(item: &Item) -> bool {
+    item.usage == Usage::Display
+        && matches!(
+            item.field,
+            Some(FieldType::Text {
+                encoding: TextEncoding::National,
+                ..
+            })
+        )
+}
+
+fn apply_options(item: &mut Item, options: &CodecOptions) {
+    let is_dbcs =
+        has_national_symbol(item) && options.national_symbol == Some(NationalSymbol::Dbcs);
+    match &mut item.field {
+        Some(FieldType::Number(Number {
+            representation: Representation::Binary { is_full_range },
+            ..
+        })) => {
+            *is_full_range |= options.has_full_range_binary;
+        }
+        Some(FieldType::Float(format)) => *format = options.floats,
+        Some(FieldType::Text { encoding, .. }) if is_dbcs => *encoding = TextEncoding::Graphic,
+        _ => {}
     }
-    item.areas
-        .iter_mut()
-        .flat_map(|area| &mut area.variants)
-        .for_each(widen_binary);
+}
+
+/// The fields whose offsets depend on whether tables shrink: those after a variable table, and those in a table around one.
+fn movable<'a>(items: &[&'a Item]) -> Vec<&'a Item> {
+    let outer: Vec<usize> = items
+        .iter()
+        .filter(|item| item.counter.is_some() && item.tables.len() > 1)
+        .map(|item| item.tables[0])
+        .collect();
+
+    let mut fields = items.to_vec();
+    fields.retain(|item| {
+        let is_moved =
+            item.follows_variable_table || item.tables.first().is_some_and(|id| outer.contains(id));
+        is_moved && item.field.is_some()
+    });
+    fields
 }
 
 impl Codec {
-    /// Fails if a selection is invalid, or if the offsets of `SYNC` items would depend on the data.
+    /// Fails if a rule is invalid, the meaning of `PIC N` is open, or the offsets of `SYNC` items would depend on the data.
     pub fn new(
         layout: Layout,
-        code_page: CodePage,
+        mut code_page: CodePage,
         options: &CodecOptions,
     ) -> Result<Self, CodecError> {
+        let invalid = |text: &str, cause| CodecError::Rule {
+            text: text.to_owned(),
+            cause,
+        };
+        code_page.allows_dbcs_bytes = options.allows_dbcs_bytes;
+
         let mut root = layout.root;
-        if options.has_full_range_binary {
-            widen_binary(&mut root);
+        root.update(&mut |item| apply_options(item, options));
+        for name in &options.padded {
+            padding::allow(name, &mut root).map_err(|cause| invalid(name, cause))?;
+        }
+        for rule in &options.nulls {
+            nulls::apply(rule, &mut root).map_err(|cause| invalid(rule, cause))?;
         }
 
         let items = root.descendants();
-        if let Some(item) = items.iter().find(|item| {
-            item.follows_variable_table && item.alignment > 1 && !options.has_full_tables
-        }) {
-            return Err(CodecError::SyncAfterVariableTable {
+        if code_page.is_mixed()
+            && options.national_symbol.is_none()
+            && let Some(item) = items.iter().find(|item| has_national_symbol(item))
+        {
+            return Err(CodecError::AmbiguousNational {
                 item: item.name().to_owned(),
             });
         }
 
+        let moved = match options.table_size {
+            Some(TableSize::Full) => Vec::new(),
+            _ => movable(&items),
+        };
+        if let Some(item) = moved.iter().find(|item| item.alignment > 1) {
+            return Err(CodecError::SyncAfterVariableTable {
+                item: item.name().to_owned(),
+            });
+        }
+        let first_moved = moved
+            .iter()
+            .find(|item| !item.is_filler())
+            .map(|item| item.name().to_owned());
+
         let parse = |text: &String| {
-            Selection::parse(text, &root, &code_page).map_err(|cause| CodecError::Selection {
-                text: text.clone(),
-                cause,
-            })
+            Selection::parse(text, &root, &code_page).map_err(|cause| invalid(text, cause))
         };
         let selections = options
             .selections
@@ -143,11 +203,21 @@ impl Codec {
         Ok(Self {
             root,
             code_page,
-            has_full_tables: options.has_full_tables,
+            table_size: options.table_size,
+            first_moved,
+            allows_undeclared: options.allows_undeclared,
             last_id,
             has_variants,
             selections,
         })
+    }
+
+    /// Fails if the options leave a convention open that only the length of a variable record would verify.
+    pub fn check_fixed(&self) -> Result<(), CodecError> {
+        match (&self.first_moved, self.table_size) {
+            (Some(item), None) => Err(CodecError::AmbiguousTableSize { item: item.clone() }),
+            _ => Ok(()),
+        }
     }
 
     /// The length of the longest record in bytes.
@@ -191,21 +261,21 @@ impl Codec {
             .collect()
     }
 
-    /// The variant of an area that is at `offset` in a record.
+    /// The variant of an area in a record. `occurrences` are those of the tables around it, outermost first.
     pub(crate) fn select<'a>(
         &self,
         area: &'a Area,
         record: &[u8],
-        offset: usize,
+        occurrences: &[Occurrence],
     ) -> Result<&'a Item, FieldError> {
         let mut unmatched = None;
         for selection in self.selections_of(area) {
             let field = &selection.discriminator;
-            let start = if field.is_in_table {
-                (offset + field.offset).saturating_sub(area.variants[0].offset)
-            } else {
-                field.offset
-            };
+            let start = occurrences[..field.tables.len()]
+                .last()
+                .map_or(field.offset, |table| {
+                    table.start + field.offset - table.origin
+                });
 
             if record
                 .get(start..start + field.size)
@@ -265,7 +335,7 @@ impl Codec {
 
     /// The bytes that a table takes when its occurrences take `used`.
     pub(crate) fn table_length(&self, item: &Item, used: usize) -> usize {
-        if self.has_full_tables {
+        if self.table_size == Some(TableSize::Full) {
             item.extent()
         } else {
             used

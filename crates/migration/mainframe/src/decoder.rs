@@ -6,14 +6,18 @@ use std::ops::Range;
 use data_encoding::HEXUPPER;
 
 use crate::code_page::SPACE;
-use crate::codec::{BYTES_KEY, Codec, FieldError, LENGTH_KEY};
+use crate::codec::{BYTES_KEY, Codec, FieldError, LENGTH_KEY, NO_COUNT, Occurrence};
+use crate::error::ValueError;
+use crate::field::Decoded;
 use crate::layout::Item;
+use crate::{nulls, padding};
 
 /// The state that is reused from one record to the next.
 pub(crate) struct Decoder<'a> {
     codec: &'a Codec,
     /// The last value of each numeric item, by ID.
     numbers: Vec<i128>,
+    occurrences: Vec<Occurrence>,
     /// The end of the last field.
     position: usize,
     /// The ranges that encoding the values would not reproduce.
@@ -25,11 +29,35 @@ fn close(out: &mut Vec<u8>, bracket: u8) {
     out.push(bracket);
 }
 
+#[cold]
+fn invalid_value(item: &Item, offset: usize, bytes: &[u8], error: &ValueError) -> FieldError {
+    let reason = match nulls::rule_for(item, bytes) {
+        Some(rule) => format!("{error}; if that means no value, pass --null {rule}"),
+        None => error.to_string(),
+    };
+    FieldError::new(item, offset, reason)
+}
+
+/// Appends `null` if one of the item's null rules applies.
+fn decode_null(item: &Item, bytes: &[u8], out: &mut Vec<u8>) -> Option<Decoded> {
+    let index = item
+        .null_fills
+        .iter()
+        .position(|fill| bytes.iter().all(|byte| byte == fill))?;
+    out.extend_from_slice(b"null");
+
+    Some(Decoded {
+        number: NO_COUNT,
+        is_canonical: index == 0,
+    })
+}
+
 impl<'a> Decoder<'a> {
     pub(crate) fn new(codec: &'a Codec) -> Self {
         Self {
             codec,
             numbers: vec![0; codec.last_id + 1],
+            occurrences: Vec::new(),
             position: 0,
             irregular: Vec::new(),
         }
@@ -59,6 +87,14 @@ impl<'a> Decoder<'a> {
         }
 
         if !self.irregular.is_empty() {
+            // Unused occurrences may hold anything, unless that could be the fields which are thought to have moved up.
+            let declared = if self.codec.first_moved.is_some() {
+                length
+            } else {
+                self.codec.record_length()
+            };
+            self.check_blank(record, declared..record.len())?;
+
             let _ = write!(out, "\"{BYTES_KEY}\":{{");
             for range in &self.irregular {
                 let _ = match &record[range.clone()] {
@@ -82,15 +118,41 @@ impl<'a> Decoder<'a> {
     pub(crate) fn values(&mut self, record: &[u8], out: &mut Vec<u8>) -> Result<usize, FieldError> {
         self.position = 0;
         self.irregular.clear();
+        self.occurrences.clear();
 
         // A counter in a variant that this record lacks must not keep an earlier record's value.
         if self.codec.has_variants {
-            self.numbers.fill(-1);
+            self.numbers.fill(NO_COUNT);
         }
 
         let length = self.occurrence(&self.codec.root, record, 0, out)?;
         self.skip_to(record.len(), record);
         Ok(length)
+    }
+
+    /// Fails if bytes that belong to no item hold data, which shows that the layout is not that of the dataset.
+    fn check_blank(&self, record: &[u8], range: Range<usize>) -> Result<(), FieldError> {
+        let bytes = record.get(range.clone()).unwrap_or_default();
+        if self.codec.allows_undeclared || bytes.iter().all(|byte| matches!(*byte, SPACE | 0)) {
+            return Ok(());
+        }
+
+        Err(FieldError::of_record(
+            range,
+            "this data is outside every item; check the copybook, or pass --allow-undeclared",
+        ))
+    }
+
+    /// Checks the slack bytes directly within a group. No table that shrinks precedes any.
+    fn check_slack(&self, group: &Item, record: &[u8], offset: usize) -> Result<(), FieldError> {
+        let mut end = offset;
+        for area in &group.areas {
+            let start = offset + area.variants[0].offset - group.offset;
+            self.check_blank(record, end..start)?;
+            end = start + area.extent();
+        }
+
+        self.check_blank(record, end..offset + group.size)
     }
 
     /// Passes fillers, slack bytes and unused space, which are encoded as spaces.
@@ -126,9 +188,14 @@ impl<'a> Decoder<'a> {
         if let Some(count) = count {
             out.push(b'[');
             for index in 0..count {
+                self.occurrences.push(Occurrence {
+                    start: offset + used,
+                    origin: item.offset,
+                });
                 used += self
                     .occurrence(item, record, offset + used, out)
                     .map_err(|error| error.at(index))?;
+                self.occurrences.pop();
                 out.push(b',');
             }
 
@@ -157,22 +224,34 @@ impl<'a> Decoder<'a> {
                     format!("the record ends after {} bytes", record.len()),
                 )
             })?;
-            let decoded = field
-                .decode(bytes, &self.codec.code_page, out)
-                .map_err(|error| FieldError::new(item, offset, error.to_string()))?;
+            let bytes = if item.may_be_padded {
+                padding::digits(bytes).unwrap_or(bytes)
+            } else {
+                bytes
+            };
+            let decoded = match decode_null(item, bytes, out) {
+                Some(null) => null,
+                None => field
+                    .decode(bytes, &self.codec.code_page, out)
+                    .map_err(|error| invalid_value(item, offset, bytes, &error))?,
+            };
             self.skip_to(offset, record);
             self.numbers[item.id] = decoded.number;
             self.position = range.end;
             self.irregular
-                .extend((!decoded.is_canonical).then_some(range));
+                .extend((!decoded.is_canonical || bytes.len() < item.size).then_some(range));
             return Ok(item.size);
+        }
+
+        if item.alignment > 1 {
+            self.check_slack(item, record, offset)?;
         }
 
         let mut saved = 0;
         out.push(b'{');
         for area in &item.areas {
             let start = offset + area.variants[0].offset - item.offset - saved;
-            let variant = self.codec.select(area, record, start)?;
+            let variant = self.codec.select(area, record, &self.occurrences)?;
             saved += area.extent()
                 - Codec::area_length(area, variant, self.item(variant, record, start, out)?);
         }

@@ -1,16 +1,33 @@
 //! Numeric-edited pictures, such as `$$$,$$9.99CR`.
 
-/// The symbols of a picture, in which `C` stands for `CR` and `D` for `DB`.
+/// The symbols of a picture, in which `C` stands for `CR` and `D` for `DB`, and `.` is the decimal point.
 #[derive(Debug, Clone)]
 pub(crate) struct EditedPicture {
     symbols: Vec<char>,
     /// The symbol of floating insertion, and the index of its first occurrence, which holds no digit.
     floating: Option<(char, usize)>,
     is_blank_when_zero: bool,
+    has_decimal_comma: bool,
+}
+
+fn swap_separators(character: char) -> char {
+    match character {
+        '.' => ',',
+        ',' => '.',
+        other => other,
+    }
 }
 
 impl EditedPicture {
-    pub(crate) fn new(symbols: Vec<char>, is_blank_when_zero: bool) -> Self {
+    pub(crate) fn new(
+        mut symbols: Vec<char>,
+        is_blank_when_zero: bool,
+        has_decimal_comma: bool,
+    ) -> Self {
+        if has_decimal_comma {
+            symbols = symbols.into_iter().map(swap_separators).collect();
+        }
+
         let first = |symbol: char| symbols.iter().position(|other| *other == symbol);
         let is_repeated =
             |symbol: &char| first(*symbol) != symbols.iter().rposition(|other| other == symbol);
@@ -23,7 +40,21 @@ impl EditedPicture {
             symbols,
             floating,
             is_blank_when_zero,
+            has_decimal_comma,
         }
+    }
+
+    /// Whether it has at most one decimal point, and suppresses a digit after that only if it suppresses all.
+    pub(crate) fn has_valid_point(&self) -> bool {
+        let is_point = |index: usize| ".V".contains(self.symbols[index]);
+        let has_nine = self.symbols.contains(&'9');
+
+        !(0..self.symbols.len())
+            .skip_while(|index| !is_point(*index))
+            .skip(1)
+            .any(|index| {
+                is_point(index) || (has_nine && self.is_digit(index) && self.symbols[index] != '9')
+            })
     }
 
     fn is_digit(&self, index: usize) -> bool {
@@ -68,6 +99,15 @@ impl EditedPicture {
 
     /// The text that a `MOVE` of the unscaled value produces. The value must fit.
     pub(crate) fn edit(&self, value: i128) -> String {
+        let text = self.edit_with_period(value);
+        if self.has_decimal_comma {
+            text.chars().map(swap_separators).collect()
+        } else {
+            text
+        }
+    }
+
+    fn edit_with_period(&self, value: i128) -> String {
         let fill = if self.symbols.contains(&'*') {
             '*'
         } else {

@@ -4,7 +4,7 @@ use data_encoding::HEXUPPER_PERMISSIVE;
 use serde_json::{Map, Value};
 
 use crate::code_page::SPACE;
-use crate::codec::{BLOCK_KEY, BYTES_KEY, Codec, FieldError, LENGTH_KEY};
+use crate::codec::{BLOCK_KEY, BYTES_KEY, Codec, FieldError, LENGTH_KEY, NO_COUNT, Occurrence};
 use crate::decoder::Decoder;
 use crate::layout::{Area, Item};
 
@@ -12,8 +12,9 @@ struct Encoder<'a> {
     codec: &'a Codec,
     record: Vec<u8>,
     numbers: Vec<i128>,
-    /// Each redefined area with its offset, and the ID of the variant that the object has.
-    choices: Vec<(&'a Area, usize, usize)>,
+    occurrences: Vec<Occurrence>,
+    /// Each redefined area with the occurrences around it, and the ID of the variant that the object has.
+    choices: Vec<(&'a Area, Vec<Occurrence>, usize)>,
 }
 
 /// Returns the record. `fixed_length` is absent for a variable record.
@@ -28,7 +29,8 @@ pub(crate) fn encode(
         let mut encoder = Encoder {
             codec,
             record,
-            numbers: vec![-1; codec.last_id + 1],
+            numbers: vec![NO_COUNT; codec.last_id + 1],
+            occurrences: Vec::new(),
             choices: Vec::new(),
         };
 
@@ -52,12 +54,12 @@ pub(crate) fn encode(
 
     record.truncate(fixed_length.or(stated).unwrap_or(implied));
     let is_restored = bytes.is_none_or(|bytes| restore(&mut record, &bytes).is_some());
-    for (area, offset, id) in choices {
-        let selected = codec.select(area, &record, offset)?;
+    for (area, occurrences, id) in choices {
+        let selected = codec.select(area, &record, &occurrences)?;
         if selected.id != id {
             return Err(FieldError::new(
                 selected,
-                offset,
+                selected.offset,
                 "the record must have this item; see --select",
             ));
         }
@@ -116,13 +118,18 @@ impl<'a> Encoder<'a> {
             (_, None) => return Err(FieldError::new(item, offset, "it is missing")),
             (None, Some(value)) => self.occurrence(item, value, offset)?,
             (Some(count), Some(Value::Array(values))) if values.len() == count => {
-                let add = |used, (index, value)| {
-                    Ok(used
-                        + self
-                            .occurrence(item, value, offset + used)
-                            .map_err(|error| error.at(index))?)
-                };
-                values.iter().enumerate().try_fold(0, add)?
+                let mut start = offset;
+                for (index, value) in values.iter().enumerate() {
+                    self.occurrences.push(Occurrence {
+                        start,
+                        origin: item.offset,
+                    });
+                    start += self
+                        .occurrence(item, value, start)
+                        .map_err(|error| error.at(index))?;
+                    self.occurrences.pop();
+                }
+                start - offset
             }
             (Some(count), _) => {
                 return Err(FieldError::new(
@@ -143,6 +150,12 @@ impl<'a> Encoder<'a> {
     ) -> Result<usize, FieldError> {
         let error = |reason: String| FieldError::new(item, offset, reason);
         if let Some(field) = &item.field {
+            if let (Value::Null, Some(fill)) = (value, item.null_fills.first()) {
+                self.record[offset..offset + item.size].fill(*fill);
+                self.numbers[item.id] = NO_COUNT;
+                return Ok(item.size);
+            }
+
             self.numbers[item.id] = field
                 .encode(
                     value,
@@ -167,8 +180,9 @@ impl<'a> Encoder<'a> {
             let variant = present
                 .or_else(|| area.variants.iter().find(|variant| variant.is_filler()))
                 .unwrap_or(&area.variants[0]);
-            self.choices
-                .extend((area.variants.len() > 1).then_some((area, start, variant.id)));
+            self.choices.extend(
+                (area.variants.len() > 1).then(|| (area, self.occurrences.clone(), variant.id)),
+            );
             known.extend(present.map(Item::name));
             saved += area.extent()
                 - Codec::area_length(

@@ -16,13 +16,23 @@ pub enum ValueError {
     MissingShiftIn,
     #[error("it is not UTF-16")]
     InvalidUtf16,
+    #[error(
+        "it has double-byte characters between shifts; pass --code-page 935 or 1388, or --allow-dbcs-bytes"
+    )]
+    UnexpectedShifts,
+    #[error(
+        "it ends with a double-byte EBCDIC space, so it is hardly UTF-16; pass --nsymbol dbcs, or --allow-dbcs-bytes"
+    )]
+    UnexpectedPadding,
+    #[error("it is infinite or not a number; see --floats")]
+    NotFinite,
     #[error("it does not match its picture")]
     PictureMismatch,
     #[error("it needs {needed} bytes, and has {available}")]
     TextTooLong { needed: usize, available: usize },
     #[error("it must be a string")]
     ExpectedString,
-    #[error("it must be a number within the range of hexadecimal floating point")]
+    #[error("it must be a number within the range of its floating-point format")]
     ExpectedFloat,
     #[error(r#"it must be an integer, or a decimal in a string such as "12.50""#)]
     ExpectedNumber,
@@ -55,6 +65,14 @@ pub(crate) enum EntryError {
     InvalidOccurs,
     #[error("{word} is not a supported clause; is a period missing?")]
     UnsupportedClause { word: String },
+    #[error("{word} is not a literal; is a period missing?")]
+    InvalidLiteral { word: String },
+    #[error(
+        "the decimal point of PICTURE {picture} is unclear; pass --decimal-point period or comma"
+    )]
+    AmbiguousPoint { picture: String },
+    #[error("SIGN needs a PICTURE with S, and USAGE DISPLAY")]
+    MisplacedSign,
     #[error("expected a level number, not {word}")]
     InvalidLevel { word: String },
     #[error("{name} is not a data name")]
@@ -69,16 +87,22 @@ pub(crate) enum EntryError {
     Clause { name: String, cause: Box<Self> },
 }
 
-/// Why a rule cannot choose among the items that redefine an area.
+/// Why a rule that names items does not fit the layout.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum SelectionError {
+pub enum RuleError {
+    #[error("expected ITEM=spaces, ITEM=low-values or ITEM=high-values")]
+    NullSyntax,
+    #[error("only an unsigned integer with USAGE DISPLAY can be padded")]
+    NotUnsignedInteger,
+    #[error("the copybook has several {name}; qualify it, as in GROUP.{name}")]
+    Ambiguous { name: String },
     #[error("expected FIELD=VALUE:ITEM or CONDITION:ITEM")]
     Syntax,
     #[error("{variant} neither redefines an item nor is redefined")]
     NotRedefined { variant: String },
     #[error("the copybook has no {kind} {name}")]
-    UnknownDiscriminator { kind: &'static str, name: String },
+    Unknown { kind: &'static str, name: String },
     #[error("a discriminator must be an elementary item")]
     GroupDiscriminator,
     #[error("{name} is in another table, or follows a variable one")]
@@ -97,6 +121,12 @@ pub enum CodecError {
         "{item} has SYNC after a variable table, which is supported only for tables at their full size"
     )]
     SyncAfterVariableTable { item: String },
-    #[error("the selection {text}: {cause}")]
-    Selection { text: String, cause: SelectionError },
+    #[error(
+        "fixed records do not show whether {item} moves up after a table with DEPENDING ON; pass --occurs shrink or full"
+    )]
+    AmbiguousTableSize { item: String },
+    #[error("{item} may be UTF-16 or double-byte EBCDIC; pass --nsymbol national or dbcs")]
+    AmbiguousNational { item: String },
+    #[error("the rule {text}: {cause}")]
+    Rule { text: String, cause: RuleError },
 }

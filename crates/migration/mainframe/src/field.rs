@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use crate::code_page::{CodePage, SPACE};
+use crate::code_page::{CodePage, SPACE, has_shifted_pairs};
 use crate::error::ValueError;
 use crate::float;
 use crate::number::{Number, Representation};
+use crate::options::FloatFormat;
 
 /// What an elementary item holds.
 #[derive(Debug, Clone)]
@@ -15,7 +16,7 @@ pub(crate) enum FieldType {
         is_justified: bool,
     },
     Number(Number),
-    Float,
+    Float(FloatFormat),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +65,27 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
     is_plain
 }
 
+/// Fails for text that decodes, but to noise, because it is double-byte EBCDIC.
+fn check_not_dbcs(
+    encoding: TextEncoding,
+    bytes: &[u8],
+    code_page: &CodePage,
+) -> Result<(), ValueError> {
+    if code_page.allows_dbcs_bytes {
+        return Ok(());
+    }
+
+    match encoding {
+        TextEncoding::Alphanumeric if !code_page.is_mixed() && has_shifted_pairs(bytes) => {
+            Err(ValueError::UnexpectedShifts)
+        }
+        TextEncoding::National if bytes.ends_with(&[SPACE; 2]) => {
+            Err(ValueError::UnexpectedPadding)
+        }
+        _ => Ok(()),
+    }
+}
+
 impl FieldType {
     pub(crate) fn describe(&self) -> &'static str {
         match self {
@@ -79,7 +101,7 @@ impl FieldType {
                 encoding: TextEncoding::National,
                 ..
             } => "national",
-            Self::Float => "float",
+            Self::Float(_) => "float",
             Self::Number(number) => match number.representation {
                 Representation::Zoned { .. } => "zoned",
                 Representation::Packed => "packed",
@@ -110,6 +132,7 @@ impl FieldType {
                 encoding,
                 is_justified,
             } => {
+                check_not_dbcs(*encoding, bytes, code_page)?;
                 let text = if *encoding == TextEncoding::National {
                     let units: Vec<u16> = bytes
                         .chunks_exact(2)
@@ -131,7 +154,9 @@ impl FieldType {
                     text.trim_end_matches(space)
                 })
             }
-            Self::Float => Value::from(float::read(bytes)),
+            Self::Float(format) => {
+                Value::from(float::read(*format, bytes).ok_or(ValueError::NotFinite)?)
+            }
             Self::Number(number) => {
                 let (value, is_canonical) = match &number.representation {
                     Representation::Edited(picture) => (
@@ -205,14 +230,14 @@ impl FieldType {
                 Ok(0)
             }
             (Self::Text { .. }, _) => Err(ValueError::ExpectedString),
-            (Self::Float, _)
+            (Self::Float(format), _)
                 if value
                     .as_f64()
-                    .is_some_and(|value| float::write(value, bytes)) =>
+                    .is_some_and(|value| float::write(*format, value, bytes)) =>
             {
                 Ok(0)
             }
-            (Self::Float, _) => Err(ValueError::ExpectedFloat),
+            (Self::Float(_), _) => Err(ValueError::ExpectedFloat),
             (Self::Number(number), _) => {
                 let value = match value {
                     Value::String(text) => number.parse(text)?,

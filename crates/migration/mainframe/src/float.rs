@@ -1,11 +1,41 @@
-//! IBM hexadecimal floating point (`COMP-1` and `COMP-2`), as in the *z/Architecture Principles of Operation*, chapter 18.
+//! `COMP-1` and `COMP-2`: IEEE 754, or hexadecimal floating point as in the *z/Architecture Principles of Operation*, chapter 18.
 //!
-//! A value is a sign bit, an exponent of 16 with a bias of 64 in seven bits, and a fraction in the remaining bytes.
+//! A hexadecimal value is a sign bit, an exponent of 16 with a bias of 64 in seven bits, and a fraction in the remaining bytes.
+
+use crate::options::FloatFormat;
 
 const BIAS: i32 = 64;
 
+/// The value of four or eight bytes; `None` if it is not finite.
+pub(crate) fn read(format: FloatFormat, bytes: &[u8]) -> Option<f64> {
+    let value: f64 = match (format, <[u8; 4]>::try_from(bytes)) {
+        (FloatFormat::Hexadecimal, _) => read_hexadecimal(bytes),
+        // Widening would print 0.1 as 0.10000000149.
+        (FloatFormat::Ieee, Ok(single)) => f32::from_be_bytes(single).to_string().parse().ok()?,
+        (FloatFormat::Ieee, Err(_)) => f64::from_be_bytes(bytes.try_into().ok()?),
+    };
+
+    value.is_finite().then_some(value)
+}
+
+/// Stores the nearest value in four or eight bytes. Returns false if it is out of range.
+pub(crate) fn write(format: FloatFormat, value: f64, bytes: &mut [u8]) -> bool {
+    match format {
+        FloatFormat::Hexadecimal => write_hexadecimal(value, bytes),
+        FloatFormat::Ieee if bytes.len() == size_of::<f32>() => {
+            let single: f32 = value.to_string().parse().unwrap_or(f32::NAN);
+            bytes.copy_from_slice(&single.to_be_bytes());
+            single.is_finite() && (single != 0.0 || value == 0.0)
+        }
+        FloatFormat::Ieee => {
+            bytes.copy_from_slice(&value.to_be_bytes());
+            true
+        }
+    }
+}
+
 /// The nearest IEEE 754 double.
-pub(crate) fn read(bytes: &[u8]) -> f64 {
+fn read_hexadecimal(bytes: &[u8]) -> f64 {
     let fraction = bytes[1..]
         .iter()
         .rev()
@@ -24,7 +54,7 @@ pub(crate) fn read(bytes: &[u8]) -> f64 {
     clippy::cast_sign_loss,
     reason = "the fraction is positive and below 2^56"
 )]
-pub(crate) fn write(value: f64, bytes: &mut [u8]) -> bool {
+fn write_hexadecimal(value: f64, bytes: &mut [u8]) -> bool {
     bytes.fill(0);
     let length = bytes.len() - 1;
     let limit = bytes[1..].iter().fold(1.0, |limit, _| limit * 256.0);

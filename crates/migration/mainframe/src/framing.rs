@@ -1,6 +1,8 @@
 //! Record formats: fixed length, or with record and block descriptor words (*z/OS DFSMS Using Data Sets*).
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
+
+use crate::trailer::WithoutTrailer;
 
 const WORD: usize = 4;
 const BLOCK_MAX: usize = 32_760;
@@ -39,9 +41,35 @@ pub struct Framing {
     pub excludes_header: bool,
     /// Whether that length is little-endian.
     pub is_little_endian: bool,
+    /// Whether that length is in the word's last two bytes, and not its first.
+    pub is_length_last: bool,
+    /// The bytes before the first record, which are skipped.
+    pub header_bytes: u16,
+    /// The bytes after the last record, which are skipped.
+    pub trailer_bytes: u16,
 }
 
 impl Framing {
+    /// The conventions of z/OS, without a header or a trailer.
+    pub fn new(format: RecordFormat) -> Self {
+        Self {
+            format,
+            excludes_header: false,
+            is_little_endian: false,
+            is_length_last: false,
+            header_bytes: 0,
+            trailer_bytes: 0,
+        }
+    }
+
+    /// Moves the length between the start of a descriptor word and its place in the file.
+    fn arrange(self, mut word: [u8; WORD]) -> [u8; WORD] {
+        if self.is_length_last {
+            word.rotate_left(WORD / 2);
+        }
+        word
+    }
+
     pub(crate) fn fixed_length(self) -> Option<usize> {
         if let RecordFormat::Fixed(length) = self.format {
             Some(length)
@@ -52,6 +80,8 @@ impl Framing {
 
     /// Fails if a file of this size cannot consist of whole records.
     pub fn check_size(self, size: u64) -> Result<(), FramingError> {
+        let size =
+            size.saturating_sub(u64::from(self.header_bytes) + u64::from(self.trailer_bytes));
         match self
             .fixed_length()
             .and_then(|length| Some((length, size.checked_rem(length as u64)?)))
@@ -76,12 +106,12 @@ impl Framing {
             length.to_be_bytes()
         };
 
-        Ok([first, second, 0, 0])
+        Ok(self.arrange([first, second, 0, 0]))
     }
 }
 
 pub(crate) struct RecordReader<R> {
-    input: R,
+    input: WithoutTrailer<R>,
     framing: Framing,
     length_max: usize,
     /// The bytes that were read.
@@ -93,7 +123,7 @@ pub(crate) struct RecordReader<R> {
 impl<R: io::BufRead> RecordReader<R> {
     pub(crate) fn new(input: R, framing: Framing, length_max: usize) -> Self {
         Self {
-            input,
+            input: WithoutTrailer::new(input, framing.trailer_bytes.into()),
             framing,
             length_max,
             position: 0,
@@ -113,19 +143,22 @@ impl<R: io::BufRead> RecordReader<R> {
     }
 
     fn fill(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        Read::read_exact(&mut self.input, buffer).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => self.invalid(format_args!(
-                "the file ends within the next {} bytes",
-                buffer.len()
-            )),
-            _ => error,
-        })
+        self.input
+            .read_exact(buffer)
+            .map_err(|error| match error.kind() {
+                ErrorKind::UnexpectedEof => self.invalid(format_args!(
+                    "the file ends within the next {} bytes",
+                    buffer.len()
+                )),
+                _ => error,
+            })
     }
 
     /// Reads a descriptor word, and returns the length of its content.
     fn length(&mut self, kind: &str, max: usize) -> io::Result<usize> {
-        let mut word = [0; WORD];
-        self.fill(&mut word)?;
+        let mut stored = [0; WORD];
+        self.fill(&mut stored)?;
+        let word = self.framing.arrange(stored);
 
         let length = if self.framing.is_little_endian {
             u16::from_le_bytes
@@ -138,7 +171,7 @@ impl<R: io::BufRead> RecordReader<R> {
         let length = length.ok_or_else(|| {
             self.invalid(format_args!(
                 "{:08X} does not describe a {kind} of 1 to {max} bytes",
-                u32::from_be_bytes(word)
+                u32::from_be_bytes(stored)
             ))
         })?;
 
@@ -148,7 +181,12 @@ impl<R: io::BufRead> RecordReader<R> {
 
     /// Reads the next record. Returns false at the end of the file.
     pub(crate) fn next(&mut self, record: &mut Vec<u8>) -> io::Result<bool> {
-        if self.block_remaining == 0 && self.input.fill_buf()?.is_empty() {
+        if self.position == 0 {
+            record.resize(self.framing.header_bytes.into(), 0);
+            self.fill(record)?;
+            self.position = self.framing.header_bytes.into();
+        }
+        if self.block_remaining == 0 && self.input.is_at_end()? {
             return Ok(false);
         }
 

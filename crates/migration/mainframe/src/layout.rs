@@ -10,11 +10,12 @@ use serde::Serialize;
 use crate::error::EntryError;
 use crate::field::FieldType;
 use crate::number::{Number, NumberFormat, Representation};
+use crate::options::Dialect;
 use crate::parser::{Entry, FILLER, entries};
-use crate::picture::{Description, SIZE_MAX};
+use crate::picture::{Description, SIZE_MAX, Usage};
 use crate::source::{CopybookError, expand};
 
-const EXTENSIONS: [&str; 6] = ["", ".cpy", ".CPY", ".cbl", ".CBL", ".cob"];
+const EXTENSIONS: [&str; 7] = ["", ".cpy", ".CPY", ".cbl", ".CBL", ".cob", ".dcl"];
 
 /// Why a copybook file yields no layout.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +42,15 @@ pub(crate) struct Item {
     pub(crate) conditions: Vec<Entry>,
     /// The ID of the counter of `DEPENDING ON`.
     pub(crate) counter: Option<usize>,
-    pub(crate) is_in_table: bool,
+    /// The names of the groups that contain it, innermost first.
+    pub(crate) groups: Vec<String>,
+    /// The IDs of the tables that contain it, outermost first, and its own if it is one.
+    pub(crate) tables: Vec<usize>,
+    /// Its own usage, or its group's.
+    pub(crate) usage: Usage,
+    /// The bytes that make it null if it is filled with one of them. Null is encoded with the first.
+    pub(crate) null_fills: Vec<u8>,
+    pub(crate) may_be_padded: bool,
     /// Whether a table with `DEPENDING ON` starts before it.
     pub(crate) follows_variable_table: bool,
     /// The strictest `SYNC` boundary within it.
@@ -62,6 +71,20 @@ impl Item {
     pub(crate) fn extent(&self) -> usize {
         self.size
             .saturating_mul(self.entry.occurs.as_ref().map_or(1, |occurs| occurs.max))
+    }
+
+    /// Whether groups with these names contain it, in this order from the inside.
+    pub(crate) fn is_within<'a>(&self, mut qualifiers: impl Iterator<Item = &'a str>) -> bool {
+        let mut groups = self.groups.iter();
+        qualifiers.all(|qualifier| groups.any(|group| group.eq_ignore_ascii_case(qualifier)))
+    }
+
+    /// Visits the item and all below it.
+    pub(crate) fn update(&mut self, change: &mut dyn FnMut(&mut Self)) {
+        change(self);
+        for child in self.areas.iter_mut().flat_map(|area| &mut area.variants) {
+            child.update(change);
+        }
     }
 
     pub(crate) fn is_filler(&self) -> bool {
@@ -127,8 +150,8 @@ struct Builder {
     count: usize,
     /// The names of the groups that are being built.
     path: Vec<String>,
-    /// The integer items so far, by their qualified names, innermost first.
-    counters: Vec<(Vec<String>, usize)>,
+    /// The integer items of the current record so far.
+    counters: Vec<Item>,
     has_variable_table: bool,
     renames: Vec<Entry>,
 }
@@ -184,6 +207,10 @@ impl Builder {
             }
         }
 
+        // Slack bytes belong to the item before them, so a group never starts with any ("Slack bytes within records").
+        if let Some(area) = group.areas.first() {
+            group.offset = area.variants[0].offset;
+        }
         group.size = end - group.offset;
         Ok(())
     }
@@ -196,7 +223,10 @@ impl Builder {
         inherited: &Description,
     ) -> Result<Item, CopybookError> {
         self.count += 1;
-        self.has_variable_table &= entry.level != 1;
+        if entry.level == 1 {
+            self.has_variable_table = false;
+            self.counters.clear();
+        }
 
         let description = Description {
             picture: entry.picture.clone(),
@@ -204,21 +234,25 @@ impl Builder {
             sign: entry.sign.unwrap_or(inherited.sign),
             is_justified: entry.is_justified,
             is_blank_when_zero: entry.is_blank_when_zero,
+            decimal_point: inherited.decimal_point,
         };
-        let is_in_table = group.is_in_table || entry.occurs.is_some();
+        let mut tables = group.tables.clone();
+        tables.extend(entry.occurs.is_some().then_some(self.count));
         let follows_variable_table = self.has_variable_table;
 
         let mut item = Item {
             entry,
             id: self.count,
             offset,
-            is_in_table,
+            groups: self.path.clone(),
+            tables,
+            usage: description.usage,
             follows_variable_table,
             alignment: 1,
             ..Item::default()
         };
         item.entry.is_synchronized |= group.entry.is_synchronized;
-        item.counter = self.counter(&item.entry)?;
+        item.counter = self.counter(&item)?;
         while let Some(condition) = self.entries.next_if(|next| next.level == 88) {
             item.conditions.push(condition);
         }
@@ -237,8 +271,12 @@ impl Builder {
                 item.entry.name = format!("{FILLER}-{}", group.children().count() + 1);
             }
         } else {
+            let takes_sign =
+                description.usage == Usage::Display && description.picture.starts_with('S');
             let resolved = if has_children {
                 Err(EntryError::GroupWithPicture)
+            } else if item.entry.sign.is_some() && !takes_sign {
+                Err(EntryError::MisplacedSign)
             } else {
                 description.resolve()
             };
@@ -249,7 +287,7 @@ impl Builder {
                     representation: Representation::Binary { .. },
                     ..
                 }) if item.entry.is_synchronized => size.min(4),
-                FieldType::Float if item.entry.is_synchronized => size,
+                FieldType::Float(_) if item.entry.is_synchronized => size,
                 _ => 1,
             };
 
@@ -257,7 +295,7 @@ impl Builder {
                 && item.entry.occurs.is_none()
                 && !item.is_filler()
             {
-                self.counters.push((self.path.clone(), item.id));
+                self.counters.push(item.clone());
             }
 
             item.offset = offset.next_multiple_of(item.alignment);
@@ -270,9 +308,10 @@ impl Builder {
         Ok(item)
     }
 
-    /// The nearest preceding integer with the name in `DEPENDING ON`.
-    fn counter(&self, entry: &Entry) -> Result<Option<usize>, CopybookError> {
-        let Some(names @ [name, ..]) = entry
+    /// The preceding integer that a table's `DEPENDING ON` names.
+    fn counter(&self, table: &Item) -> Result<Option<usize>, CopybookError> {
+        let entry = &table.entry;
+        let Some([name, qualifiers @ ..]) = entry
             .occurs
             .as_ref()
             .map(|occurs| occurs.depending_on.as_slice())
@@ -280,21 +319,21 @@ impl Builder {
             return Ok(None);
         };
 
-        let found = self
-            .counters
-            .iter()
-            .rev()
-            .find(|(path, _)| path[0] == *name && names.iter().all(|name| path.contains(name)));
-        let message = || {
-            format!(
-                "{} depends on {name}, which is not an integer earlier in the record",
-                entry.name
-            )
+        let mut found = self.counters.iter().filter(|counter| {
+            counter.name() == name && counter.is_within(qualifiers.iter().map(String::as_str))
+        });
+        let cause = match (found.next(), found.next()) {
+            (Some(counter), None) if table.tables.starts_with(&counter.tables) => {
+                return Ok(Some(counter.id));
+            }
+            (Some(_), None) => "is in another table",
+            (Some(_), Some(_)) => "is ambiguous; qualify it with OF",
+            (None, _) => "is not an integer earlier in the record",
         };
 
-        found
-            .map(|(_, id)| Some(*id))
-            .ok_or_else(|| entry.start.error(message()))
+        Err(entry
+            .start
+            .error(format!("{} depends on {name}, which {cause}", entry.name)))
     }
 }
 
@@ -394,15 +433,25 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
 }
 
 impl Layout {
-    /// Parses a copybook's text. `library` returns the text of a member that it copies.
+    /// Parses a copybook's text that needs no [`Dialect`].
     pub fn parse(
+        file: &str,
+        text: &str,
+        library: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, CopybookError> {
+        Self::parse_in(Dialect::default(), file, text, library)
+    }
+
+    /// Parses a copybook's text. `library` returns the text of a member that it copies.
+    pub fn parse_in(
+        dialect: Dialect,
         file: &str,
         text: &str,
         library: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, CopybookError> {
         let mut tokens = Vec::new();
         let mut root = Item::default();
-        expand(file, text, library, 0, &mut tokens)?;
+        expand(file, text, dialect.source_format, library, 0, &mut tokens)?;
 
         let entries = entries(&tokens)?.into_iter().peekable();
         let mut builder = Builder {
@@ -413,7 +462,11 @@ impl Layout {
             has_variable_table: false,
             renames: Vec::new(),
         };
-        builder.fill(&mut root, &Description::default())?;
+        let inherited = Description {
+            decimal_point: dialect.decimal_point,
+            ..Description::default()
+        };
+        builder.fill(&mut root, &inherited)?;
 
         if root.size == 0 {
             return Err(CopybookError {
@@ -438,7 +491,7 @@ impl Layout {
     }
 
     /// Reads a copybook. Members are looked up in its directory, and then in `include`.
-    pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, LayoutError> {
+    pub fn read(dialect: Dialect, path: &Path, include: &[PathBuf]) -> Result<Self, LayoutError> {
         let text = read_text(path).map_err(|error| LayoutError::Read {
             path: path.to_owned(),
             error,
@@ -450,7 +503,8 @@ impl Layout {
             .collect();
         let library = |member: &str| find_member(member, &dirs);
 
-        Self::parse(&path.display().to_string(), &text, &library).map_err(LayoutError::Copybook)
+        Self::parse_in(dialect, &path.display().to_string(), &text, &library)
+            .map_err(LayoutError::Copybook)
     }
 
     /// The length of the longest record in bytes.
@@ -469,8 +523,10 @@ impl Layout {
     }
 }
 
-fn read_text(path: &Path) -> std::io::Result<String> {
-    std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+/// Reads a file in UTF-8, or else in GB 18030, which includes GBK.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8(std::fs::read(path)?)
+        .unwrap_or_else(|error| encoding_rs::GB18030.decode(error.as_bytes()).0.into_owned()))
 }
 
 /// The text of a `COPY` member in the first directory that has it, under any of the usual extensions.

@@ -13,19 +13,28 @@ mod field;
 mod float;
 mod framing;
 mod layout;
+mod lines;
+mod names;
+mod nulls;
 mod number;
+mod options;
+mod padding;
 mod parser;
 mod picture;
 mod selection;
 mod source;
 mod stream;
+mod trailer;
 
 pub use code_page::{CCSIDS, CodePage, CodePageError};
-pub use codec::{Codec, CodecOptions, FieldError};
-pub use error::{CodecError, SelectionError, ValueError};
+pub use codec::{Codec, FieldError};
+pub use error::{CodecError, RuleError, ValueError};
 pub use framing::{Framing, FramingError, RecordFormat};
-pub use layout::{Layout, LayoutError, LayoutRow, find_member};
+pub use layout::{Layout, LayoutError, LayoutRow, find_member, read_text};
 pub use number::NumberFormat;
+pub use options::{
+    CodecOptions, DecimalPoint, Dialect, FloatFormat, NationalSymbol, SourceFormat, TableSize,
+};
 pub use source::CopybookError;
 pub use stream::{
     DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode, for_each_record,

@@ -1,6 +1,7 @@
 //! Parses data description entries.
 
 use crate::error::EntryError;
+use crate::lines::is_level;
 use crate::picture::{Sign, Usage};
 use crate::source::{CopybookError, Token};
 
@@ -27,6 +28,16 @@ const CLAUSES: [&str; 21] = [
     "VOLATILE",
     "GROUP-USAGE",
     "IS",
+];
+/// Without their plural endings.
+const FIGURATIVE_CONSTANTS: [&str; 7] = [
+    "ZERO",
+    "ZEROE",
+    "SPACE",
+    "LOW-VALUE",
+    "HIGH-VALUE",
+    "QUOTE",
+    "NULL",
 ];
 pub(crate) const FILLER: &str = "FILLER";
 
@@ -55,6 +66,24 @@ pub(crate) struct Entry {
     pub(crate) is_synchronized: bool,
     pub(crate) is_justified: bool,
     pub(crate) is_blank_when_zero: bool,
+}
+
+fn is_literal(word: &str) -> bool {
+    let is_number = word.contains(|character: char| character.is_ascii_digit())
+        && !word.starts_with('E')
+        && word
+            .chars()
+            .all(|character| "0123456789+-.,E".contains(character));
+
+    is_number
+        || word.contains(['"', '\''])
+        || FIGURATIVE_CONSTANTS.contains(&word.trim_end_matches('S'))
+}
+
+fn unsupported(word: &str) -> EntryError {
+    EntryError::UnsupportedClause {
+        word: word.to_owned(),
+    }
 }
 
 struct Words<'a>(&'a [Token]);
@@ -107,6 +136,7 @@ impl<'a> Words<'a> {
         };
 
         // What remains are keys and indexes, which take no storage. A level number shows that a period is missing.
+        let mut takes_names = false;
         while self.has_operand() || self.accept(&["IS"]) {
             match self.next()? {
                 "DEPENDING" => {
@@ -118,7 +148,9 @@ impl<'a> Words<'a> {
                         word: word.to_owned(),
                     });
                 }
-                _ => {}
+                "ASCENDING" | "DESCENDING" | "INDEXED" => takes_names = true,
+                word if takes_names || word == "TIMES" => {}
+                word => return Err(unsupported(word)),
             }
         }
 
@@ -145,22 +177,48 @@ impl<'a> Words<'a> {
         Ok((first, last))
     }
 
+    fn literal_range(&mut self) -> Result<(String, String), EntryError> {
+        let (first, last) = self.range()?;
+        for word in [&first, &last] {
+            if !is_literal(word) {
+                return Err(EntryError::InvalidLiteral { word: word.clone() });
+            }
+        }
+
+        Ok((first, last))
+    }
+
+    /// The values of a condition, which end its entry.
+    fn condition(&mut self) -> Result<Vec<(String, String)>, EntryError> {
+        let mut ranges = vec![self.literal_range()?];
+        while !self.0.is_empty() {
+            if self.accept(&["WHEN", "FALSE"]) {
+                while self.accept(&["SET", "TO", "FALSE"]) {}
+                self.literal_range()?;
+                break;
+            }
+            ranges.push(self.literal_range()?);
+        }
+
+        Ok(ranges)
+    }
+
+    /// Reads one clause. A repeated one is an error.
     fn clause(&mut self, entry: &mut Entry) -> Result<(), EntryError> {
         match self.next()? {
+            "VALUE" | "VALUES" if entry.level == 88 => entry.ranges = self.condition()?,
+            "RENAMES" if entry.level == 66 => entry.ranges.push(self.range()?),
+            word if matches!(entry.level, 66 | 88) => return Err(unsupported(word)),
             "PIC" | "PICTURE" if entry.picture.is_empty() => {
                 self.accept(&["IS"]);
                 self.next()?.clone_into(&mut entry.picture);
             }
-            "REDEFINES" => entry.redefines = Some(self.next()?.to_owned()),
-            "OCCURS" => entry.occurs = Some(self.occurs()?),
-            "VALUE" | "VALUES" | "RENAMES" => {
-                entry.ranges.push(self.range()?);
-                while entry.level == 88 && self.has_operand() && !self.accept(&["WHEN", "FALSE"]) {
-                    entry.ranges.push(self.range()?);
-                }
-                self.0 = if entry.level == 88 { &[] } else { self.0 };
+            "REDEFINES" if entry.redefines.is_none() => {
+                entry.redefines = Some(self.next()?.to_owned())
             }
-            word @ ("LEADING" | "TRAILING") => {
+            "OCCURS" if entry.occurs.is_none() => entry.occurs = Some(self.occurs()?),
+            "VALUE" | "VALUES" => entry.ranges.push(self.literal_range()?),
+            word @ ("LEADING" | "TRAILING") if entry.sign.is_none() => {
                 entry.sign = Some(Sign {
                     is_leading: word == "LEADING",
                     is_separate: self.accept(&["SEPARATE"]),
@@ -169,15 +227,22 @@ impl<'a> Words<'a> {
             "SYNC" | "SYNCHRONIZED" => entry.is_synchronized = true,
             "JUST" | "JUSTIFIED" => entry.is_justified = true,
             "BLANK" => entry.is_blank_when_zero = true,
-            "USAGE" | "GROUP-USAGE" | "SIGN" | "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN"
-            | "ZERO" | "ZEROS" | "ZEROES" | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
+            keyword @ ("USAGE" | "GROUP-USAGE" | "SIGN") => {
+                self.accept(&["IS"]);
+                let operand = self.0.first().map_or("", |token| token.text.as_str());
+                let is_complete = match keyword {
+                    "SIGN" => matches!(operand, "LEADING" | "TRAILING"),
+                    _ => !operand.is_empty() && !CLAUSES.contains(&operand),
+                };
+                if !is_complete {
+                    return Err(EntryError::IncompleteClause);
+                }
+            }
+            "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN" | "ZERO" | "ZEROS" | "ZEROES"
+            | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
             word => {
-                entry.usage =
-                    Some(
-                        Usage::named(word).ok_or_else(|| EntryError::UnsupportedClause {
-                            word: word.to_owned(),
-                        })?,
-                    );
+                let usage = Usage::named(word).filter(|_| entry.usage.is_none());
+                entry.usage = Some(usage.ok_or_else(|| unsupported(word))?);
             }
         }
         Ok(())
@@ -188,7 +253,7 @@ impl<'a> Words<'a> {
             .next()?
             .parse()
             .ok()
-            .filter(|level| matches!(level, 1..=49 | 66 | 77 | 88));
+            .filter(|level| matches!(level, 1..=49 | 66 | 77 | 88) && is_level(&start.text));
         let level = level.ok_or_else(|| EntryError::InvalidLevel {
             word: start.text.clone(),
         })?;
@@ -202,6 +267,7 @@ impl<'a> Words<'a> {
             .chars()
             .all(|character| character.is_alphanumeric() || "-_:#@$".contains(character))
             || name.starts_with('_')
+            || !name.contains(char::is_alphabetic)
         {
             return Err(EntryError::InvalidName {
                 name: name.to_owned(),
@@ -227,6 +293,13 @@ impl<'a> Words<'a> {
 }
 
 pub(crate) fn entries(tokens: &[Token]) -> Result<Vec<Entry>, CopybookError> {
+    if let Some(last) = tokens.last().filter(|last| last.text != ".") {
+        return Err(last.error(format!(
+            "a period is missing after {}; is the entry cut off?",
+            last.text
+        )));
+    }
+
     let sentences = tokens
         .split(|token| token.text == ".")
         .filter(|sentence| !sentence.is_empty());

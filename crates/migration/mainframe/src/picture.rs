@@ -4,6 +4,7 @@ use crate::edited::EditedPicture;
 use crate::error::EntryError;
 use crate::field::{FieldType, TextEncoding};
 use crate::number::{Number, Representation};
+use crate::options::{DecimalPoint, FloatFormat};
 
 /// The largest record of a layout.
 pub(crate) const SIZE_MAX: usize = 1 << 20;
@@ -58,6 +59,7 @@ pub(crate) struct Description {
     pub(crate) sign: Sign,
     pub(crate) is_justified: bool,
     pub(crate) is_blank_when_zero: bool,
+    pub(crate) decimal_point: Option<DecimalPoint>,
 }
 
 /// Expands repetitions such as `9(3)`. `CR` and `DB` become `C` and `D`.
@@ -88,11 +90,26 @@ fn symbols(picture: &str) -> Option<Vec<char>> {
     })
 }
 
+/// Whether a picture is valid with a decimal comma, and either invalid without one or has a comma as its last separator.
+fn suggests_decimal_comma(symbols: &[char]) -> bool {
+    let is_valid =
+        |has_comma| EditedPicture::new(symbols.to_vec(), false, has_comma).has_valid_point();
+    let last = symbols.iter().rfind(|symbol| ".,V".contains(**symbol));
+
+    is_valid(true) && (last == Some(&',') || !is_valid(false))
+}
+
 impl Description {
     /// The type and its size in bytes.
     pub(crate) fn resolve(&self) -> Result<(FieldType, usize), EntryError> {
+        let unsupported = || EntryError::UnsupportedPicture {
+            picture: self.picture.clone(),
+        };
         match self.usage {
-            Usage::Float(size) => return Ok((FieldType::Float, size)),
+            Usage::Float(_) | Usage::Pointer(_) if !self.picture.is_empty() => {
+                return Err(unsupported());
+            }
+            Usage::Float(size) => return Ok((FieldType::Float(FloatFormat::default()), size)),
             Usage::Pointer(size) => {
                 let representation = Representation::Binary {
                     is_full_range: true,
@@ -113,9 +130,6 @@ impl Description {
             _ => {}
         }
 
-        let unsupported = || EntryError::UnsupportedPicture {
-            picture: self.picture.clone(),
-        };
         let symbols = symbols(&self.picture).ok_or_else(unsupported)?;
         let has = |any: &str| symbols.iter().any(|symbol| any.contains(*symbol));
         let consists_of = |all: &str| symbols.iter().all(|symbol| all.contains(*symbol));
@@ -144,6 +158,11 @@ impl Description {
             }
             Usage::Display | Usage::Graphic if has("GN") && consists_of("GNB") => {
                 text(TextEncoding::Graphic, 2 * symbols.len())
+            }
+            Usage::Display if self.decimal_point.is_none() && suggests_decimal_comma(&symbols) => {
+                Err(EntryError::AmbiguousPoint {
+                    picture: self.picture.clone(),
+                })
             }
             _ => {
                 let number = if consists_of("S9VP") && !self.is_blank_when_zero {
@@ -207,7 +226,12 @@ impl Description {
             && symbols
                 .iter()
                 .all(|symbol| "9VZ*$+-,.B0/CD".contains(*symbol));
-        let picture = EditedPicture::new(symbols, self.is_blank_when_zero);
+        let has_decimal_comma = self.decimal_point == Some(DecimalPoint::Comma);
+        let picture = EditedPicture::new(symbols, self.is_blank_when_zero, has_decimal_comma);
+        if !picture.has_valid_point() {
+            return None;
+        }
+
         let digits = picture.digits();
         let scale = picture.decimals().try_into().ok()?;
         let number = Number {

@@ -4,10 +4,12 @@ use data_encoding::HEXUPPER_PERMISSIVE;
 use serde_json::Value;
 
 use crate::code_page::CodePage;
-use crate::error::SelectionError;
+use crate::error::RuleError;
 use crate::field::FieldType;
 use crate::layout::Item;
+use crate::names::{find_item, refers_to, unique};
 use crate::number::{Number, Representation};
+use crate::parser::Entry;
 
 /// Selects a variant if a field is within some range.
 #[derive(Debug, Clone)]
@@ -38,7 +40,7 @@ fn numeric(item: &Item) -> Option<&Number> {
 }
 
 /// The key of a literal of level 88, or of a value on the command line.
-fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, SelectionError> {
+fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, RuleError> {
     let text = literal.trim_matches(['"', '\'']);
     let mut bytes = vec![0; item.size];
     let hexadecimal = literal
@@ -57,16 +59,13 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, Selectio
                 .filter(|bytes| bytes.len() == item.size);
             bytes
                 .map(Key::Bytes)
-                .ok_or_else(|| SelectionError::LiteralLength {
+                .ok_or_else(|| RuleError::LiteralLength {
                     literal: literal.to_owned(),
                     size: item.size,
                 })
         }
         (_, word, _) => {
-            let field = item
-                .field
-                .as_ref()
-                .ok_or(SelectionError::GroupDiscriminator)?;
+            let field = item.field.as_ref().ok_or(RuleError::GroupDiscriminator)?;
             field.encode(
                 &Value::from(if word == "SPACE" { "" } else { text }),
                 code_page,
@@ -78,71 +77,61 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, Selectio
     }
 }
 
+/// The first item of the redefined area that has this variant, and the variant's index.
+fn find_variant<'a>(root: &'a Item, reference: &str) -> Result<(&'a Item, usize), RuleError> {
+    let mut found = Vec::new();
+    for area in root.descendants().into_iter().flat_map(|item| &item.areas) {
+        for (index, variant) in area.variants.iter().enumerate() {
+            if area.variants.len() > 1 && refers_to(reference, variant.name(), variant) {
+                found.push((&area.variants[0], index));
+            }
+        }
+    }
+
+    unique(reference, found)?.ok_or_else(|| RuleError::NotRedefined {
+        variant: reference.to_owned(),
+    })
+}
+
+/// A condition of level 88, with its item.
+fn find_condition<'a>(root: &'a Item, reference: &str) -> Result<(&'a Item, &'a Entry), RuleError> {
+    let mut found = Vec::new();
+    for item in root.descendants() {
+        for condition in &item.conditions {
+            if refers_to(reference, &condition.name, item) {
+                found.push((item, condition));
+            }
+        }
+    }
+
+    unique(reference, found)?.ok_or_else(|| RuleError::Unknown {
+        kind: "condition",
+        name: reference.to_owned(),
+    })
+}
+
 impl Selection {
     /// Parses `FIELD=VALUE:VARIANT` or `CONDITION:VARIANT`.
-    pub(crate) fn parse(
-        text: &str,
-        root: &Item,
-        code_page: &CodePage,
-    ) -> Result<Self, SelectionError> {
-        let items = root.descendants();
-        let (test, variant) = text.rsplit_once(':').ok_or(SelectionError::Syntax)?;
-        let (name, value) = test
-            .split_once('=')
-            .map_or((test, None), |(name, value)| (name, Some(value.to_owned())));
-        let mut areas = items
-            .iter()
-            .flat_map(|item| &item.areas)
-            .filter(|area| area.variants.len() > 1);
-
-        let found = areas.find_map(|area| {
-            Some((
-                &area.variants[0],
-                area.variants
-                    .iter()
-                    .position(|item| item.name().eq_ignore_ascii_case(variant))?,
-            ))
-        });
-        let (first, variant) = found.ok_or_else(|| SelectionError::NotRedefined {
-            variant: variant.to_owned(),
-        })?;
-
-        let ranges_of = |item: &Item| match &value {
-            Some(value) => item
-                .name()
-                .eq_ignore_ascii_case(name)
-                .then(|| vec![(value.clone(), value.clone())]),
-            None => item
-                .conditions
-                .iter()
-                .find(|condition| condition.name.eq_ignore_ascii_case(name))
-                .map(|condition| condition.ranges.clone()),
+    pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, RuleError> {
+        let (test, variant) = text.rsplit_once(':').ok_or(RuleError::Syntax)?;
+        let (first, variant) = find_variant(root, variant)?;
+        let (item, ranges) = if let Some((name, value)) = test.split_once('=') {
+            (
+                find_item(root, name)?,
+                vec![(value.to_owned(), value.to_owned())],
+            )
+        } else {
+            let (item, condition) = find_condition(root, test)?;
+            (item, condition.ranges.clone())
         };
 
-        let found = items
-            .iter()
-            .find_map(|item| Some((*item, ranges_of(item)?)));
-        let (item, ranges) = found.ok_or_else(|| SelectionError::UnknownDiscriminator {
-            kind: if value.is_some() {
-                "field"
-            } else {
-                "condition"
-            },
-            name: name.to_owned(),
-        })?;
-
-        let has_both = |group: &&Item| {
-            group.entry.occurs.is_some()
-                && [item.id, first.id].iter().all(|id| {
-                    group
-                        .descendants()
-                        .iter()
-                        .any(|descendant| descendant.id == *id)
-                })
-        };
-
-        if item.follows_variable_table || item.is_in_table && !items.iter().any(has_both) {
-            return Err(SelectionError::UnreachableDiscriminator {
+        // The discriminator has one value for the area only if all its tables contain the area.
+        let enclosing = first
+            .tables
+            .strip_suffix(&[first.id])
+            .unwrap_or(&first.tables);
+        if item.follows_variable_table || !enclosing.starts_with(&item.tables) {
+            return Err(RuleError::UnreachableDiscriminator {
                 name: item.name().to_owned(),
             });
         }
@@ -154,10 +143,7 @@ impl Selection {
             area: first.id,
             variant,
             discriminator: item.clone(),
-            ranges: ranges
-                .iter()
-                .map(range)
-                .collect::<Result<_, SelectionError>>()?,
+            ranges: ranges.iter().map(range).collect::<Result<_, RuleError>>()?,
         })
     }
 

@@ -1,9 +1,10 @@
-//! Splits a copybook into words, in fixed or free reference format, and expands `COPY` statements.
+//! Splits a copybook into words, and expands `COPY` statements.
 
 use std::rc::Rc;
 
-const SEQUENCE_COLUMNS: usize = 6;
-const CODE_COLUMNS: usize = 65;
+use crate::lines::logical_lines;
+use crate::options::SourceFormat;
+
 const COPY_DEPTH_MAX: usize = 8;
 const TOKENS_MAX: usize = 500_000;
 /// Statements that only format the compiler's listing.
@@ -42,68 +43,20 @@ impl Token {
 /// Returns the text of a member that a `COPY` statement names.
 pub(crate) type Library<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Whether a line rules out the fixed format: it has no valid indicator, or a level number in the sequence area.
-fn is_free_format(line: &str) -> bool {
-    let indent = line.len() - line.trim_start().len();
-    let first = line.split_whitespace().next().unwrap_or_default();
-    let is_level =
-        (1..=2).contains(&first.len()) && first.bytes().all(|byte| byte.is_ascii_digit());
-    let is_followed_by_name = line
-        .split_whitespace()
-        .nth(1)
-        .is_some_and(|word| !word.starts_with(char::is_numeric));
-    let has_indicator = line
-        .chars()
-        .nth(SEQUENCE_COLUMNS)
-        .is_none_or(|character| " *-/Dd".contains(character));
+fn split(
+    file: &str,
+    text: &str,
+    format: Option<SourceFormat>,
+) -> Result<Vec<Token>, CopybookError> {
+    let lines = logical_lines(text, format).map_err(|(line, cause)| CopybookError {
+        file: file.to_owned(),
+        line,
+        message: cause.to_string(),
+    })?;
 
-    !has_indicator || indent < SEQUENCE_COLUMNS && is_level && is_followed_by_name
-}
-
-/// The code of each line with its number. Continuation lines are joined to their predecessors.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .replace('\t', "        ")
-        .replace('\x1a', "");
-    let numbered = (1..)
-        .zip(text.lines())
-        .filter(|(_, line)| !line.trim_start().starts_with('*'));
-
-    if numbered.clone().any(|(_, line)| is_free_format(line)) {
-        return numbered
-            .map(|(number, line)| (number, line.to_owned()))
-            .collect();
-    }
-
-    let mut lines: Vec<(usize, String)> = Vec::new();
-    for (number, line) in numbered {
-        let mut columns = line.chars().skip(SEQUENCE_COLUMNS);
-        let indicator = columns.next();
-        let code = columns.take(CODE_COLUMNS).collect::<String>();
-        match (indicator, lines.last_mut()) {
-            (Some('-'), Some((_, previous))) => {
-                if let Some(literal) = code.trim_start().strip_prefix(['"', '\'']) {
-                    previous.push_str(literal);
-                } else {
-                    previous.truncate(previous.trim_end().len());
-                    previous.push_str(code.trim_start());
-                }
-            }
-            (Some(' ' | '-'), _) if !code.trim().is_empty() => {
-                lines.push((number, format!("{code:CODE_COLUMNS$}")));
-            }
-            _ => {}
-        }
-    }
-
-    lines
-}
-
-fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
     let file = Rc::<str>::from(file);
     let mut tokens = Vec::new();
-    for (line, code) in logical_lines(text) {
+    for (line, code) in lines {
         let token = |text: &str| Token {
             text: text.to_owned(),
             file: file.clone(),
@@ -180,16 +133,46 @@ fn replace(tokens: &mut [Token], mut operands: &[Token]) -> Result<(), CopybookE
     Ok(())
 }
 
+/// The operands of `REPLACING`, among those of a `COPY` statement.
+fn replacements(operands: &[Token]) -> Result<&[Token], CopybookError> {
+    let mut rest = operands.get(1..).unwrap_or_default();
+    while let [first, tail @ ..] = rest {
+        rest = match first.text.as_str() {
+            "REPLACING" => return Ok(tail),
+            "OF" | "IN" => tail.get(1..).unwrap_or_default(),
+            "SUPPRESS" => tail,
+            word => return Err(first.error(format!("a period is missing before {word}"))),
+        };
+    }
+
+    Ok(rest)
+}
+
 /// Appends the tokens of a copybook.
 pub(crate) fn expand(
     file: &str,
     text: &str,
+    format: Option<SourceFormat>,
     library: Library,
     depth: usize,
     all: &mut Vec<Token>,
 ) -> Result<(), CopybookError> {
-    let mut tokens = split(file, text)?.into_iter();
+    let mut tokens = split(file, text, format)?.into_iter();
     while let Some(token) = tokens.next() {
+        // DCLGEN puts the table's declaration before its record.
+        if token.text == "EXEC" {
+            let is_declaration = ["SQL", "DECLARE"]
+                .iter()
+                .all(|word| tokens.next().is_some_and(|next| next.text == *word));
+            let end = tokens.find(|next| matches!(next.text.as_str(), "END-EXEC" | "."));
+            if !is_declaration || end.is_none_or(|end| end.text == ".") {
+                return Err(token.error(
+                    "only EXEC SQL DECLARE ... END-EXEC is supported; use COPY for a member",
+                ));
+            }
+            continue;
+        }
+
         if token.text != "COPY" {
             all.push(token);
             continue;
@@ -212,14 +195,8 @@ pub(crate) fn expand(
             ))
         })?;
         let start = all.len();
-        expand(member, &text, library, depth + 1, all)?;
-
-        if let Some(index) = operands
-            .iter()
-            .position(|operand| operand.text == "REPLACING")
-        {
-            replace(&mut all[start..], &operands[index + 1..])?;
-        }
+        expand(member, &text, format, library, depth + 1, all)?;
+        replace(&mut all[start..], replacements(&operands)?)?;
     }
 
     Ok(())

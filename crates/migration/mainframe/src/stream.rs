@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use crate::codec::{BLOCK_KEY, Codec, FieldError};
 use crate::decoder::Decoder;
 use crate::encoder;
+use crate::error::CodecError;
 use crate::framing::{Framing, RecordReader, RecordWriter};
 use crate::layout::Item;
 
@@ -36,6 +37,12 @@ pub enum StreamError {
     /// The fixed record length, and the layout's.
     #[error("the record length {0} is less than the layout's {1}")]
     RecordLength(usize, usize),
+    /// The codec's options do not suffice for fixed records.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    /// Decoding has not kept them.
+    #[error("a file's header and trailer cannot be encoded; encode the records alone")]
+    HeaderOrTrailer,
 }
 
 /// A record that cannot be decoded.
@@ -113,12 +120,13 @@ impl DecodeObserver for Vec<Reject> {
 }
 
 fn check_length(codec: &Codec, framing: Framing) -> Result<(), StreamError> {
-    let short = framing
-        .fixed_length()
-        .filter(|length| *length < codec.record_length());
-    short.map_or(Ok(()), |length| {
-        Err(StreamError::RecordLength(length, codec.record_length()))
-    })
+    match framing.fixed_length() {
+        Some(length) if length < codec.record_length() => {
+            Err(StreamError::RecordLength(length, codec.record_length()))
+        }
+        Some(_) => Ok(codec.check_fixed()?),
+        None => Ok(()),
+    }
 }
 
 /// Appends the heading and the JSON pointer of each column below a group.
@@ -207,10 +215,10 @@ pub fn decode(
         if format == OutputFormat::Csv {
             let object: Value =
                 serde_json::from_slice(&out.split_off(start)).map_err(io::Error::other)?;
-            let text = |value: &Value| {
-                value
-                    .as_str()
-                    .map_or_else(|| value.to_string(), str::to_owned)
+            let text = |value: &Value| match value {
+                Value::Null => String::new(),
+                Value::String(text) => text.clone(),
+                other => other.to_string(),
             };
             append_row(
                 columns
@@ -275,6 +283,10 @@ pub fn encode(
     progress: &dyn Fn(Totals),
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
+    if framing.header_bytes > 0 || framing.trailer_bytes > 0 {
+        return Err(StreamError::HeaderOrTrailer);
+    }
+
     let mut writer = RecordWriter::new(output, framing);
     let mut line = Vec::new();
     let mut totals = Totals::default();

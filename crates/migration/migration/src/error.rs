@@ -82,8 +82,11 @@ pub enum MappingError {
     Template(#[from] TemplateError),
     #[error("record_length: must be between 1 and 1048576")]
     RecordLength,
-    #[error("records: must be fixed, rdw or bdw")]
-    RecordFormat,
+    #[error("{field}: must be one of {choices}")]
+    Choice {
+        field: &'static str,
+        choices: String,
+    },
     #[error("datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'")]
     DatasetName { name: String },
     #[error("there is no dataset {name:?}{suggestion}")]

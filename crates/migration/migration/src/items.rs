@@ -73,10 +73,13 @@ impl Flattener {
                 return;
             }
             Value::String(text) => text,
+            Value::Null => String::new(),
             other => other.to_string(),
         };
 
-        if let Some(width) = self.integer_widths.get(name) {
+        if let Some(width) = self.integer_widths.get(name)
+            && !text.is_empty()
+        {
             let sign_length = usize::from(text.starts_with('-'));
             let zeros = (width + sign_length).saturating_sub(text.len());
             text.insert_str(sign_length, &"0".repeat(zeros));
@@ -95,6 +98,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn null_is_not_zero() {
+        let layout = Layout::parse("test", "01 N PIC 99.", &|_| None).unwrap();
+        let mut values = Values::new();
+        Flattener::new(&layout).flatten(json!({"N": null}), &mut values);
+        assert_eq!(values["N"], "");
+    }
 
     /// The expected digits are those that COBOL moves to an alphanumeric item.
     #[test]

@@ -5,6 +5,7 @@
 
 mod conditions;
 mod control_totals;
+mod dataset;
 mod decimal;
 mod error;
 mod export;
@@ -18,11 +19,12 @@ mod source;
 mod target;
 mod template;
 
+pub use dataset::Dataset;
 pub use error::{Error, FilterError, MappingError, RecordError, TemplateError};
 pub use export::export;
 pub use http::Endpoints;
 pub use load::{LoadReport, TypeLoad, load};
-pub use mapping::{Dataset, Mapping};
+pub use mapping::Mapping;
 pub use reconcile::{Break, Reconciliation, Scope, Total, reconcile};
 pub use replay::{Cause, Difference, ReplayReport, replay};
 pub use source::{Extract, Observer, RejectedRecord};

@@ -6,14 +6,12 @@ use std::path::Path;
 
 use dujiang_api::import::{Fields, RecordType};
 use dujiang_api::validation::suggestion;
-use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, Framing, Layout, LayoutRow, NumberFormat, RecordFormat,
-    find_member,
-};
+use dujiang_mainframe::{Codec, Framing, Layout, LayoutRow, NumberFormat, find_member, read_text};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::conditions::Conditions;
+use crate::dataset::Dataset;
 use crate::decimal::Decimal;
 use crate::error::MappingError;
 use crate::items::{has_format, without_subscripts};
@@ -43,36 +41,6 @@ pub struct Mapping {
     pub replay: Option<ReplayRule>,
     /// The text of each copybook and `COPY` member. The CLI fills it from the files beside the mapping.
     pub copybooks: BTreeMap<String, String>,
-}
-
-/// A dataset's copybook and conventions, named like the options of `dujiang mainframe decode`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-#[expect(clippy::struct_excessive_bools, reason = "independent conventions")]
-pub struct Dataset {
-    /// The copybook's path, relative to the mapping.
-    pub copybook: String,
-    /// The CCSID; 37 by default.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub code_page: Option<u16>,
-    /// The selections among `REDEFINES`.
-    pub select: Vec<String>,
-    /// `fixed` (the default), `rdw` or `bdw`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub records: Option<String>,
-    /// The length of fixed records in bytes; by default the layout's.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub record_length: Option<u32>,
-    /// Whether a table with `DEPENDING ON` keeps its full size.
-    pub full_tables: bool,
-    /// Whether binary items may exceed their picture.
-    pub trunc_bin: bool,
-    /// Whether the length in a descriptor word excludes the word.
-    pub length_excludes_header: bool,
-    /// Whether that length is little-endian.
-    pub little_endian: bool,
-    /// Whether records that match no rule are skipped, and not rejected.
-    pub skip_unmatched: bool,
 }
 
 /// A table from fixed values, from a dataset, or from both.
@@ -176,62 +144,21 @@ pub struct ReplayRequest {
     pub body: String,
 }
 
-impl Dataset {
-    /// The codec and framing for a layout. The error names the invalid convention.
-    pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), MappingError> {
-        let options = CodecOptions {
-            selections: self.select.clone(),
-            has_full_tables: self.full_tables,
-            has_full_range_binary: self.trunc_bin,
-        };
-        let codec = Codec::new(
-            layout,
-            CodePage::load(self.code_page.unwrap_or(37))?,
-            &options,
-        )?;
-
-        let format = match (
-            self.records.as_deref().unwrap_or("fixed"),
-            self.record_length,
-        ) {
-            (_, Some(length)) if !(1..=1 << 20).contains(&length) => {
-                return Err(MappingError::RecordLength);
-            }
-            ("fixed", length) => {
-                RecordFormat::Fixed(length.map_or(codec.record_length(), |length| length as usize))
-            }
-            ("rdw", _) => RecordFormat::Variable,
-            ("bdw", _) => RecordFormat::Blocked,
-            _ => return Err(MappingError::RecordFormat),
-        };
-
-        Ok((
-            codec,
-            Framing {
-                format,
-                excludes_header: self.length_excludes_header,
-                is_little_endian: self.little_endian,
-            },
-        ))
-    }
-}
-
 impl Mapping {
     /// Reads a YAML file with its copybooks, and validates it.
     pub fn read(path: &Path) -> Result<Self, MappingError> {
-        let read = |path: &Path| {
-            std::fs::read(path).map_err(|error| MappingError::Read {
+        let text = |path: &Path| {
+            read_text(path).map_err(|error| MappingError::Read {
                 path: path.to_owned(),
                 error,
             })
         };
-        let text =
-            |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let mut mapping: Self = serde_saphyr::from_str(&text(path)?)
             .map_err(|error| MappingError::Yaml(Box::new(error)).at(path.display()))?;
         let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
 
-        for Dataset { copybook, .. } in mapping.datasets.values() {
+        for dataset in mapping.datasets.values() {
+            let copybook = &dataset.copybook;
             let file = path.with_file_name(copybook);
             let library = |member: &str| {
                 let text = find_member(member, file.parent().as_slice())?;
@@ -243,7 +170,7 @@ impl Mapping {
 
             if !copybooks.borrow().contains_key(copybook) {
                 let text = text(&file)?;
-                Layout::parse(copybook, &text, &library)?;
+                Layout::parse_in(dataset.dialect()?, copybook, &text, &library)?;
                 copybooks.borrow_mut().insert(copybook.clone(), text);
             }
         }
@@ -268,7 +195,7 @@ impl Mapping {
                     name: dataset.copybook.clone(),
                 })?;
 
-        let layout = Layout::parse(&dataset.copybook, text, &|member| {
+        let layout = Layout::parse_in(dataset.dialect()?, &dataset.copybook, text, &|member| {
             self.copybooks.get(member).cloned()
         });
         Ok((dataset, layout?))

@@ -1,6 +1,6 @@
 //! Source formats, offsets and unsupported copybooks.
 
-use dujiang_mainframe::Layout;
+use dujiang_mainframe::{Dialect, Layout, SourceFormat};
 
 use crate::support::layout;
 
@@ -84,6 +84,32 @@ fn errors_name_the_line_and_the_cause() {
             "01 A. 05 B OCCURS 99999999999. 10 C PIC X(999) OCCURS 999.",
             "1 MiB",
         ),
+        ("01 A PIC 9 COMP", "period is missing after COMP"),
+        (
+            "01 A. 05 B PIC 9. 88 C VALUE 1 05 D PIC X.",
+            "D is not a literal",
+        ),
+        (
+            "01 A. 05 B PIC 9. 88 C VALUE 1 05 PIC X.",
+            "PIC is not a literal",
+        ),
+        ("01 A PIC 9 VALUE COMP-3.", "not a literal"),
+        ("01 A PIC 9 USAGE.", "incomplete"),
+        ("01 A PIC 9 COMP COMP-3.", "COMP-3 is not"),
+        ("01 A PIC 9 OCCURS 2 COMP-6.", "COMP-6 is not"),
+        ("01 A PIC 9 LEADING SEPARATE.", "SIGN needs"),
+        ("01 A PIC 9V99 COMP-1.", "not supported"),
+        ("01 A PIC 9(5),99.", "--decimal-point"),
+        ("01 A PIC ZZ.ZZ9.", "--decimal-point"),
+        (
+            "01 A. 05 N PIC 9. 05 B. 10 N PIC 9. 05 C PIC X OCCURS 2 DEPENDING N.",
+            "ambiguous",
+        ),
+        (
+            "01 A. 05 B OCCURS 2. 10 N PIC 9. 05 C PIC X OCCURS 2 DEPENDING N.",
+            "another table",
+        ),
+        ("EXEC SQL INCLUDE A END-EXEC.", "use COPY"),
         ("COPY MISSING.", "MISSING was not found"),
     ] {
         let error = layout(copybook).unwrap_err();
@@ -92,4 +118,75 @@ fn errors_name_the_line_and_the_cause() {
 
     let error = Layout::parse("a", "COPY A.", &|_| Some("COPY A.".to_owned())).unwrap_err();
     assert!(error.message.contains("copies itself"));
+
+    let library = |_: &str| Some("05 A PIC X.".to_owned());
+    let error = Layout::parse("a", "01 R. COPY A 05 B PIC X.", &library).unwrap_err();
+    assert!(error.message.contains("period is missing before 05"));
+}
+
+/// By IBM's "Slack bytes within records". `GnuCOBOL` differs here.
+#[test]
+fn group_never_starts_with_slack() {
+    let copybook = "01 R. 05 A PIC X. 05 T OCCURS 3. 10 G. 15 B PIC S9(9) COMP SYNC.";
+    assert_eq!(
+        offsets(&layout(copybook).unwrap()),
+        "R@0+16 A@0+1 T@4+4 G@4+4 B@4+4"
+    );
+}
+
+#[test]
+fn unclear_columns_need_the_source_format() {
+    let cut = format!("{:>72}-3\n           VALUE 0.", "05 B PIC 9(9) COMP");
+    for (line, fixed, free) in [("*          05 B PIC X.", 2, 1), (cut.as_str(), 5, 6)] {
+        let text = format!("           05 A PIC X.\n{line}");
+        let error = layout(&text).unwrap_err();
+        assert!(
+            error.starts_with("test.cpy:2:") && error.contains("--source-format"),
+            "{error}"
+        );
+
+        for (format, length) in [(SourceFormat::Fixed, fixed), (SourceFormat::Free, free)] {
+            let dialect = Dialect {
+                source_format: Some(format),
+                ..Dialect::default()
+            };
+            let parsed = Layout::parse_in(dialect, "a", &text, &|_| None).unwrap();
+            assert_eq!(parsed.record_length(), length, "{line}");
+        }
+    }
+}
+
+#[test]
+fn reads_change_tags_tabs_chinese_columns_and_sql_declarations() {
+    let chinese = "           05 B PIC X(6) VALUE '正常'.";
+    for line in [
+        "*CR017     05 B PIC X(6).".to_owned(),
+        format!("\t\t{:60}PIC X(6).", "05 B"),
+        format!("{chinese:72}00020000"),
+        format!("{chinese:70}00020000"),
+        format!("{chinese:68}00020000"),
+        format!("       EXEC SQL DECLARE S.T TABLE\n       ( B CHAR(6) ) END-EXEC.\n{chinese}"),
+    ] {
+        let text = format!("{line}\n           05 C PIC X.");
+        assert_eq!(offsets(&layout(&text).unwrap()), "B@0+6 C@6+1", "{line}");
+    }
+}
+
+#[test]
+fn reads_names_in_gbk() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, b"01 \xD3\xE0\xB6\xEE PIC 9.").unwrap();
+
+    let parsed = Layout::read(Dialect::default(), file.path(), &[]).unwrap();
+    assert_eq!(offsets(&parsed), "余额@0+1");
+}
+
+/// By IBM's manual, a binary item takes at least a halfword, and is aligned on at most a fullword.
+#[test]
+fn binary_items_have_the_sizes_and_boundaries_of_the_host() {
+    let copybook = "01 R. 05 A PIC 9 COMP-5. 05 B PIC 9(18) COMP SYNC. 05 C COMP-2 SYNC.";
+    assert_eq!(
+        offsets(&layout(copybook).unwrap()),
+        "R@0+24 A@0+2 B@4+8 C@16+8"
+    );
 }

@@ -1,10 +1,10 @@
 //! Random copybooks and records: nothing panics, and whatever decodes is restored byte for byte.
 
-use dujiang_mainframe::{CodecOptions, OutputFormat, RecordFormat};
+use dujiang_mainframe::{CodecOptions, OutputFormat, RecordFormat, TableSize};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::support::{Dataset, layout};
+use crate::support::{Dataset, layout, with_tables};
 
 const ENTRY: &str = "(01|05|10|15|66|77|88) (A|B|N|FILLER|)( PIC [SVPXGNZ9$*+.-]{1,3}(\\([0-9]{1,2}\\))?| COMP(-[1235])?| SYNC| REDEFINES [AB]| OCCURS [0-3]( TO 3)?( DEPENDING N)?| RENAMES A| VALUE '| LEADING| BLANK){0,3}\\.\n";
 const VALID_ENTRY: &str = "(05|10) [A-M][A-Z]Q PIC (X|X\\(4\\)|S9V9 COMP-3|9\\(4\\) COMP-5 SYNC|S9 LEADING|N|Z9-|\\$\\$\\.\\$|9P)( OCCURS 2( DEPENDING N)?)?\\.\n|05 COMP-1\\.\n|05 F[A-Z]Q COMP-[12]\\.\n";
@@ -38,7 +38,8 @@ proptest! {
     fn decoded_records_round_trip(entries in prop::collection::vec(prop_oneof![4 => VALID_ENTRY, 1 => ENTRY], 1..4), bytes in bytes(), has_full_tables: bool) {
         let copybook = format!("01 R. 05 N PIC 9.\n{}", entries.concat());
         if layout(&copybook).is_ok() {
-            let options = CodecOptions { has_full_tables: has_full_tables || copybook.contains("SYNC"), ..CodecOptions::default() };
+            let size = if has_full_tables || copybook.contains("SYNC") { TableSize::Full } else { TableSize::Shrink };
+            let options = CodecOptions { allows_undeclared: true, allows_dbcs_bytes: true, ..with_tables(size) };
             let dataset = Dataset::with(&copybook, 37, &options);
             for record in bytes.chunks_exact(dataset.codec.record_length()) {
                 assert_round_trips(&dataset, &[&[0xF0 | (record[0] % 3)], &record[1..]].concat());

@@ -4,7 +4,9 @@
 
 mod carddemo;
 mod copybooks;
+mod dialects;
 mod fuzz;
 mod peers;
+mod random_copybooks;
 mod records;
 mod support;

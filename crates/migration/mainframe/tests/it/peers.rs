@@ -43,7 +43,7 @@ const VALUES: [&str; 7] = [
     "-99999.99",
 ];
 
-fn output(command: &mut Command) -> Vec<u8> {
+pub(crate) fn output(command: &mut Command) -> Vec<u8> {
     let output = command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}; run scripts/install-deps test"));
@@ -56,7 +56,7 @@ fn output(command: &mut Command) -> Vec<u8> {
     output.stdout
 }
 
-fn iconv(bytes: &[u8], ccsid: u16) -> Vec<u8> {
+pub(crate) fn iconv(bytes: &[u8], ccsid: u16) -> Vec<u8> {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, bytes).unwrap();
     output(

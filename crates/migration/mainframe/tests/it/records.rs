@@ -1,9 +1,9 @@
 //! Values, tables, redefinitions and record formats, with the pitfalls of other converters.
 
-use dujiang_mainframe::{CodecOptions, Framing, OutputFormat, RecordFormat};
+use dujiang_mainframe::{CodecOptions, Framing, OutputFormat, RecordFormat, TableSize};
 use serde_json::json;
 
-use crate::support::{Dataset, hex, selecting};
+use crate::support::{Dataset, hex, selecting, with_tables};
 
 #[test]
 fn decodes_every_usage_and_sign() {
@@ -84,20 +84,14 @@ fn fields_follow_a_variable_table() {
         json!({"N": 1, "T": ["A"], "Z": "Z"}),
         json!({"N": 2, "T": ["A", "B"], "Z": "Z"}),
     ];
-    let full = Dataset::with(
-        copybook,
-        37,
-        &CodecOptions {
-            has_full_tables: true,
-            ..CodecOptions::default()
-        },
-    );
+    let full = Dataset::with(copybook, 37, &with_tables(TableSize::Full));
+    let shrinking = |text: &str| Dataset::with(text, 37, &with_tables(TableSize::Shrink));
     assert_eq!(
         full.round_trip(&hex("F04040E9 F1C140E9 F2C1C2E9")),
         expected
     );
     assert_eq!(
-        Dataset::new(copybook).round_trip(&hex("F0E94040 F1C1E940 F2C1C2E9")),
+        shrinking(copybook).round_trip(&hex("F0E94040 F1C1E940 F2C1C2E9")),
         expected
     );
     let variable = Dataset::new(copybook).format(RecordFormat::Variable);
@@ -124,9 +118,8 @@ fn fields_follow_a_variable_table() {
             .contains("N is 3")
     );
 
-    let nested = Dataset::new(
-        "01 R. 05 O OCCURS 2. 10 N PIC 9. 10 T PIC X OCCURS 2 DEPENDING N. 05 Z PIC X.",
-    );
+    let nested =
+        shrinking("01 R. 05 O OCCURS 2. 10 N PIC 9. 10 T PIC X OCCURS 2 DEPENDING N. 05 Z PIC X.");
     assert_eq!(
         nested.round_trip(&hex("F1C1F0E9404040")),
         [json!({"O": [{"N": 1, "T": ["A"]}, {"N": 0, "T": []}], "Z": "Z"})]
@@ -186,9 +179,9 @@ fn descriptor_words_follow_the_declared_convention() {
     let mut dataset = Dataset::new("01 A PIC XX.");
     for (format, excludes_header, is_little_endian, own) in files {
         dataset.framing = Framing {
-            format,
             excludes_header,
             is_little_endian,
+            ..Framing::new(format)
         };
         assert_eq!(dataset.round_trip(&hex(own))[0]["A"], "AB");
 

@@ -2,8 +2,8 @@
 
 use data_encoding::HEXUPPER;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject, decode,
-    encode,
+    CodePage, Codec, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject, TableSize,
+    decode, encode,
 };
 use serde_json::Value;
 
@@ -22,6 +22,14 @@ pub(crate) fn selecting(rules: &[&str]) -> CodecOptions {
     }
 }
 
+pub(crate) fn with_tables(size: TableSize) -> CodecOptions {
+    CodecOptions {
+        table_size: Some(size),
+        ..CodecOptions::default()
+    }
+}
+
+#[derive(Debug)]
 pub(crate) struct Dataset {
     pub(crate) codec: Codec,
     pub(crate) framing: Framing,
@@ -30,22 +38,15 @@ pub(crate) struct Dataset {
 impl Dataset {
     /// Fixed records.
     pub(crate) fn with(copybook: &str, ccsid: u16, options: &CodecOptions) -> Self {
-        let codec = Codec::new(
-            layout(copybook).unwrap(),
-            CodePage::load(ccsid).unwrap(),
-            options,
-        )
-        .unwrap();
-        let format = RecordFormat::Fixed(codec.record_length());
+        Self::of(layout(copybook).unwrap(), ccsid, options).unwrap()
+    }
 
-        Self {
-            codec,
-            framing: Framing {
-                format,
-                excludes_header: false,
-                is_little_endian: false,
-            },
-        }
+    pub(crate) fn of(layout: Layout, ccsid: u16, options: &CodecOptions) -> Result<Self, String> {
+        let code_page = CodePage::load(ccsid).unwrap();
+        let codec = Codec::new(layout, code_page, options).map_err(|error| error.to_string())?;
+        let framing = Framing::new(RecordFormat::Fixed(codec.record_length()));
+
+        Ok(Self { codec, framing })
     }
 
     pub(crate) fn new(copybook: &str) -> Self {

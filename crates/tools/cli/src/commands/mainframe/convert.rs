@@ -24,9 +24,8 @@ pub(super) enum Command {
     Layout {
         /// The copybook
         copybook: PathBuf,
-        /// A further directory with members for COPY; can be repeated
-        #[arg(short = 'I', long, value_name = "DIR")]
-        include: Vec<PathBuf>,
+        #[command(flatten)]
+        source: Source,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
@@ -39,7 +38,7 @@ pub(super) enum Command {
         /// The dataset, or - for standard input
         input: PathBuf,
         #[command(flatten)]
-        dataset: Dataset,
+        dataset: Box<Dataset>,
         /// The file for rejected records, which is written only if there are any
         #[arg(long, value_name = "FILE", default_value = "rejects.jsonl")]
         rejects: PathBuf,
@@ -55,7 +54,7 @@ pub(super) enum Command {
         /// The JSON lines, or - for standard input
         input: PathBuf,
         #[command(flatten)]
-        dataset: Dataset,
+        dataset: Box<Dataset>,
         /// The dataset, which is written only if every line is valid
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
@@ -66,13 +65,39 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+pub(super) struct Source {
+    /// A further directory with members for COPY; can be repeated
+    #[arg(short = 'I', long, value_name = "DIR")]
+    include: Vec<PathBuf>,
+    /// Whether only columns 8 to 72 are code, or whole lines [default: detected]
+    #[arg(long = "source-format", value_parser = ["fixed", "free"])]
+    reference_format: Option<String>,
+    /// The decimal point of edited pictures; needed if a comma could be one
+    #[arg(long, value_parser = ["period", "comma"])]
+    decimal_point: Option<String>,
+}
+
+impl Source {
+    fn read(&self, copybook: &Path) -> Result<Layout, Failure> {
+        let conventions = dujiang_migration::Dataset {
+            source_format: self.reference_format.clone(),
+            decimal_point: self.decimal_point.clone(),
+            ..dujiang_migration::Dataset::default()
+        };
+
+        let dialect = conventions.dialect().map_err(Failure::usage)?;
+        Layout::read(dialect, copybook, &self.include).map_err(Failure::usage)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conventions")]
 pub(super) struct Dataset {
     /// The copybook
     #[arg(long, value_name = "FILE")]
     copybook: PathBuf,
-    /// A further directory with members for COPY; can be repeated
-    #[arg(short = 'I', long, value_name = "DIR")]
-    include: Vec<PathBuf>,
+    #[command(flatten)]
+    source: Source,
     /// 037, 500, 1047, 1140, or Chinese 935 or 1388
     #[arg(long, value_name = "CCSID", default_value = "037")]
     code_page: u16,
@@ -80,8 +105,26 @@ pub(super) struct Dataset {
     #[arg(long, value_name = "RULE")]
     select: Vec<String>,
     /// Whether the fields after a table with DEPENDING ON move up, or the table keeps its full size
-    #[arg(long, default_value = "shrink", value_parser = ["shrink", "full"])]
-    occurs: String,
+    #[arg(long, value_parser = ["shrink", "full"])]
+    occurs: Option<String>,
+    /// Whether PIC N is UTF-16 or double-byte EBCDIC; needed with a Chinese code page
+    #[arg(long, value_parser = ["national", "dbcs"])]
+    nsymbol: Option<String>,
+    /// The format of COMP-1 and COMP-2
+    #[arg(long, default_value = "hex", value_parser = ["hex", "ieee"])]
+    floats: String,
+    /// Reads an unused item as null, as ITEM=spaces, ITEM=low-values or ITEM=high-values; can be repeated
+    #[arg(long, value_name = "RULE")]
+    null: Vec<String>,
+    /// Allow spaces and low-values around the digits of this unsigned integer; can be repeated
+    #[arg(long, value_name = "ITEM")]
+    padded: Vec<String>,
+    /// Allow data in slack bytes and after the last item
+    #[arg(long)]
+    allow_undeclared: bool,
+    /// Allow single-byte and UTF-16 text that looks like double-byte EBCDIC
+    #[arg(long)]
+    allow_dbcs_bytes: bool,
     /// Allow binary items to exceed their picture, as with TRUNC(BIN)
     #[arg(long)]
     trunc_bin: bool,
@@ -97,11 +140,20 @@ pub(super) struct Dataset {
     /// The length in a descriptor word is little-endian
     #[arg(long)]
     little_endian: bool,
+    /// The length in a descriptor word is in its last two bytes
+    #[arg(long)]
+    length_last: bool,
+    /// Skip this many bytes at the start of the file when decoding
+    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    file_header: u16,
+    /// Skip this many bytes at the end of the file when decoding
+    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    file_trailer: u16,
 }
 
 impl Dataset {
     fn load(&self) -> Result<(Codec, Framing), Failure> {
-        let layout = Layout::read(&self.copybook, &self.include).map_err(Failure::usage)?;
+        let layout = self.source.read(&self.copybook)?;
         if let Some(edition) = CodePage::load(self.code_page)
             .map_err(Failure::usage)?
             .edition()
@@ -114,10 +166,19 @@ impl Dataset {
             select: self.select.clone(),
             records: Some(self.records.clone()),
             record_length: self.record_length,
-            full_tables: self.occurs == "full",
+            occurs: self.occurs.clone(),
+            nsymbol: self.nsymbol.clone(),
+            floats: Some(self.floats.clone()),
+            nulls: self.null.clone(),
+            padded: self.padded.clone(),
+            allow_undeclared: self.allow_undeclared,
+            allow_dbcs_bytes: self.allow_dbcs_bytes,
             trunc_bin: self.trunc_bin,
             length_excludes_header: self.length_excludes_header,
             little_endian: self.little_endian,
+            length_last: self.length_last,
+            file_header: self.file_header,
+            file_trailer: self.file_trailer,
             ..dujiang_migration::Dataset::default()
         };
 
@@ -197,12 +258,9 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Layout {
             copybook,
-            include,
+            source,
             output,
-        } => print(
-            &Layout::read(copybook, include).map_err(Failure::usage)?,
-            *output,
-        ),
+        } => print(&source.read(copybook)?, *output),
         Command::Decode {
             input,
             dataset,
@@ -214,7 +272,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             framing
                 .check_size(size.unwrap_or_default())
                 .map_err(|cause| {
-                    Failure::usage(cause).hint("check the copybook, --records and --record-length")
+                    Failure::usage(cause).hint("check the copybook, --records, --record-length, --file-header and --file-trailer")
                 })?;
 
             let format = if output == "csv" {

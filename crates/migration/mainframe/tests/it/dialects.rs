@@ -1,0 +1,227 @@
+//! A convention that a copybook leaves open is an error with its option, and never a wrong value.
+
+use std::io::BufReader;
+
+use dujiang_mainframe::{
+    CodecOptions, DecimalPoint, Dialect, FloatFormat, Framing, Layout, NationalSymbol,
+    OutputFormat, RecordFormat, Reject, TableSize, for_each_record,
+};
+use serde_json::{Value, json};
+
+use crate::peers::iconv;
+use crate::support::{Dataset, hex, layout, selecting, with_tables};
+
+fn refusal(copybook: &str, ccsid: u16, options: &CodecOptions) -> String {
+    Dataset::of(layout(copybook).unwrap(), ccsid, options).unwrap_err()
+}
+
+#[test]
+fn decimal_point_follows_the_dialect() {
+    for (point, picture, text, value) in [
+        (DecimalPoint::Comma, "9(5),99", "01234,56", json!("1234.56")),
+        (
+            DecimalPoint::Comma,
+            "ZZ.ZZ9,99",
+            "12.345,67",
+            json!("12345.67"),
+        ),
+        (DecimalPoint::Comma, "9,999", "1,234", json!("1.234")),
+        (DecimalPoint::Period, "9,999", "1,234", json!(1234)),
+    ] {
+        let dialect = Dialect {
+            decimal_point: Some(point),
+            ..Dialect::default()
+        };
+        let parsed = Layout::parse_in(dialect, "a", &format!("01 A PIC {picture}."), &|_| None);
+        let dataset = Dataset::of(parsed.unwrap(), 37, &CodecOptions::default()).unwrap();
+        assert_eq!(
+            dataset.round_trip(&iconv(text.as_bytes(), 37))[0]["A"],
+            value
+        );
+    }
+}
+
+#[test]
+fn discriminator_stays_in_its_own_occurrence() {
+    let copybook =
+        "01 R. 05 O OCCURS 2. 10 K PIC X. 10 I OCCURS 2. 15 A PIC 9. 15 B REDEFINES A PIC V9.";
+    let dataset = Dataset::with(copybook, 37, &selecting(&["K=1:A", "K=2:B"]));
+    assert_eq!(
+        dataset.round_trip(&hex("F1F2F3 F2F1F4"))[0]["O"],
+        json!([{"K": "1", "I": [{"A": 2}, {"A": 3}]}, {"K": "2", "I": [{"B": "0.1"}, {"B": "0.4"}]}])
+    );
+
+    let beside = "01 R. 05 O OCCURS 2. 10 K PIC X OCCURS 2. 10 A PIC 9. 10 B REDEFINES A PIC X.";
+    assert!(refusal(beside, 37, &selecting(&["K=1:A"])).contains("another table"));
+}
+
+#[test]
+fn ambiguous_name_must_be_qualified() {
+    let copybook = "01 R. 05 G. 10 K PIC X. 05 H. 10 K PIC X. 05 A PIC X. 05 B REDEFINES A PIC 9.";
+    assert!(refusal(copybook, 37, &selecting(&["K=1:B"])).contains("GROUP.K"));
+
+    let dataset = Dataset::with(copybook, 37, &selecting(&["H.K=1:B"]));
+    assert_eq!(dataset.round_trip(&hex("F0F1F7"))[0]["B"], 7);
+}
+
+#[test]
+fn fixed_records_need_the_size_of_tables() {
+    let followed = "01 R. 05 N PIC 9. 05 T PIC 9 OCCURS 2 DEPENDING N. 05 Z PIC 9.";
+    let repeated = "01 R. 05 O OCCURS 2. 10 N PIC 9. 10 T PIC 9 OCCURS 1 DEPENDING N.";
+    let full = hex("F0F0F0F9");
+    for copybook in [followed, repeated] {
+        let error = Dataset::new(copybook)
+            .text(&full, OutputFormat::Csv)
+            .unwrap_err();
+        assert!(error.contains("--occurs"), "{error}");
+
+        let wrong = Dataset::with(copybook, 37, &with_tables(TableSize::Shrink));
+        assert_eq!(wrong.reject(&full).bytes, "F0F9");
+    }
+
+    let last = Dataset::new("01 R. 05 N PIC 9. 05 T PIC 9 OCCURS 3 DEPENDING N.");
+    assert_eq!(last.round_trip(&full)[0]["T"], json!([]));
+}
+
+#[test]
+fn data_outside_every_item_is_rejected() {
+    let copybook = "01 R. 05 A PIC X. 05 B PIC 9 COMP SYNC.";
+    let options = CodecOptions {
+        allows_undeclared: true,
+        ..CodecOptions::default()
+    };
+    let strict = Dataset::new(copybook).format(RecordFormat::Fixed(6));
+    let tolerant = Dataset::with(copybook, 37, &options).format(RecordFormat::Fixed(6));
+
+    strict.round_trip(&hex("C1 00 0001 4000"));
+    for (bytes, offset) in [("C1 1C 0001 4040", 1), ("C1 40 0001 001C", 4)] {
+        let reject = strict.reject(&hex(bytes));
+        assert!(reject.offset == offset && reject.reason.contains("--allow-undeclared"));
+        tolerant.round_trip(&hex(bytes));
+    }
+}
+
+#[test]
+fn double_byte_text_never_becomes_noise() {
+    let national = "01 A PIC N(3).";
+    let name = hex("57964C5C4040");
+    assert!(refusal(national, 1388, &CodecOptions::default()).contains("--nsymbol"));
+    assert!(
+        Dataset::new(national)
+            .reject(&name)
+            .reason
+            .contains("--nsymbol dbcs")
+    );
+
+    let options = CodecOptions {
+        national_symbol: Some(NationalSymbol::Dbcs),
+        ..CodecOptions::default()
+    };
+    assert_eq!(
+        Dataset::with(national, 1388, &options).round_trip(&name)[0]["A"],
+        "王芳"
+    );
+
+    let reject = Dataset::new("01 A PIC X(6).").reject(&hex("0E57964C5C0F"));
+    assert!(reject.reason.contains("--code-page"));
+}
+
+#[test]
+fn null_rules_apply_only_to_their_fills() {
+    let copybook = "01 R. 05 D PIC 99. 05 G. 10 P PIC 9 COMP-3. 10 B PIC 9 COMP.";
+    let unused = hex("4040 00 0000");
+    assert!(
+        Dataset::new(copybook)
+            .reject(&unused)
+            .reason
+            .ends_with("--null D=spaces")
+    );
+
+    let nulls = ["D=spaces", "D=high-values", "G=low-values"]
+        .map(str::to_owned)
+        .into();
+    let dataset = Dataset::with(
+        copybook,
+        37,
+        &CodecOptions {
+            nulls,
+            ..CodecOptions::default()
+        },
+    );
+    assert_eq!(
+        dataset.round_trip(&unused),
+        [json!({"D": null, "G": {"P": null, "B": 0}})]
+    );
+    assert_eq!(
+        dataset.text(&unused, OutputFormat::Csv).unwrap().0,
+        "D,G.P,G.B\n,,0\n"
+    );
+    assert!(dataset.round_trip(&hex("FFFF 1F 0000"))[0]["D"].is_null());
+    assert_eq!(dataset.reject(&hex("40F1 1F 0000")).field, "D");
+}
+
+#[test]
+fn only_a_named_integer_may_be_padded() {
+    let options = CodecOptions {
+        padded: vec!["A".to_owned()],
+        ..CodecOptions::default()
+    };
+    assert!(refusal("01 A PIC 9V99.", 37, &options).contains("unsigned integer"));
+
+    let dataset = Dataset::with("01 A PIC 999.", 37, &options);
+    for bytes in ["F1F200", "40F1F2", "F0F1F2"] {
+        assert_eq!(dataset.round_trip(&hex(bytes))[0]["A"], 12);
+    }
+    for bytes in ["F140F2", "404040", "C14040"] {
+        assert_eq!(dataset.reject(&hex(bytes)).field, "A");
+    }
+}
+
+#[test]
+fn ieee_floats_are_short_and_finite() {
+    let options = CodecOptions {
+        floats: FloatFormat::Ieee,
+        ..CodecOptions::default()
+    };
+    let dataset = Dataset::with("01 A COMP-1.", 37, &options);
+
+    assert_eq!(dataset.round_trip(&hex("3DCCCCCD")), [json!({"A": 0.1})]);
+    assert!(
+        dataset
+            .reject(&hex("7FC00000"))
+            .reason
+            .contains("not a number")
+    );
+    assert!(dataset.encode(r#"{"A": 1e39}"#).is_err());
+}
+
+#[test]
+fn skips_the_header_and_the_trailer_of_a_stream() {
+    let mut dataset = Dataset::new("01 A PIC 9.");
+    dataset.framing = Framing {
+        is_little_endian: true,
+        is_length_last: true,
+        ..Framing::new(RecordFormat::Variable)
+    };
+    let records = "00000500F1 00000500F2";
+    let expected = dataset.round_trip(&hex(records));
+
+    dataset.framing.header_bytes = 2;
+    dataset.framing.trailer_bytes = 3;
+    let file = hex(&format!("C8C8 {records} E3E3E3"));
+    for capacity in 1..=file.len() {
+        let mut found: Vec<Value> = Vec::new();
+        let input = BufReader::with_capacity(capacity, file.as_slice());
+        let visit = |_, record: Result<Value, Reject>| {
+            found.extend(record.ok());
+            Ok(())
+        };
+        for_each_record((&dataset.codec, dataset.framing), input, visit).unwrap();
+        assert_eq!(found, expected);
+    }
+
+    for length in [0, 4, file.len() - 1] {
+        assert!(dataset.text(&file[..length], OutputFormat::Csv).is_err());
+    }
+    assert!(dataset.encode("").unwrap_err().contains("trailer"));
+}

@@ -1,0 +1,161 @@
+//! The conventions of one dataset, as a mapping and the command line state them.
+
+use dujiang_api::validation::join;
+use dujiang_mainframe::{
+    CodePage, Codec, CodecOptions, DecimalPoint, Dialect, FloatFormat, Framing, Layout,
+    NationalSymbol, RecordFormat, SourceFormat, TableSize,
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::error::MappingError;
+
+const DEFAULT_CCSID: u16 = 37;
+const RECORD_LENGTH_MAX: u32 = 1 << 20;
+
+/// A dataset's copybook and conventions, named like the options of `dujiang mainframe decode`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conventions")]
+pub struct Dataset {
+    /// The copybook's path, relative to the mapping.
+    pub copybook: String,
+    /// `fixed` or `free`; detected by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_format: Option<String>,
+    /// `period` or `comma`, in edited pictures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decimal_point: Option<String>,
+    /// The CCSID; 37 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code_page: Option<u16>,
+    /// The selections among `REDEFINES`.
+    pub select: Vec<String>,
+    /// `fixed` (the default), `rdw` or `bdw`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub records: Option<String>,
+    /// The length of fixed records in bytes; by default the layout's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record_length: Option<u32>,
+    /// `shrink` or `full`: the size of a table with `DEPENDING ON`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub occurs: Option<String>,
+    /// `national` or `dbcs`: the meaning of `PIC N`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nsymbol: Option<String>,
+    /// `hex` (the default) or `ieee`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub floats: Option<String>,
+    /// The rules of `--null`. A template reads a null item as empty text.
+    pub nulls: Vec<String>,
+    /// The unsigned integers whose digits may have spaces or low-values around them.
+    pub padded: Vec<String>,
+    /// Whether a record may have data outside every item.
+    pub allow_undeclared: bool,
+    /// Whether single-byte and UTF-16 text may look like double-byte EBCDIC.
+    pub allow_dbcs_bytes: bool,
+    /// Whether binary items may exceed their picture.
+    pub trunc_bin: bool,
+    /// Whether the length in a descriptor word excludes the word.
+    pub length_excludes_header: bool,
+    /// Whether that length is little-endian.
+    pub little_endian: bool,
+    /// Whether that length is in the word's last two bytes.
+    pub length_last: bool,
+    /// The bytes to skip at the start of the file.
+    pub file_header: u16,
+    /// The bytes to skip at its end.
+    pub file_trailer: u16,
+    /// Whether records that match no rule are skipped, and not rejected.
+    pub skip_unmatched: bool,
+}
+
+/// The value that a field's word stands for, if it has one.
+fn choose<T: Copy>(
+    field: &'static str,
+    word: Option<&str>,
+    choices: &[(&str, T)],
+) -> Result<Option<T>, MappingError> {
+    let Some(word) = word else {
+        return Ok(None);
+    };
+
+    match choices.iter().find(|(name, _)| *name == word) {
+        Some((_, value)) => Ok(Some(*value)),
+        None => Err(MappingError::Choice {
+            field,
+            choices: join(choices.iter().map(|(name, _)| *name)),
+        }),
+    }
+}
+
+impl Dataset {
+    /// The conventions of the copybook. The error names the invalid one.
+    pub fn dialect(&self) -> Result<Dialect, MappingError> {
+        let formats = [("fixed", SourceFormat::Fixed), ("free", SourceFormat::Free)];
+        let points = [
+            ("period", DecimalPoint::Period),
+            ("comma", DecimalPoint::Comma),
+        ];
+
+        Ok(Dialect {
+            source_format: choose("source_format", self.source_format.as_deref(), &formats)?,
+            decimal_point: choose("decimal_point", self.decimal_point.as_deref(), &points)?,
+        })
+    }
+
+    fn codec_options(&self) -> Result<CodecOptions, MappingError> {
+        let sizes = [("shrink", TableSize::Shrink), ("full", TableSize::Full)];
+        let symbols = [
+            ("national", NationalSymbol::National),
+            ("dbcs", NationalSymbol::Dbcs),
+        ];
+        let floats = [
+            ("hex", FloatFormat::Hexadecimal),
+            ("ieee", FloatFormat::Ieee),
+        ];
+
+        Ok(CodecOptions {
+            selections: self.select.clone(),
+            nulls: self.nulls.clone(),
+            padded: self.padded.clone(),
+            table_size: choose("occurs", self.occurs.as_deref(), &sizes)?,
+            national_symbol: choose("nsymbol", self.nsymbol.as_deref(), &symbols)?,
+            floats: choose("floats", self.floats.as_deref(), &floats)?.unwrap_or_default(),
+            has_full_range_binary: self.trunc_bin,
+            allows_undeclared: self.allow_undeclared,
+            allows_dbcs_bytes: self.allow_dbcs_bytes,
+        })
+    }
+
+    /// The codec and framing for a layout. The error names the invalid or missing convention.
+    pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), MappingError> {
+        let code_page = CodePage::load(self.code_page.unwrap_or(DEFAULT_CCSID))?;
+        let codec = Codec::new(layout, code_page, &self.codec_options()?)?;
+
+        let fixed = RecordFormat::Fixed(match self.record_length {
+            None => codec.record_length(),
+            Some(length @ 1..=RECORD_LENGTH_MAX) => length as usize,
+            Some(_) => return Err(MappingError::RecordLength),
+        });
+        let formats = [
+            ("fixed", fixed),
+            ("rdw", RecordFormat::Variable),
+            ("bdw", RecordFormat::Blocked),
+        ];
+        let format = choose("records", self.records.as_deref(), &formats)?.unwrap_or(fixed);
+        if format == fixed {
+            codec.check_fixed()?;
+        }
+
+        let framing = Framing {
+            format,
+            excludes_header: self.length_excludes_header,
+            is_little_endian: self.little_endian,
+            is_length_last: self.length_last,
+            header_bytes: self.file_header,
+            trailer_bytes: self.file_trailer,
+        };
+        Ok((codec, framing))
+    }
+}
