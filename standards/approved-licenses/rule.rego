@@ -5,7 +5,7 @@ is_restricted(license) if {
 	startswith(upper(license), prefix)
 }
 
-violations contains {"message": sprintf("%s is licensed under %s", [component.name, concat(" or ", alternatives)]), "path": component.path} if {
+violations contains {"message": sprintf("%s is licensed under %s", [component.name, concat(" or ", alternatives)]), "path": component.path, "line": component.line} if {
 	some component in input.components
 	some alternatives in component.licenses
 	every license in alternatives {

@@ -1,7 +1,7 @@
 version: 1
 level: must
 category: technology
-scope: Sbom
+scope: Licenses
 title:
   en: Dependencies have no network-copyleft or non-commercial license
   zh: 依赖不得使用网络传染性或非商业许可证

@@ -26,7 +26,7 @@
   /** The kinds of the collapsible groups. */
   const KINDS = {
     delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries', 'packagemirrors'],
-    architecture: ['standards', 'tenantstandards', 'waivers'],
+    architecture: ['standards', 'tenantstandards', 'waivers', 'advisorysets'],
     cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
     catalog: ['flavors', 'images', 'templates', 'zones', 'domains', 'tombstones'],
     billing: ['invoices', 'adjustments', 'pricelists'],

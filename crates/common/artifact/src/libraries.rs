@@ -1,56 +1,155 @@
-//! Lists the libraries that pip and npm have installed in a project, as `CycloneDX` components.
+//! Finds the libraries of a built project: what pip and npm have installed, what its Java archives contain, and what its
+//! manifests declare.
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_release::project::{NODE_DIR, PYTHON_DIR};
-use serde_json::{Value, json};
+use dujiang_sbom::manifests::{self, Manifest, read_npm_lock, read_python_metadata};
+use dujiang_sbom::{Ecosystem, Inventory, jar};
 
 use crate::error::{ArtifactError, file_error};
-use crate::files::read_text;
+use crate::files::{check_inside, read_text};
 
 /// npm's "hidden lockfile", which describes what is installed.
 const NPM_INVENTORY: &str = ".package-lock.json";
-const AGPL_CLASSIFIER: &str = "Classifier: License :: OSI Approved :: GNU Affero";
+/// An archive is read into memory.
+const ARCHIVE_BYTES_MAX: u64 = 256 << 20;
+const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
 
-/// The libraries of the project in `dir`, with the licenses that they declare.
-pub(crate) fn components(dir: &Path) -> Result<Vec<Value>, ArtifactError> {
+/// The libraries of the project in `dir`, whose own files in the package are `packaged`.
+pub(crate) fn inventory(
+    dir: &Path,
+    packaged: &BTreeSet<String>,
+    has_image: bool,
+) -> Result<Inventory, ArtifactError> {
+    let mut inventory = if has_image {
+        Inventory::incomplete(
+            Vec::new(),
+            "the image is not read; write its SBOM, as with syft, and set pipeline.sbom",
+        )
+    } else {
+        installed(dir)?
+    };
+
+    for name in packaged.iter().filter(|name| jar::is_archive(name)) {
+        let path = dir.join(name);
+        if path
+            .metadata()
+            .is_ok_and(|metadata| metadata.len() > ARCHIVE_BYTES_MAX)
+        {
+            inventory
+                .gaps
+                .insert(format!("{name}: it exceeds 256 MiB; set pipeline.sbom"));
+        } else {
+            let archive = fs::read(&path).map_err(file_error("read", &path))?;
+            inventory.add(name, jar::read(name, &archive));
+        }
+    }
+
+    add_declared(&mut inventory, dir, packaged);
+    if !dir.join("Cargo.lock").exists()
+        && let Some(name) = packaged.iter().find(|name| is_native(&dir.join(name)))
+    {
+        inventory.gaps.insert(format!(
+            "{name}: the libraries in native code are unknown; set pipeline.sbom"
+        ));
+    }
+
+    let mut seen = BTreeSet::new();
+    inventory.components.retain(|component| {
+        seen.insert((
+            component.ecosystem,
+            component.group.clone(),
+            component.name.clone(),
+            component.version.clone(),
+        ))
+    });
+    Ok(inventory)
+}
+
+fn installed(dir: &Path) -> Result<Inventory, ArtifactError> {
     let read = |path: &Path| read_text(path).map_err(file_error("read", path));
-    let mut components = Vec::new();
+    let mut inventory = Inventory::default();
 
     for python in children(&dir.join(PYTHON_DIR).join("lib")) {
         for path in children(&python.join("site-packages")) {
-            if path
-                .extension()
-                .is_some_and(|extension| extension == "dist-info")
-            {
-                components.push(python_component(&read(&path.join("METADATA"))?));
-            }
+            let metadata = match path.extension().and_then(std::ffi::OsStr::to_str) {
+                Some("dist-info") => path.join("METADATA"),
+                Some("egg-info") if path.is_dir() => path.join("PKG-INFO"),
+                _ => continue,
+            };
+            inventory
+                .components
+                .push(read_python_metadata(&read(&metadata)?));
         }
     }
 
-    let inventory = dir.join(NODE_DIR).join(NPM_INVENTORY);
-    if inventory.exists() {
-        let inventory: Value =
-            serde_json::from_str(&read(&inventory)?).map_err(|error| ArtifactError::Json {
-                file: NPM_INVENTORY,
-                error,
-            })?;
-        for (path, package) in inventory["packages"].as_object().into_iter().flatten() {
-            // Only a package that is installed under an alias has a `name`.
-            let name = package["name"]
-                .as_str()
-                .or(path.rsplit("node_modules/").next());
-            components.push(component(
-                name,
-                package["version"].as_str(),
-                package["license"].as_str(),
-            ));
+    let lock = dir.join(NODE_DIR).join(NPM_INVENTORY);
+    if lock.exists() {
+        inventory.add(NPM_INVENTORY, read_npm_lock(&read(&lock)?));
+    } else if dir.join(NODE_DIR).exists() {
+        inventory.gaps.insert(format!(
+            "{NODE_DIR}: npm has not installed it; set pipeline.sbom"
+        ));
+    }
+
+    Ok(inventory)
+}
+
+/// Adds the manifests in the package and at the project's root, except those whose result was found.
+fn add_declared(inventory: &mut Inventory, dir: &Path, packaged: &BTreeSet<String>) {
+    let at_root = children(dir)
+        .into_iter()
+        .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
+    let built: BTreeSet<Option<Ecosystem>> = inventory
+        .components
+        .iter()
+        .map(|component| component.ecosystem)
+        .collect();
+    let is_complete = inventory.gaps.is_empty();
+
+    let mut texts = BTreeMap::new();
+    for name in at_root.chain(packaged.iter().cloned()) {
+        let Some(manifest) = Manifest::of(&name) else {
+            continue;
+        };
+        let is_built = match manifest.ecosystem() {
+            Some(Ecosystem::Maven) => is_complete,
+            // A front end in a subdirectory has its own installation.
+            Some(Ecosystem::Npm) => !name.contains('/'),
+            _ => true,
+        };
+        if is_built && built.contains(&manifest.ecosystem()) {
+            continue;
+        }
+
+        if check_inside(dir, &name).is_ok()
+            && let Ok(text) = read_text(&dir.join(&name))
+        {
+            texts.insert(name, text);
+        } else {
+            inventory
+                .gaps
+                .insert(format!("{name}: it is not a UTF-8 file within the project"));
         }
     }
 
-    Ok(components)
+    for name in texts.keys() {
+        if let Some(found) = manifests::read(&texts, name) {
+            inventory.add(name, found);
+        }
+    }
+}
+
+fn is_native(path: &Path) -> bool {
+    let mut magic = [0; ELF_MAGIC.len()];
+    File::open(path)
+        .and_then(|mut file| file.read_exact(&mut magic))
+        .is_ok()
+        && magic == ELF_MAGIC
 }
 
 fn children(dir: &Path) -> BTreeSet<PathBuf> {
@@ -58,28 +157,10 @@ fn children(dir: &Path) -> BTreeSet<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// `metadata` follows <https://packaging.python.org/specifications/core-metadata/>.
-fn python_component(metadata: &str) -> Value {
-    let field = |prefix: &str| {
-        let mut headers = metadata.lines().take_while(|line| !line.is_empty());
-        headers.find_map(|line| line.strip_prefix(prefix))
-    };
-
-    // Before PEP 639, a license had only free text and a classifier, neither of which is an SPDX identifier.
-    let license = field("License-Expression: ")
-        .or_else(|| field(AGPL_CLASSIFIER).map(|_| "AGPL-3.0"))
-        .or_else(|| field("Classifier: License :: OSI Approved :: "))
-        .or_else(|| field("License: "));
-    component(field("Name: "), field("Version: "), license)
-}
-
-fn component(name: Option<&str>, version: Option<&str>, license: Option<&str>) -> Value {
-    let licenses = Vec::from_iter(license.map(|name| json!({"license": {"name": name}})));
-    json!({"type": "library", "name": name.unwrap_or_default(), "version": version.unwrap_or_default(), "licenses": licenses})
-}
-
 #[cfg(test)]
 mod tests {
+    use dujiang_sbom::Component;
+
     use super::*;
 
     #[test]
@@ -100,12 +181,21 @@ mod tests {
             r#"{"packages": {"node_modules/a/node_modules/@scope/b": {"version": "2.0.0", "license": "SSPL-1.0"}}}"#,
         );
 
+        write("requirements.txt", "charts");
+        write("broken.jar", "");
+
+        let component = |ecosystem, name, version, license: &str| Component {
+            license: Some(license.to_owned()),
+            ..Component::new(ecosystem, name, Some(version))
+        };
+        let found = inventory(dir.path(), &["broken.jar".to_owned()].into(), false).unwrap();
         assert_eq!(
-            components(dir.path()).unwrap(),
+            found.components,
             [
-                component(Some("charts"), Some("1.0"), Some("AGPL-3.0")),
-                component(Some("@scope/b"), Some("2.0.0"), Some("SSPL-1.0"))
+                component(Ecosystem::Pypi, "charts", "1.0", "AGPL-3.0"),
+                component(Ecosystem::Npm, "@scope/b", "2.0.0", "SSPL-1.0")
             ]
         );
+        assert_eq!(found.gaps.len(), 1, "{:?}", found.gaps);
     }
 }

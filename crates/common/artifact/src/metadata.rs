@@ -9,6 +9,7 @@ use dujiang_api::process::RELEASE;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
+use dujiang_sbom::cyclonedx;
 use serde_json::{Value, json};
 
 use crate::digest::sha256_of_file;
@@ -106,18 +107,14 @@ impl Metadata {
             files.insert(INLINE_FILES.to_owned(), json!(inline?).to_string());
         }
 
-        let component = |name: &String| {
-            sha256_of_file(&dir.join(name)).map(
-                |hash| json!({"type": "file", "name": name, "hashes": [{"alg": "SHA-256", "content": hash}]}),
-            )
-        };
-        let generate = || {
-            let mut components: Vec<Value> =
-                packaged.iter().map(component).collect::<Result<_, _>>()?;
-            if project.image.is_none() {
-                components.extend(libraries::components(dir)?);
+        let generate = || -> Result<String, ArtifactError> {
+            let mut own = Vec::new();
+            for name in &packaged {
+                own.push((name.clone(), sha256_of_file(&dir.join(name))?));
             }
-            Ok(json!({"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1, "components": components}).to_string())
+
+            let inventory = libraries::inventory(dir, &packaged, project.image.is_some())?;
+            Ok(cyclonedx::write(&inventory, &own))
         };
         files.insert(
             SBOM_FILE.to_owned(),

@@ -7,6 +7,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_release::openapi::bundle;
+use dujiang_sbom::ReadError;
+use dujiang_sbom::osv::Database;
 
 use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
@@ -32,6 +34,12 @@ pub enum DirectoryError {
     TooLarge { path: PathBuf },
     #[error("{path}: {cause}")]
     InvalidOpenApi { path: PathBuf, cause: String },
+    #[error("{path} is not an OSV record: {error}")]
+    InvalidAdvisory { path: PathBuf, error: ReadError },
+    #[error(
+        "{dir} has no OSV records of crates.io, Maven, npm or PyPI; unpack their all.zip there"
+    )]
+    NoAdvisories { dir: PathBuf },
     #[error("{dir} contains no {METADATA_FILE}")]
     NoStandards { dir: PathBuf },
     #[error("{id}/{name} is missing")]
@@ -73,12 +81,14 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                     return Err(DirectoryError::NotRegular { path });
                 }
 
-                let mut text = String::new();
+                let mut bytes = Vec::new();
                 match File::open(&path)
-                    .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
+                    .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
                 {
                     Ok(length) if length as u64 <= FILE_BYTES_MAX => {
-                        drop(files.insert(relative, text));
+                        let text = decode(&relative, bytes)
+                            .map_err(|error| DirectoryError::Read { path, error })?;
+                        files.insert(relative, text);
                     }
                     Ok(_) => return Err(DirectoryError::TooLarge { path }),
                     Err(error) => return Err(DirectoryError::Read { path, error }),
@@ -88,6 +98,60 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
     }
 
     Ok(files)
+}
+
+/// Properties and manifests are often in GBK or Latin-1, but what rules read of them is ASCII.
+fn decode(path: &str, bytes: Vec<u8>) -> io::Result<String> {
+    if !matches!(
+        FileKind::of(path),
+        Some(FileKind::Manifest | FileKind::Spring)
+    ) {
+        return String::from_utf8(bytes).map_err(io::Error::other);
+    }
+
+    // PowerShell redirects `pip freeze` into UTF-16.
+    Ok(match bytes.strip_prefix(&[0xFF, 0xFE]) {
+        Some(rest) => {
+            let units: Vec<u16> = rest
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .copied()
+                .map(u16::from_le_bytes)
+                .collect();
+            String::from_utf16_lossy(&units)
+        }
+        None => String::from_utf8_lossy(&bytes).into_owned(),
+    })
+}
+
+/// Reads the OSV records below a directory, except the reports of malicious packages, which are too many for the store.
+/// Fails if one is invalid, or if there is none.
+pub fn read_advisories(dir: &Path) -> Result<Database, DirectoryError> {
+    let is_record = |path: &str| {
+        path.rsplit('.').next() == Some("json")
+            && path
+                .rsplit('/')
+                .next()
+                .is_some_and(|name| !name.starts_with("MAL-"))
+    };
+
+    let mut database = Database::default();
+    for (path, text) in read_files(dir, is_record)? {
+        database
+            .add(&text)
+            .map_err(|error| DirectoryError::InvalidAdvisory {
+                path: dir.join(path),
+                error,
+            })?;
+    }
+
+    if database.0.is_empty() {
+        return Err(DirectoryError::NoAdvisories {
+            dir: dir.to_owned(),
+        });
+    }
+    Ok(database)
 }
 
 /// Reads the files of a project that may have subjects.

@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::{FieldErrors, Scope};
+use dujiang_sbom::osv::Database;
 use jiff::Timestamp;
 
+use crate::dependencies::{DEPENDENCY_KINDS, match_advisories};
 use crate::files::{FileKind, SourceOptions, document, subjects_of_file};
 use crate::kinds::StandardSpec;
 use crate::rulebook::Rulebook;
 
 /// Returns the errors of a standard: invalid fields, and each example with another result than its name says.
 ///
-/// An example is a file of the standard's scope. An OpenAPI example has its previous version in `x-previous`. A tenant's
+/// An example is a file of the standard's scope. An OpenAPI example has its previous version in `x-previous`, and an SBOM can have an OSV
+/// record in `x-advisory`. A tenant's
 /// standard has the time limit that it will have in force.
 pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec<String> {
     let mut invalid = FieldErrors::default();
@@ -34,7 +37,8 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
         let kind = match standard.scope.as_str() {
             "Migration" => FileKind::Migration,
             "OpenApi" => FileKind::OpenApi,
-            "Sbom" => FileKind::Sbom,
+            "SpringConfig" => FileKind::Spring,
+            scope if DEPENDENCY_KINDS.contains(&scope) => FileKind::Sbom,
             _ if text.lines().any(|line| line.starts_with("kind:")) => FileKind::Yaml,
             _ => FileKind::Project,
         };
@@ -49,10 +53,17 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             previous_openapi,
             ..SourceOptions::default()
         };
-        let report = rulebook.check(
-            &subjects_of_file(kind, name, text, &options),
-            Timestamp::UNIX_EPOCH,
-        );
+        let mut advisories = Database::default();
+        if kind == FileKind::Sbom
+            && let Some(record) = document(text).unwrap_or_default().get("x-advisory")
+            && let Err(error) = advisories.add(&record.to_string())
+        {
+            return Some(format!("examples/{name}: x-advisory: {error}"));
+        }
+
+        let mut subjects = subjects_of_file(kind, name, text, &BTreeMap::new(), &options);
+        match_advisories(&mut subjects, &advisories);
+        let report = rulebook.check(&subjects, Timestamp::UNIX_EPOCH);
 
         let cause = match (
             report.findings.iter().find(|finding| finding.is_error),

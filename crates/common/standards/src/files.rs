@@ -8,12 +8,15 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Registry, Scope};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
+use dujiang_sbom::manifests::{self, Manifest};
+use dujiang_sbom::{ReadError, cyclonedx};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::input_error::InputError;
 use crate::subject::{RESOURCE_KINDS, Source, Subject};
+use crate::{dependencies, spring};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 
@@ -37,17 +40,34 @@ pub(crate) enum FileKind {
     Migration,
     OpenApi,
     Sbom,
+    /// The dependencies of a package manager.
+    Manifest,
+    /// A migration in Flyway's layout.
+    Flyway,
+    Spring,
     /// Resources, if the content says so.
     Yaml,
 }
 
 impl FileKind {
     pub(crate) fn of(path: &str) -> Option<Self> {
+        if Manifest::of(path).is_some() {
+            return Some(Self::Manifest);
+        }
+
+        let is_within = |dir: &str| format!("/{path}").contains(dir);
+        // Tests are not deployed, and Gradle copies resources into its output.
+        let is_source = !is_within("/src/test/") && !is_within("/build/resources/");
         let mut parts = path.rsplit('/');
         let name = parts.next()?;
         let dir = parts.next();
         match name.rsplit_once('.')? {
             _ if name == PROJECT_FILE => Some(Self::Project),
+            // Flyway runs `U` migrations only to undo others.
+            (_, "sql" | "java" | "kt") if is_within("/db/migration/") || is_versioned(name) => {
+                (is_source && !name.starts_with('U')).then_some(Self::Flyway)
+            }
+            _ if is_source && spring::profile_of(path).is_some() => Some(Self::Spring),
             (_, "sql" | "SQL") if dir == Some("migrations") => Some(Self::Migration),
             ("openapi", "json" | "yaml" | "yml") => Some(Self::OpenApi),
             _ if name.ends_with(".cdx.json") => Some(Self::Sbom),
@@ -55,6 +75,13 @@ impl FileKind {
             _ => None,
         }
     }
+}
+
+/// Whether a name is like `V1_2__add_fees.sql`.
+fn is_versioned(name: &str) -> bool {
+    name.strip_prefix('V').is_some_and(|rest| {
+        rest.starts_with(|first: char| first.is_ascii_digit()) && rest.contains("__")
+    })
 }
 
 /// The subjects of all files that have any, by path.
@@ -76,7 +103,13 @@ pub fn subjects_of_files(
     };
 
     let subjects = |(path, text): (&String, &String)| {
-        Some(subjects_of_file(FileKind::of(path)?, path, text, &options))
+        Some(subjects_of_file(
+            FileKind::of(path)?,
+            path,
+            text,
+            files,
+            &options,
+        ))
     };
     files.iter().filter_map(subjects).flatten().collect()
 }
@@ -85,6 +118,7 @@ pub(crate) fn subjects_of_file(
     kind: FileKind,
     path: &str,
     text: &str,
+    files: &BTreeMap<String, String>,
     options: &SourceOptions,
 ) -> Vec<Subject> {
     let name = options.name.as_deref().unwrap_or_default();
@@ -114,13 +148,18 @@ pub(crate) fn subjects_of_file(
                 ..Subject::openapi(name, &current, previous.as_ref())
             }]
         }),
-        FileKind::Sbom => sbom(text).map(|facts| {
-            vec![Subject {
-                source: Some(source(false)),
-                ..Subject::new("Sbom", name, Ok(facts))
-            }]
-        }),
-        FileKind::Yaml => resources(&source(false)),
+        FileKind::Sbom => sbom(name, &source(false)),
+        FileKind::Manifest => match manifests::read(files, path) {
+            Some(Ok(inventory)) => Ok(dependencies::subjects(name, inventory)),
+            Some(Err(error)) => Err(unreadable(&error)),
+            None => Ok(Vec::new()),
+        },
+        FileKind::Flyway => Ok(vec![flyway(name, path, text)]),
+        // A file of resources can have the same name.
+        FileKind::Spring if !text.lines().any(|line| line.starts_with("kind:")) => {
+            spring_config(name, path, source(false))
+        }
+        FileKind::Spring | FileKind::Yaml => resources(&source(false)),
     };
 
     let mut subjects = parsed.unwrap_or_else(|error| vec![Subject::new("File", name, Err(error))]);
@@ -250,49 +289,68 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
     Ok(subjects)
 }
 
-/// The components of a `CycloneDX` document, including nested ones. Each license is a list of alternatives.
-fn sbom(text: &str) -> Result<Value, InputError> {
-    let document = document(text)?;
-    if document["bomFormat"] != "CycloneDX" {
-        return Err((None, "it is not a CycloneDX document".to_owned()));
+fn unreadable(error: &ReadError) -> InputError {
+    (None, error.to_string())
+}
+
+fn sbom(name: &str, source: &Source) -> Result<Vec<Subject>, InputError> {
+    let inventory =
+        cyclonedx::read(&document(&source.text)?).map_err(|error| unreadable(&error))?;
+    let mut subjects = dependencies::subjects(name, inventory);
+    for subject in &mut subjects {
+        subject.source = Some(source.clone());
     }
+    Ok(subjects)
+}
 
-    let mut pending = vec![(String::new(), &document)];
-    let mut components = Vec::new();
-    while let Some((parent, holder)) = pending.pop() {
-        for (index, component) in holder["components"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .enumerate()
-        {
-            let path = format!("{parent}components[{index}]");
-            let text = |field: &str| component[field].as_str().unwrap_or_default();
-            let declared = component["licenses"].as_array().into_iter().flatten();
-            let expressions = declared.filter_map(|candidate| {
-                [
-                    &candidate["expression"],
-                    &candidate["license"]["id"],
-                    &candidate["license"]["name"],
-                ]
-                .into_iter()
-                .find_map(Value::as_str)
-            });
-
-            let alternatives = |term: &str| -> Vec<String> {
-                term.split(" OR ")
-                    .flat_map(|alternative| alternative.split('/'))
-                    .map(|alternative| alternative.trim_matches(['(', ')', ' ']).to_owned())
-                    .collect()
-            };
-            let licenses: Vec<_> = expressions
-                .flat_map(|expression| expression.split(" AND "))
-                .map(alternatives)
-                .collect();
-            components.push(json!({"path": path, "type": text("type"), "name": text("name"), "version": text("version"), "licenses": licenses}));
-            pending.push((format!("{path}."), component));
+fn flyway(name: &str, path: &str, text: &str) -> Subject {
+    if path.rsplit('.').next() != Some("sql") {
+        let mut subject = Subject::migration(
+            name,
+            &Migration {
+                version: 0,
+                sql: String::new(),
+            },
+        );
+        if let Ok(facts) = &mut subject.facts {
+            facts["is_partial"] = json!(true);
+            facts["gaps"] = json!(["only migrations in SQL are read"]);
         }
+        return subject;
     }
 
-    Ok(json!({"components": components}))
+    // Flyway recognizes these statements, and runs their file outside a transaction.
+    let is_concurrent = |line: &str| {
+        line.split("--")
+            .next()
+            .is_some_and(|code| code.to_uppercase().contains("INDEX CONCURRENTLY"))
+    };
+    let mut sql = text.to_owned();
+    if text.lines().any(is_concurrent) {
+        sql.push_str("\n-- dujiang: no-transaction\n");
+    }
+    Subject::migration(name, &Migration { version: 0, sql })
+}
+
+/// One subject for each document of the file.
+fn spring_config(name: &str, path: &str, mut source: Source) -> Result<Vec<Subject>, InputError> {
+    let subject = |facts| Subject::new("SpringConfig", name, Ok(facts));
+    if path.rsplit('.').next() == Some("properties") {
+        return Ok(spring::of_properties(path, &source.text)
+            .into_iter()
+            .map(subject)
+            .collect());
+    }
+
+    source.text = spring::mask_build_properties(&source.text).into();
+    let documents: Vec<Value> =
+        serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?;
+    let located = |(document, content): (usize, &Value)| Subject {
+        source: Some(Source {
+            document,
+            ..source.clone()
+        }),
+        ..subject(spring::of_yaml(path, content))
+    };
+    Ok(documents.iter().enumerate().map(located).collect())
 }

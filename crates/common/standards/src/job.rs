@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, Kind as _, Scope};
+use dujiang_sbom::osv::Database;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::dependencies::match_advisories;
 use crate::examples::test_examples;
 use crate::files::{SourceOptions, subjects_of_files};
 use crate::kinds::StandardSpec;
@@ -26,6 +28,9 @@ pub enum Job {
         rulebook: Rulebook,
         /// What to check.
         inputs: Vec<Input>,
+        /// The known vulnerabilities, if a standard and an input need them.
+        #[serde(default)]
+        advisories: Database,
         /// The time against which waivers expire.
         now: Timestamp,
     },
@@ -143,15 +148,17 @@ impl Job {
             Self::Check {
                 rulebook,
                 inputs,
+                advisories,
                 now,
             } => {
                 let has_resource = inputs
                     .iter()
                     .any(|input| matches!(input.content, Content::Resource { .. }));
-                let subjects: Vec<Subject> = inputs
+                let mut subjects: Vec<Subject> = inputs
                     .iter()
                     .flat_map(|input| input.subjects(has_resource))
                     .collect();
+                match_advisories(&mut subjects, advisories);
                 rulebook.check(&subjects, *now)
             }
             Self::Examples { path, standard } => {

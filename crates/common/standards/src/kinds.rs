@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::advisories::AdvisorySetSpec;
 use crate::subject::{RESOURCE_KINDS, SOURCE_KINDS};
 
 const RULE_BYTES_MAX: usize = 8 << 10;
@@ -22,6 +23,7 @@ const PER_TENANT_MAX: usize = 20;
 
 /// Adds the kinds.
 pub fn register(registry: &mut Registry) {
+    registry.register::<AdvisorySetSpec>();
     registry.register::<StandardSpec>();
     registry.register::<TenantStandardSpec>();
     registry.register::<WaiverSpec>();
@@ -37,7 +39,8 @@ pub struct StandardSpec {
     pub level: Level,
     /// Its chapter in the handbook.
     pub category: Category,
-    /// The kind of subject: a resource kind such as `Application`, or `Migration`, `OpenApi` or `Sbom`.
+    /// The kind of subject: a resource kind such as `Application`, or `Migration`, `OpenApi`, `SpringConfig`, `Sbom`,
+    /// `Licenses` or `Vulnerabilities`.
     pub scope: String,
     /// The zones in which it applies; all if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -3,7 +3,9 @@
 //! Files and resources become [`Subject`]s, which are JSON documents of facts. A [`Rulebook`] runs each applicable Rego
 //! rule on them. Whatever cannot be parsed or evaluated is a [`Finding`] too, and never a pass.
 
+mod advisories;
 mod cpu_time;
+mod dependencies;
 mod directory;
 mod examples;
 mod files;
@@ -18,10 +20,17 @@ mod rulebook;
 mod sandbox;
 mod sarif;
 pub mod scorecard;
+mod spring;
 mod sql;
 mod subject;
 
-pub use directory::{DirectoryError, Files, built_in, read_openapi, read_project, read_standards};
+pub use advisories::AdvisorySetSpec;
+pub use dependencies::{DEPENDENCY_KINDS, match_advisories};
+pub use directory::{
+    DirectoryError, Files, built_in, read_advisories, read_openapi, read_project, read_standards,
+};
+pub use dujiang_sbom::manifests::Manifest;
+pub use dujiang_sbom::osv::Database as Advisories;
 pub use examples::test_examples;
 pub use files::{SourceOptions, subjects_of_files};
 pub use job::{Content, Input, Job};

@@ -1,6 +1,6 @@
 //! The evaluator: runs all applicable standards on subjects, and applies waivers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -140,6 +140,8 @@ pub struct Report {
     pub score: Score,
     /// The standards for source files for which a project has no file.
     pub without_input: Vec<String>,
+    /// What a project's files leave unknown, such as transitive dependencies.
+    pub gaps: BTreeSet<String>,
     /// The findings, by subject.
     pub findings: Vec<Finding>,
     #[serde(skip)]
@@ -160,6 +162,7 @@ impl Report {
         self.checks += other.checks;
         self.score.merge(other.score);
         self.without_input.extend(other.without_input);
+        self.gaps.extend(other.gaps);
         self.findings.extend(other.findings);
         self.marks.extend(other.marks);
     }
@@ -212,6 +215,7 @@ impl Rulebook {
             ));
         }
 
+        report.gaps.extend(subjects.iter().flat_map(Subject::gaps));
         for (id, standard) in &self.standards {
             if SOURCE_KINDS.contains(&standard.scope.as_str())
                 && subjects

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::{Document, Kind as _, Scope};
 use dujiang_iaas::money::Money;
+use dujiang_sbom::Inventory;
 use dujiang_yaml::{Positions, line_at};
 use serde_json::{Value, json};
 
@@ -27,7 +28,14 @@ pub const RESOURCE_KINDS: [(&str, &str); 12] = [
     ("Volume", "volumes"),
 ];
 /// The other scopes.
-pub(crate) const SOURCE_KINDS: [&str; 3] = ["Migration", "OpenApi", "Sbom"];
+pub(crate) const SOURCE_KINDS: [&str; 6] = [
+    "Migration",
+    "OpenApi",
+    "SpringConfig",
+    "Sbom",
+    "Licenses",
+    "Vulnerabilities",
+];
 
 /// One resource, migration, OpenAPI document or SBOM.
 #[derive(Debug, Clone)]
@@ -46,6 +54,8 @@ pub struct Subject {
     pub file: Option<String>,
     pub(crate) source: Option<Source>,
     pub(crate) facts: Result<Value, InputError>,
+    /// The components that have yet to be matched against advisories.
+    pub(crate) inventory: Option<Inventory>,
 }
 
 /// The YAML or JSON text of a subject.
@@ -74,6 +84,7 @@ impl Subject {
             file: None,
             source: None,
             facts,
+            inventory: None,
         }
     }
 
@@ -126,6 +137,22 @@ impl Subject {
         }
 
         subjects
+    }
+
+    /// Why its facts are partial, each reason with the file.
+    pub(crate) fn gaps(&self) -> Vec<String> {
+        let listed = self
+            .facts
+            .as_ref()
+            .ok()
+            .and_then(|facts| facts["gaps"].as_array());
+        let place = self.file.as_ref().unwrap_or(&self.name);
+        listed
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .map(|gap| format!("{place}: {gap}"))
+            .collect()
     }
 
     /// Finds the line of a rule's path.

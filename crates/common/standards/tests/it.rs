@@ -94,6 +94,66 @@ fn templates_examples_and_applications_comply() {
 }
 
 #[test]
+fn examines_a_spring_project() {
+    let pom = "<project><dependencies>\n<dependency><groupId>org.apache.logging.log4j</groupId>\
+        <artifactId>log4j-core</artifactId><version>2.14.1</version></dependency></dependencies></project>";
+    let properties = "debug=true\nspring.datasource.password=hunter2";
+
+    for (path, text, standard, line) in [
+        ("pom.xml", pom, "prohibited-components", 2),
+        (
+            "src/main/resources/application.properties",
+            properties,
+            "spring-no-debug-mode",
+            1,
+        ),
+        (
+            "config/application-dev.properties",
+            properties,
+            "spring-no-secrets",
+            2,
+        ),
+        (
+            "src/main/resources/db/migration/V2__bills.sql",
+            "ALTER TABLE bills DROP COLUMN note;",
+            "sql-expand-contract",
+            1,
+        ),
+    ] {
+        let findings = check_at(&shipped(), path, text, 0);
+        let is_expected = |finding: &Finding| {
+            finding.standard == standard && finding.line == Some(line) && !finding.not_examined
+        };
+        assert!(findings.iter().any(is_expected), "{path}: {findings:?}");
+        assert!(!format!("{findings:?}").contains("hunter2"));
+    }
+}
+
+#[test]
+fn unknown_dependencies_never_pass() {
+    let lock = r#"{"packages": {"node_modules/a": {"version": "1.0.0", "license": "MIT"}}}"#;
+    for (path, text, passed) in [
+        ("pom.xml", "<project/>", 0),
+        ("go.mod", "", 0),
+        ("db/migration/V3__Fees.java", "", 0),
+        // Neither has advisories, and the first has no licenses.
+        ("gradle.lockfile", "g:a:1=runtimeClasspath", 1),
+        ("package-lock.json", lock, 2),
+    ] {
+        let files = Files::from([(path.to_owned(), text.to_owned())]);
+        let report = shipped().check_project(
+            &subjects_of_files(&files, &SourceOptions::default()),
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(report.score.passed, passed, "{path}: {report:?}");
+        assert!(
+            report.findings.is_empty() && !report.gaps.is_empty(),
+            "{path}: {report:?}"
+        );
+    }
+}
+
+#[test]
 fn findings_have_file_and_line() {
     let project = format!("{PROJECT}    limits:\n      timeout_s: 900\n");
     assert!(check(&shipped(), "dujiang.yaml", &project)[0].starts_with("dujiang.yaml:10: "));

@@ -11,8 +11,8 @@ use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_standards::{
-    Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
-    WaiverSpec, WaiverStatus,
+    DEPENDENCY_KINDS, Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec,
+    TenantStandardSpec, WaiverSpec, WaiverStatus,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -152,7 +152,7 @@ async fn admit_standard(
         return Err(ApiError::invalid(messages.join("; ")));
     }
 
-    if spec.scope == "Sbom" {
+    if DEPENDENCY_KINDS.contains(&spec.scope.as_str()) {
         // Releases may have to be pulled from the registry, for which admission does not wait.
         request.warnings.push(format!(
             "the next scan checks the running releases against {name}"

@@ -10,7 +10,9 @@ use dujiang_apiserver::request;
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cluster::Cluster;
 use dujiang_service::lock;
-use dujiang_standards::{Budget, Content, Finding, Input, Job, Report, Rulebook, SandboxError};
+use dujiang_standards::{
+    AdvisorySetSpec, Budget, Content, Finding, Input, Job, Report, Rulebook, SandboxError,
+};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 /// Subprocesses of all tenants together, which bounds their memory at 2 GiB.
@@ -159,9 +161,33 @@ impl<'a> Evaluator<'a> {
         Ok(report)
     }
 
+    /// The advisories take megabytes, so only a job that needs them gets them.
+    fn job(&self, rulebook: Rulebook, inputs: Vec<Input>) -> Job {
+        let mut standards = rulebook
+            .standards
+            .values()
+            .chain(rulebook.tenant_standards.values());
+        let needs_advisories = standards.any(|standard| standard.scope == "Vulnerabilities")
+            && inputs
+                .iter()
+                .any(|input| matches!(input.content, Content::Files { .. }));
+
+        let cache = self.cluster.cache();
+        let mut sets = Vec::new();
+        if needs_advisories {
+            sets.extend(cache.list::<AdvisorySetSpec>().map(|set| &set.spec));
+        }
+
+        Job::Check {
+            rulebook,
+            inputs,
+            advisories: AdvisorySetSpec::join(&sets),
+            now: self.cluster.now(),
+        }
+    }
+
     /// Checks inputs. The tenant's rules run after the group's and apart from them, so they cannot suppress a finding.
     pub async fn check(&self, mut rulebook: Rulebook, inputs: Vec<Input>) -> ApiResult<Report> {
-        let now = self.cluster.now();
         let own = Rulebook {
             waivers: rulebook.waivers.clone(),
             ..Rulebook::of_tenant(std::mem::take(&mut rulebook.tenant_standards))
@@ -172,33 +198,15 @@ impl<'a> Evaluator<'a> {
             .map(|standard| standard.enforcement)
             .max();
         let Some(strictest) = strictest else {
-            return self
-                .run(Job::Check {
-                    rulebook,
-                    inputs,
-                    now,
-                })
-                .await;
+            return self.run(self.job(rulebook, inputs)).await;
         };
 
         let mut report = Report::default();
         if !rulebook.is_partial {
-            report = self
-                .run(Job::Check {
-                    rulebook,
-                    inputs: inputs.clone(),
-                    now,
-                })
-                .await?;
+            report = self.run(self.job(rulebook, inputs.clone())).await?;
         }
 
-        let mut further = self
-            .run(Job::Check {
-                rulebook: own,
-                inputs,
-                now,
-            })
-            .await?;
+        let mut further = self.run(self.job(own, inputs)).await?;
         further
             .findings
             .retain(|finding| finding.is_unchecked() || !finding.is_about_input());

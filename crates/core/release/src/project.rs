@@ -94,7 +94,7 @@ pub struct BuildDefinition {
     pub steps: Vec<BuildStep>,
     /// Directories that are kept from one run to the next.
     pub cache: Vec<String>,
-    /// An SBOM in `CycloneDX` JSON that a step writes. Without one, the SBOM lists only the packaged files.
+    /// An SBOM in `CycloneDX` JSON that a step writes. Without one, the SBOM lists the packaged files and their libraries.
     pub sbom: Option<String>,
     /// A file to which a step writes the digest of `image`, as `buildah push --digestfile` does.
     pub image_digest: Option<String>,

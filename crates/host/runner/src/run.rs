@@ -14,7 +14,9 @@ use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary};
 use dujiang_service::files;
-use dujiang_standards::{Enforcement, Rulebook, SourceOptions, read_project, subjects_of_files};
+use dujiang_standards::{
+    Enforcement, Manifest, Rulebook, SourceOptions, read_project, subjects_of_files,
+};
 use jiff::Timestamp;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
@@ -391,12 +393,14 @@ impl Run<'_> {
 
         let metadata = Metadata::collect(&self.project_dir, project, outputs)?;
         let mut files = read_project(&self.project_dir).map_err(RunError::Sources)?;
+        // The SBOM has what the build has made of them.
+        files.retain(|path, _| Manifest::of(path).is_none());
         files.extend([metadata.sbom()?]);
 
         let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())?;
         let name = Some(self.request.subject.clone());
         let environment = self.request.environment.clone();
-        let subjects = subjects_of_files(
+        let mut subjects = subjects_of_files(
             &files,
             &SourceOptions {
                 name,
@@ -406,7 +410,12 @@ impl Run<'_> {
             },
         );
 
+        // The control server has the advisories, and applies them when it creates the release.
+        subjects.retain(|subject| subject.kind != "Vulnerabilities");
         let report = rulebook.check_project(&subjects, Timestamp::now());
+        for gap in &report.gaps {
+            self.log.line(&format!("not examined: {gap}"));
+        }
         for finding in report
             .findings
             .iter()

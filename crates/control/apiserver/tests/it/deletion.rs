@@ -355,6 +355,9 @@ async fn populate(server: &TestServer) {
             readers(plural, &standard, &json!({"name": "a", "uid": "a"})),
         ) {
             (_, Readers::Owner(spec)) => spec,
+            ("advisorysets", _) => {
+                json!({"ecosystem": "npm", "imported_at": app.now(), "part": 1, "parts": 1, "entries": "a\t{}\n"})
+            }
             ("backuprepositories", _) => json!({"path": "/backups"}),
             ("domains", _) => {
                 json!({"suffix": "a.example", "delegate": environment, "zones": ["dmz"]})

@@ -84,7 +84,7 @@ struct CreateArgs {
     /// A test report in JUnit XML; can be repeated
     #[arg(long, value_name = "FILE")]
     junit: Vec<PathBuf>,
-    /// An SBOM in CycloneDX JSON [default: a list of the packaged files]
+    /// An SBOM in CycloneDX JSON [default: the packaged files and their libraries]
     #[arg(long, value_name = "FILE")]
     sbom: Option<PathBuf>,
     /// The built container image, as NAME@sha256:DIGEST

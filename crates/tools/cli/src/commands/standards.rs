@@ -9,9 +9,9 @@ use dujiang_client::{Client, Method};
 use dujiang_install::{Failure, parse_duration};
 use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
-    Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec,
-    WaiverSpec, built_in, read_openapi, read_project, read_standards, sarif, subjects_of_files,
-    test_examples,
+    Advisories, AdvisorySetSpec, Enforcement, Finding, Level, Rulebook, SourceOptions,
+    StandardSpec, TenantStandardSpec, WaiverSpec, built_in, match_advisories, read_advisories,
+    read_openapi, read_project, read_standards, sarif, subjects_of_files, test_examples,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -20,6 +20,7 @@ use super::app::project;
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
 use crate::output::{self, Format, Paint};
+use crate::provision::awaits_approval;
 use crate::table::Table;
 
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,6 +65,20 @@ enum Command {
         /// Only show what they would find
         #[arg(long)]
         dry_run: bool,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Import known vulnerabilities from OSV records, in place of the earlier ones of their ecosystems
+    #[command(after_help = "\
+The directory holds the unpacked all.zip that osv.dev publishes for crates.io, Maven, npm or PyPI.
+`dujiang standards check --osv DIR` uses it without a platform.
+
+Example:
+  dujiang standards import-osv osv")]
+    ImportOsv {
+        /// The directory
+        dir: PathBuf,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
@@ -122,6 +137,9 @@ struct CheckArgs {
     /// Use the platform's standards and waivers
     #[arg(long, conflicts_with = "standards")]
     published: bool,
+    /// Use the OSV records in this directory [default: with --published, those that the platform has]
+    #[arg(long, value_name = "DIR")]
+    osv: Option<PathBuf>,
     /// The zone in which the project will run
     #[arg(long, default_value = "internal", value_parser = ["dev-test", "dmz", "internal"])]
     zone: String,
@@ -140,6 +158,9 @@ struct CheckArgs {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Check(args) => check(args, context),
+        Command::ImportOsv { dir, output } => {
+            context.block_on(import_osv(&context.client()?.unscoped(), dir, *output))
+        }
         Command::Test { dir, output } => test(dir, *output),
         Command::Publish {
             dir,
@@ -253,6 +274,61 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
     })
 }
 
+/// The earlier import stays in force until the new one is complete.
+async fn import_osv(client: &Client, dir: &Path, format: Format) -> Result<(), Failure> {
+    let sets = AdvisorySetSpec::split(
+        &read_advisories(dir).map_err(Failure::usage)?,
+        Timestamp::now(),
+    );
+    let earlier = client.resources::<AdvisorySetSpec>().list(None).await?;
+    let stored = client.dynamic(AdvisorySetSpec::PLURAL);
+
+    let mut imported = BTreeMap::<&str, usize>::new();
+    for (name, spec) in &sets {
+        stored.put(name, &json!({"spec": spec}), None).await?;
+        *imported.entry(&spec.ecosystem).or_default() += spec.entries.lines().count();
+    }
+
+    let mut awaiting = Vec::new();
+    for set in earlier
+        .iter()
+        .filter(|set| imported.contains_key(set.spec.ecosystem.as_str()))
+    {
+        let response = stored.delete(set.name(), None).await?;
+        awaiting.extend(
+            response
+                .filter(awaits_approval)
+                .map(|operation| operation["metadata"]["name"].clone()),
+        );
+    }
+
+    if format == Format::Json {
+        return output::json(&json!({"imported": imported, "awaiting_approval": awaiting}));
+    }
+    for (ecosystem, count) in imported {
+        output::line(format_args!("{ecosystem}: {count} advisories imported"))?;
+    }
+    for operation in awaiting.iter().filter_map(Value::as_str) {
+        output::line(format_args!(
+            "an earlier part stays until another user runs `dujiang approve {operation}`"
+        ))?;
+    }
+    Ok(())
+}
+
+fn advisories(args: &CheckArgs, context: &Context) -> Result<Advisories, Failure> {
+    match &args.osv {
+        Some(dir) => read_advisories(dir).map_err(Failure::usage),
+        None if args.published => {
+            let client = context.client()?.unscoped();
+            let stored = context.call(client.resources::<AdvisorySetSpec>().list(None))?;
+            let sets: Vec<&AdvisorySetSpec> = stored.iter().map(|set| &set.spec).collect();
+            Ok(AdvisorySetSpec::join(&sets))
+        }
+        None => Ok(Advisories::default()),
+    }
+}
+
 fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     let rulebook = match &args.standards {
         _ if args.published => context.block_on(published(&context.client()?.unscoped()))?,
@@ -282,10 +358,10 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         ..SourceOptions::default()
     };
 
-    let mut report = rulebook.check_project(
-        &subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options),
-        Timestamp::now(),
-    );
+    let mut subjects =
+        subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options);
+    match_advisories(&mut subjects, &advisories(args, context)?);
+    let mut report = rulebook.check_project(&subjects, Timestamp::now());
     for file in report
         .findings
         .iter_mut()
@@ -303,6 +379,9 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
                 .findings
                 .iter()
                 .try_for_each(|finding| print_finding(finding, args.language == "zh"))?;
+            for gap in &report.gaps {
+                output::line(format_args!("not examined: {gap}"))?;
+            }
             if !report.without_input.is_empty() {
                 output::line(format_args!(
                     "no input for: {}",

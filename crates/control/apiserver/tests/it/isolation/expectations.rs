@@ -28,7 +28,8 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         | "hosts" | "objectstores" | "packagemirrors" | "pools" | "registries" | "settings" => {
             return Readers::Staff;
         }
-        "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {
+        "advisorysets" | "flavors" | "images" | "pricelists" | "standards" | "templates"
+        | "zones" => {
             return Readers::Everyone;
         }
         "environments" | "operations" | "projects" | "tenants" => return Readers::OwnerOfExisting,

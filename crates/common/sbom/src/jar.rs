@@ -1,0 +1,171 @@
+//! Finds the libraries in a Java archive, including those that Spring Boot nests and that a shading plugin merges.
+
+use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
+use crate::license;
+use crate::xml::Element;
+use crate::zip::{self, Entry};
+
+/// Bytes that are extracted from one archive and all within it.
+const EXTRACTED_BYTES_MAX: usize = 512 << 20;
+/// A JAR in a WAR in an EAR.
+const DEPTH_MAX: u8 = 2;
+const UNREADABLE: ReadError = ReadError::Format("a ZIP archive of at most 3 levels and 512 MiB");
+
+/// Whether the file's name is that of a Java archive.
+pub fn is_archive(path: &str) -> bool {
+    path.rsplit_once('.').is_some_and(|(_, extension)| {
+        matches!(extension.to_lowercase().as_str(), "jar" | "war" | "ear")
+    })
+}
+
+/// A library without Maven's metadata is identified by its file name, and has no group. Fails if the archive is damaged.
+pub fn read(path: &str, archive: &[u8]) -> Result<Inventory, ReadError> {
+    let mut budget = EXTRACTED_BYTES_MAX;
+    read_nested(path, archive, 0, &mut budget)
+}
+
+fn read_nested(
+    path: &str,
+    archive: &[u8],
+    depth: u8,
+    budget: &mut usize,
+) -> Result<Inventory, ReadError> {
+    let entries = zip::entries(archive)
+        .filter(|_| depth <= DEPTH_MAX)
+        .ok_or(UNREADABLE)?;
+    let mut inventory = Inventory::default();
+    for entry in &entries {
+        if let Some(dir) = entry.name.strip_suffix("/pom.properties") {
+            inventory
+                .components
+                .push(described(&entries, dir, budget).ok_or(UNREADABLE)?);
+        }
+    }
+
+    let manifest = text_of(&entries, "META-INF/MANIFEST.MF", budget).unwrap_or_default();
+    let nested: Vec<&Entry<'_>> = entries
+        .iter()
+        .filter(|entry| is_archive(&entry.name))
+        .collect();
+    let is_merged = depth == 0
+        && nested.is_empty()
+        && (inventory.components.len() > 1 || manifest.contains("Main-Class:"));
+
+    let named = named_by_file(path);
+    if is_merged || (named.is_none() && inventory.components.is_empty() && nested.is_empty()) {
+        inventory.gaps.insert(
+            "it may contain libraries without Maven metadata; supply the build's own SBOM"
+                .to_owned(),
+        );
+    }
+    let named = named.filter(|named| {
+        inventory
+            .components
+            .iter()
+            .all(|known| known.name != named.name)
+    });
+    inventory.components.extend(named);
+
+    for entry in nested {
+        let content = entry.content(budget).ok_or(UNREADABLE);
+        let found =
+            content.and_then(|content| read_nested(&entry.name, &content, depth + 1, budget));
+        inventory.add(&entry.name, found);
+    }
+
+    Ok(inventory)
+}
+
+fn text_of(entries: &[Entry<'_>], name: &str, budget: &mut usize) -> Option<String> {
+    let entry = entries.iter().find(|entry| entry.name == name)?;
+    Some(String::from_utf8_lossy(&entry.content(budget)?).into_owned())
+}
+
+/// The library whose metadata Maven has put in `dir`.
+fn described(entries: &[Entry<'_>], dir: &str, budget: &mut usize) -> Option<Component> {
+    let properties = text_of(entries, &format!("{dir}/pom.properties"), budget)?;
+    let property = |prefix: &str| {
+        properties
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(prefix))
+    };
+
+    let pom = text_of(entries, &format!("{dir}/pom.xml"), budget).unwrap_or_default();
+    let pom = Element::parse(&pom).unwrap_or_default();
+    let licenses: Vec<&str> = pom
+        .all("licenses/license/name")
+        .into_iter()
+        .map(|name| name.text.trim())
+        .collect();
+
+    Some(Component {
+        group: property("groupId=").map(str::to_owned),
+        // Maven's reference says that the user may select any of them.
+        license: license::expression(&licenses, "OR"),
+        ..Component::new(
+            Ecosystem::Maven,
+            property("artifactId=").unwrap_or(dir),
+            property("version="),
+        )
+    })
+}
+
+/// Reads `ARTIFACT-VERSION.jar`.
+fn named_by_file(path: &str) -> Option<Component> {
+    let (stem, _) = path.rsplit('/').next()?.rsplit_once('.')?;
+    stem.match_indices('-')
+        .map(|(at, _)| Component::new(Ecosystem::Maven, &stem[..at], Some(&stem[at + 1..])))
+        .find(|component| component.version.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// Python writes a Spring Boot archive after a launch script.
+    const WRITE: &str = "
+import io, sys, zipfile
+def pack(method, files):
+    out = io.BytesIO()
+    with zipfile.ZipFile(out, 'w', method) as archive:
+        for name, content in files.items():
+            archive.writestr(name, content)
+    return out.getvalue()
+renamed = pack(zipfile.ZIP_DEFLATED, {
+    'META-INF/maven/g/log/pom.properties': 'groupId=g\\nartifactId=log\\nversion=2.14.1',
+    'META-INF/maven/g/log/pom.xml': '<project><licenses><license><name>The MIT License</name></license></licenses></project>'})
+plain = pack(zipfile.ZIP_DEFLATED, {'A.class': ''})
+sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.jar': renamed, 'lib/web-mvc-5.3.0.jar': plain, 'lib/b.jar': plain}))
+";
+
+    #[test]
+    fn lists_nested_libraries_and_survives_damage() {
+        let archive = Command::new("python3")
+            .args(["-c", WRITE])
+            .output()
+            .unwrap()
+            .stdout;
+        let inventory = read("app.jar", &archive).unwrap();
+        let renamed = Component {
+            group: Some("g".to_owned()),
+            license: Some("MIT".to_owned()),
+            ..Component::new(Ecosystem::Maven, "log", Some("2.14.1"))
+        };
+        assert_eq!(
+            inventory.components,
+            [
+                renamed,
+                Component::new(Ecosystem::Maven, "web-mvc", Some("5.3.0"))
+            ]
+        );
+        assert_eq!(inventory.gaps.len(), 1, "{:?}", inventory.gaps);
+
+        for offset in 0..archive.len() {
+            let mut damaged = archive.clone();
+            damaged[offset] ^= 0xFF;
+            drop(read("app.jar", &damaged));
+        }
+    }
+}

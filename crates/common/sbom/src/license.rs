@@ -1,0 +1,215 @@
+//! Turns declared licenses into SPDX expressions (SPDX 2.3, annex D), and those into conjunctive normal form.
+
+use std::iter::Peekable;
+use std::str::SplitWhitespace;
+
+/// The prefix of a license that was not recognized.
+pub const UNRECOGNIZED: &str = "LicenseRef-";
+
+/// Bounds the nesting of an expression.
+const EXPRESSION_BYTES_MAX: usize = 1_024;
+const CLAUSES_MAX: usize = 64;
+
+/// The identifiers that libraries commonly use, without the suffixes `-only`, `-or-later` and `+`.
+const IDENTIFIERS: &str = "0BSD AFL-2.1 AFL-3.0 AGPL-1.0 AGPL-3.0 Apache-1.1 Apache-2.0 Artistic-2.0 BlueOak-1.0.0 BSD-1-Clause \
+    BSD-2-Clause BSD-3-Clause BSL-1.0 BUSL-1.1 CC-BY-3.0 CC-BY-4.0 CC-BY-NC-3.0 CC-BY-NC-4.0 CC-BY-NC-ND-4.0 CC-BY-NC-SA-4.0 \
+    CC-BY-SA-4.0 CC0-1.0 CDDL-1.0 CDDL-1.1 CDLA-Permissive-2.0 EPL-1.0 EPL-2.0 GPL-2.0 GPL-3.0 HPND ISC LGPL-2.0 LGPL-2.1 LGPL-3.0 \
+    MIT MIT-0 MIT-CMU MPL-1.1 MPL-2.0 MulanPSL-2.0 OFL-1.1 OpenSSL PostgreSQL PSF-2.0 Python-2.0 SSPL-1.0 Unicode-3.0 \
+    Unicode-DFS-2016 Unlicense UPL-1.0 WTFPL Zlib ZPL-2.1";
+
+/// Whole names, as [`essence`] reduces them.
+const NAMES: &[(&str, &str)] = &[
+    ("apache", "Apache-2.0"),
+    ("apache2", "Apache-2.0"),
+    ("3clausebsd", "BSD-3-Clause"),
+    ("newbsd", "BSD-3-Clause"),
+    ("eclipsedistribution10", "BSD-3-Clause"),
+    ("eclipsepublic10", "EPL-1.0"),
+    ("eclipsepublic20", "EPL-2.0"),
+    ("gnulessergeneralpublic21", "LGPL-2.1"),
+    ("gnulessergeneralpublicv3lgplv3", "LGPL-3.0"),
+    ("isciscl", "ISC"),
+    ("mozillapublic20", "MPL-2.0"),
+    ("mozillapublic20mpl20", "MPL-2.0"),
+    ("pythonfoundation", "PSF-2.0"),
+];
+
+/// Restrictive families are recognized anywhere in a name, and get their current version.
+const KEYWORDS: &[(&str, &str)] = &[
+    ("affero", "AGPL-3.0"),
+    ("agpl", "AGPL-3.0"),
+    ("businesssource", "BUSL-1.1"),
+    ("busl", "BUSL-1.1"),
+    ("ccbync", "CC-BY-NC-4.0"),
+    ("attributionnoncommercial", "CC-BY-NC-4.0"),
+    ("serversidepublic", "SSPL-1.0"),
+    ("sspl", "SSPL-1.0"),
+];
+
+/// Every inner list applies, and offers a choice.
+pub type Clauses = Vec<Vec<String>>;
+
+/// The SPDX expression of names or expressions that are joined by `operator`, which is `AND` or `OR`.
+pub fn expression(declared: &[&str], operator: &str) -> Option<String> {
+    let enclosed = |terms: Vec<String>, operator: &str| {
+        let is_alone = terms.len() == 1;
+        let terms = terms.into_iter().map(|term| {
+            if is_alone || !term.contains(' ') {
+                term
+            } else {
+                format!("({term})")
+            }
+        });
+        terms.collect::<Vec<_>>().join(&format!(" {operator} "))
+    };
+
+    let terms: Vec<String> = declared
+        .iter()
+        .filter(|text| !text.trim().is_empty())
+        .map(|text| {
+            enclosed(
+                clauses(text)
+                    .iter()
+                    .map(|choice| choice.join(" OR "))
+                    .collect(),
+                "AND",
+            )
+        })
+        .collect();
+    (!terms.is_empty()).then(|| enclosed(terms, operator))
+}
+
+/// Parses an expression. Any other text is the name of one license.
+pub fn clauses(text: &str) -> Clauses {
+    if text.len() <= EXPRESSION_BYTES_MAX && !text.contains(':') {
+        // Older crates write a choice as `MIT/Apache-2.0`.
+        let spaced = text
+            .replace('(', " ( ")
+            .replace(')', " ) ")
+            .replace('/', " OR ");
+        let mut tokens = spaced.split_whitespace().peekable();
+        if let Some(parsed) = disjunction(&mut tokens).filter(|_| tokens.next().is_none()) {
+            return parsed;
+        }
+    }
+
+    vec![vec![identifier(text.trim())]]
+}
+
+type Tokens<'a> = Peekable<SplitWhitespace<'a>>;
+
+fn disjunction(tokens: &mut Tokens<'_>) -> Option<Clauses> {
+    let mut result = conjunction(tokens)?;
+    while tokens.next_if_eq(&"OR").is_some() {
+        let other = conjunction(tokens)?;
+        if result.len() * other.len() > CLAUSES_MAX {
+            return None;
+        }
+
+        for left in std::mem::take(&mut result) {
+            result.extend(
+                other
+                    .iter()
+                    .map(|right| [left.as_slice(), right.as_slice()].concat()),
+            );
+        }
+    }
+    Some(result)
+}
+
+fn conjunction(tokens: &mut Tokens<'_>) -> Option<Clauses> {
+    let mut result = operand(tokens)?;
+    while tokens.next_if_eq(&"AND").is_some() {
+        result.extend(operand(tokens)?);
+    }
+    Some(result)
+}
+
+fn operand(tokens: &mut Tokens<'_>) -> Option<Clauses> {
+    let mut license = match tokens.next()? {
+        "(" => return disjunction(tokens).filter(|_| tokens.next() == Some(")")),
+        ")" | "AND" | "OR" | "WITH" => return None,
+        name => identifier(name),
+    };
+
+    // An exception only grants more. Anything else after `WITH` may restrict the license.
+    if tokens.next_if_eq(&"WITH").is_some() {
+        let exception = tokens.next().filter(|name| name.contains("-exception"))?;
+        license = format!("{license} WITH {exception}");
+    }
+    Some(vec![vec![license]])
+}
+
+/// The lower-case letters and digits of a name, without the words that vary.
+fn essence(name: &str) -> String {
+    name.to_lowercase()
+        .split(|character: char| !character.is_alphanumeric())
+        .filter(|word| !["the", "licence", "license", "software", "v", "version"].contains(word))
+        .collect()
+}
+
+fn identifier(name: &str) -> String {
+    let base = name
+        .trim_end_matches('+')
+        .trim_end_matches("-only")
+        .trim_end_matches("-or-later");
+    if IDENTIFIERS.split(' ').any(|known| known == base) {
+        return name.to_owned();
+    }
+
+    let reduced = essence(name);
+    let described = NAMES.iter().find(|(known, _)| reduced == *known);
+    let described = described.or_else(|| {
+        KEYWORDS
+            .iter()
+            .find(|(keyword, _)| reduced.contains(keyword))
+    });
+    let spelled = IDENTIFIERS
+        .split(' ')
+        .find(|known| essence(known) == reduced);
+    if let Some(known) = spelled.or(described.map(|(_, known)| *known)) {
+        return known.to_owned();
+    }
+
+    let text = name.trim_start_matches(UNRECOGNIZED).replace(
+        |character: char| !character.is_ascii_alphanumeric() && character != '.',
+        "-",
+    );
+    format!("{UNRECOGNIZED}{text:.64}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn normalizes_names_and_expressions() {
+        for (declared, expected) in [
+            ("GNU Affero General Public License v3", "AGPL-3.0"),
+            ("https://www.gnu.org/licenses/agpl.txt", "AGPL-3.0"),
+            ("The Apache Software License, Version 2.0", "Apache-2.0"),
+            ("MIT/Apache-2.0", "MIT OR Apache-2.0"),
+            (
+                "MIT OR ISC AND SSPL-1.0",
+                "(MIT OR ISC) AND (MIT OR SSPL-1.0)",
+            ),
+            (
+                "(MIT OR ISC) AND AGPL-3.0-only",
+                "(MIT OR ISC) AND AGPL-3.0-only",
+            ),
+            (
+                "Apache-2.0 WITH LLVM-exception",
+                "Apache-2.0 WITH LLVM-exception",
+            ),
+            (
+                "MIT WITH Commons-Clause",
+                "LicenseRef-MIT-WITH-Commons-Clause",
+            ),
+            ("UNLICENSED", "LicenseRef-UNLICENSED"),
+        ] {
+            for text in [declared, expected] {
+                assert_eq!(expression(&[text], "AND").unwrap(), expected);
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads Gradle's lock file, and the coordinates that a build script or a version catalog spells out.
+
+use std::collections::BTreeMap;
+
+use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
+
+const UNLOCKED: &str = "only a build resolves all dependencies; commit gradle.lockfile";
+
+/// Reads `GROUP:ARTIFACT:VERSION`, whose version may be missing or a variable.
+fn component(
+    coordinates: &str,
+    line: usize,
+    variables: &BTreeMap<&str, &str>,
+) -> Option<Component> {
+    let is_id = |part: &&str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|character| character.is_ascii_alphanumeric() || ".-_".contains(character))
+    };
+    let mut parts = coordinates.split([':', '@']);
+    let group = parts.next().filter(is_id)?;
+    let artifact = parts.next().filter(is_id)?;
+    let version = parts.next().map(|text| {
+        variables
+            .get(text.trim_matches(['$', '{', '}']))
+            .copied()
+            .unwrap_or(text)
+    });
+
+    Some(Component {
+        group: Some(group.to_owned()),
+        line: Some(line),
+        ..Component::new(Ecosystem::Maven, artifact, version)
+    })
+}
+
+pub(super) fn read_lock(text: &str) -> Result<Inventory, ReadError> {
+    const INVALID: ReadError = ReadError::Format("a Gradle lock file");
+    let mut inventory = Inventory::default();
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.is_empty() || line.starts_with('#') || line.starts_with("empty=") {
+            continue;
+        }
+
+        let (coordinates, configurations) = line.split_once('=').ok_or(INVALID)?;
+        if !configurations
+            .split(',')
+            .all(|name| name.starts_with("test"))
+        {
+            inventory
+                .components
+                .push(component(coordinates, number, &BTreeMap::new()).ok_or(INVALID)?);
+        }
+    }
+
+    Ok(inventory)
+}
+
+/// The string literals of a line, each after the word that precedes it.
+fn literals(line: &str) -> Vec<(&str, &str)> {
+    let pieces: Vec<&str> = line.split(['"', '\'']).collect();
+    let mut found = Vec::new();
+    for [before, literal] in pieces.as_chunks::<2>().0 {
+        let mut words = before
+            .rsplit(|character: char| !character.is_alphanumeric() && !"-_".contains(character));
+        found.push((
+            words.find(|word| !word.is_empty()).unwrap_or_default(),
+            *literal,
+        ));
+    }
+    found
+}
+
+pub(super) fn read_script(text: &str) -> Inventory {
+    read_declarations(text, &["//", "/*", "*", "test", "classpath", "exclude"])
+}
+
+pub(super) fn read_catalog(text: &str) -> Inventory {
+    read_declarations(text, &["#"])
+}
+
+/// Ignores the lines that start with one of `skipped`.
+fn read_declarations(text: &str, skipped: &[&str]) -> Inventory {
+    let mut variables = BTreeMap::new();
+    let mut components = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        if skipped
+            .iter()
+            .any(|prefix| line.trim_start().starts_with(prefix))
+        {
+            continue;
+        }
+
+        let found = literals(line);
+        let named: BTreeMap<&str, &str> = found.iter().copied().collect();
+        let module = match (named.get("module"), named.get("group"), named.get("name")) {
+            (Some(module), ..) => Some((*module).to_owned()),
+            (None, Some(group), Some(name)) => Some(format!("{group}:{name}")),
+            _ => None,
+        };
+
+        if let Some(module) = module {
+            let version = named
+                .get("version")
+                .or(named.get("ref"))
+                .copied()
+                .unwrap_or_default();
+            components.extend(component(
+                &format!("{module}:{version}"),
+                number,
+                &variables,
+            ));
+        } else {
+            components.extend(
+                found
+                    .iter()
+                    .filter_map(|(_, literal)| component(literal, number, &variables)),
+            );
+            variables.extend(
+                found
+                    .into_iter()
+                    .filter(|(word, literal)| !word.is_empty() && !literal.contains(':')),
+            );
+        }
+    }
+
+    Inventory::incomplete(components, UNLOCKED)
+}

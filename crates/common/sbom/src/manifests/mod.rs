@@ -1,0 +1,221 @@
+//! Reads the dependencies that a project declares, without running its build. Only a lock file lists the transitive ones.
+
+mod gradle;
+mod maven;
+mod npm;
+mod pip;
+mod toml;
+
+use std::collections::BTreeMap;
+
+pub use npm::read_lock as read_npm_lock;
+pub use pip::read_metadata as read_python_metadata;
+
+use crate::inventory::{Ecosystem, Inventory, ReadError};
+
+/// A kind of file that declares dependencies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "`Manifest::of` has the file names")]
+pub enum Manifest {
+    Pom,
+    GradleScript,
+    GradleCatalog,
+    GradleLock,
+    NpmPackage,
+    NpmLock,
+    Requirements,
+    PythonProject,
+    PythonLock,
+    CargoPackage,
+    CargoLock,
+    Unsupported,
+}
+
+impl Manifest {
+    /// Recognizes a file by its path, which is separated by `/`.
+    pub fn of(path: &str) -> Option<Self> {
+        let mut parts = path.rsplit('/');
+        let name = parts.next()?;
+        let is_in_requirements = parts.next() == Some("requirements");
+
+        Some(match name {
+            "pom.xml" => Self::Pom,
+            "build.gradle" | "build.gradle.kts" => Self::GradleScript,
+            "libs.versions.toml" => Self::GradleCatalog,
+            "gradle.lockfile" => Self::GradleLock,
+            "package.json" => Self::NpmPackage,
+            "package-lock.json" | "npm-shrinkwrap.json" => Self::NpmLock,
+            "pyproject.toml" | "setup.py" | "Pipfile" => Self::PythonProject,
+            "poetry.lock" | "uv.lock" => Self::PythonLock,
+            "Cargo.toml" => Self::CargoPackage,
+            "Cargo.lock" => Self::CargoLock,
+            "go.mod" | "Gemfile" | "composer.json" | "build.sbt" => Self::Unsupported,
+            _ if name.strip_suffix(".txt")?.starts_with("requirements") || is_in_requirements => {
+                Self::Requirements
+            }
+            _ => return None,
+        })
+    }
+
+    /// The registry of its dependencies.
+    pub fn ecosystem(self) -> Option<Ecosystem> {
+        match self {
+            Self::Pom | Self::GradleScript | Self::GradleCatalog | Self::GradleLock => {
+                Some(Ecosystem::Maven)
+            }
+            Self::NpmPackage | Self::NpmLock => Some(Ecosystem::Npm),
+            Self::Requirements | Self::PythonProject | Self::PythonLock => Some(Ecosystem::Pypi),
+            Self::CargoPackage | Self::CargoLock => Some(Ecosystem::Cargo),
+            Self::Unsupported => None,
+        }
+    }
+}
+
+/// The texts of the files with this name in the directory of `path` and above it, nearest first.
+fn enclosing<'a>(files: &'a BTreeMap<String, String>, path: &str, name: &str) -> Vec<&'a str> {
+    let ends = path.rmatch_indices('/').map(|(at, _)| at + 1).chain([0]);
+    ends.filter_map(|end| files.get(&format!("{}{name}", &path[..end])))
+        .map(|text| text.trim_start_matches('\u{feff}'))
+        .collect()
+}
+
+/// Reads one of a project's `files`, which are texts by path. `None` unless it is a manifest for which no lock file stands.
+pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inventory, ReadError>> {
+    let manifest = Manifest::of(path)?;
+    let text = files.get(path)?.trim_start_matches('\u{feff}');
+    let dir = path.trim_end_matches(|character| character != '/');
+    let has_sibling = |names: &[&str]| {
+        names
+            .iter()
+            .any(|name| files.contains_key(&format!("{dir}{name}")))
+    };
+    let unread = |gap: &str| Ok(Inventory::incomplete(Vec::new(), gap));
+
+    let is_locked = match manifest {
+        Manifest::GradleScript => has_sibling(&["gradle.lockfile"]),
+        Manifest::NpmPackage => has_sibling(&["package-lock.json", "npm-shrinkwrap.json"]),
+        Manifest::PythonProject => has_sibling(&["poetry.lock", "uv.lock"]),
+        Manifest::CargoPackage => toml::is_locked(text, &enclosing(files, path, "Cargo.lock")),
+        _ => false,
+    };
+
+    (!is_locked).then(|| match manifest {
+        Manifest::Pom => maven::read(&enclosing(files, path, "pom.xml")),
+        Manifest::GradleScript => Ok(gradle::read_script(text)),
+        Manifest::GradleCatalog => Ok(gradle::read_catalog(text)),
+        Manifest::GradleLock => gradle::read_lock(text),
+        Manifest::NpmPackage => npm::read_package(text),
+        Manifest::NpmLock => npm::read_lock(text),
+        Manifest::Requirements => Ok(pip::read_requirements(text)),
+        Manifest::PythonProject => {
+            unread("its dependencies are not read; commit poetry.lock or uv.lock")
+        }
+        Manifest::PythonLock => toml::read_lock(Ecosystem::Pypi, text),
+        Manifest::CargoPackage => {
+            unread("its dependencies are not read; check the directory that has Cargo.lock")
+        }
+        Manifest::CargoLock => toml::read_lock(Ecosystem::Cargo, text),
+        Manifest::Unsupported => unread("this package manager is not supported; supply an SBOM"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PARENT: &str = "<project><artifactId>root</artifactId><properties><v>1</v></properties><dependencyManagement><dependencies>
+        <dependency><groupId>g</groupId><artifactId>a</artifactId><version>${v}.0</version></dependency>
+        </dependencies></dependencyManagement></project>";
+    const MODULE: &str = "<project><parent><artifactId>root</artifactId></parent><properties><v>2</v><loop>${loop}</loop></properties>
+        <dependencies><dependency><groupId>g</groupId><artifactId>a</artifactId></dependency>
+        <dependency><groupId>g</groupId><artifactId>b</artifactId><version>${loop}</version></dependency>
+        <dependency><groupId>g</groupId><artifactId>c</artifactId><scope>test</scope></dependency></dependencies></project>";
+
+    #[test]
+    fn reads_each_format_and_admits_its_gaps() {
+        for (path, text, expected, is_complete) in [
+            ("web/pom.xml", MODULE, "a@2.0 b@?", false),
+            (
+                "build.gradle",
+                "def v = '2'\napi \"g:a:$v\"\napi group: 'g', name: 'b', version: '1.+'\n// api 'g:c:1'",
+                "a@2 b@?",
+                false,
+            ),
+            (
+                "libs.versions.toml",
+                "[versions]\nv = \"2\"\n[libraries]\nx = { module = \"g:a\", version.ref = \"v\" }",
+                "a@2",
+                false,
+            ),
+            (
+                "gradle.lockfile",
+                "# generated\ng:a:1=runtimeClasspath\ng:b:1=testRuntimeClasspath\nempty=",
+                "a@1",
+                true,
+            ),
+            (
+                "package.json",
+                r#"{"dependencies": {"a": "1.0.0", "b": "^1.0.0", "c": "1"}}"#,
+                "a@1.0.0 b@? c@?",
+                false,
+            ),
+            (
+                "package-lock.json",
+                r#"{"packages": {"": {}, "node_modules/x": {"name": "a", "version": "1.0.0"}}}"#,
+                "a@1.0.0",
+                true,
+            ),
+            (
+                "package-lock.json",
+                r#"{"lockfileVersion": 1, "dependencies": {"a": {"dependencies": {"b": {"version": "1"}}}}}"#,
+                "a@? b@1",
+                true,
+            ),
+            (
+                "requirements.txt",
+                "-r base.txt\na[x] == 1.0 ; python_version < '4' \\\n --hash=sha256:0\nb>=2 # c==1",
+                "a@1.0 b@?",
+                false,
+            ),
+            (
+                "Cargo.lock",
+                "[[package]]\nname = \"own\"\n[[package]]\nname = \"a\"\nversion = \"1.0.0\"\nsource = \"registry+\"",
+                "a@1.0.0",
+                true,
+            ),
+            ("Cargo.toml", "[package]\nname = \"a\"", "", false),
+        ] {
+            let files = [("pom.xml", PARENT), (path, text)]
+                .map(|(path, text)| (path.to_owned(), text.to_owned()));
+            let inventory = read(&files.into(), path).unwrap().unwrap();
+            let found: Vec<String> = inventory
+                .components
+                .iter()
+                .map(|component| {
+                    format!(
+                        "{}@{}",
+                        component.name,
+                        component.version.as_deref().unwrap_or("?")
+                    )
+                })
+                .collect();
+
+            assert_eq!(found.join(" "), expected, "{path}");
+            assert_eq!(inventory.gaps.is_empty(), is_complete, "{path}");
+        }
+    }
+
+    #[test]
+    fn rejects_garbage() {
+        for path in [
+            "pom.xml",
+            "gradle.lockfile",
+            "package.json",
+            "package-lock.json",
+            "Cargo.lock",
+        ] {
+            let files = [(path.to_owned(), "<project>".to_owned())];
+            assert!(read(&files.into(), path).unwrap().is_err(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! A tree of XML elements, without attributes or entity expansion.
+
+use quick_xml::Reader;
+use quick_xml::events::Event;
+
+use crate::inventory::ReadError;
+
+const DEPTH_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Element {
+    pub(crate) name: String,
+    pub(crate) text: String,
+    /// Counted from 1.
+    pub(crate) line: usize,
+    pub(crate) children: Vec<Self>,
+}
+
+impl Element {
+    /// Returns the root element.
+    pub(crate) fn parse(xml: &str) -> Result<Self, ReadError> {
+        let newlines: Vec<u64> = xml
+            .match_indices('\n')
+            .map(|(offset, _)| offset as u64)
+            .collect();
+        let mut reader = Reader::from_str(xml);
+        reader.config_mut().expand_empty_elements = true;
+        let mut ancestors: Vec<Self> = Vec::new();
+        let mut current = Self::default();
+
+        loop {
+            match reader.read_event()? {
+                Event::Start(start) if ancestors.len() < DEPTH_MAX => {
+                    ancestors.push(current);
+                    current = Self {
+                        name: start.local_name().into_inner().to_owned(),
+                        line: 1 + newlines
+                            .partition_point(|offset| *offset < reader.buffer_position()),
+                        ..Self::default()
+                    };
+                }
+                Event::Text(text) => current.text.push_str(&text.xml10_content()),
+                Event::CData(text) => current.text.push_str(&text.xml10_content()),
+                // No name or version has this character, so one with an entity counts as unknown.
+                Event::GeneralRef(_) => current.text.push('&'),
+                Event::End(_) => {
+                    let Some(mut parent) = ancestors.pop().filter(|_| !ancestors.is_empty()) else {
+                        return Ok(current);
+                    };
+                    parent.children.push(current);
+                    current = parent;
+                }
+                Event::Start(_) | Event::Eof => {
+                    return Err(ReadError::Format(
+                        "a complete XML document of at most 64 levels",
+                    ));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The descendants at a path such as `licenses/license`.
+    pub(crate) fn all(&self, path: &str) -> Vec<&Self> {
+        let mut found = vec![self];
+        for name in path.split('/') {
+            let children = found.into_iter().flat_map(|parent| &parent.children);
+            found = children.filter(|child| child.name == name).collect();
+        }
+        found
+    }
+
+    /// The trimmed text of the first of them.
+    pub(crate) fn text_of(&self, path: &str) -> Option<&str> {
+        Some(self.all(path).into_iter().next()?.text.trim())
+    }
+}

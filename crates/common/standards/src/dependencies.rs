@@ -1,0 +1,130 @@
+//! The facts about a project's dependencies. Their identities, licenses and vulnerabilities are separate subjects, because
+//! each can be unknown while the others are known.
+
+use std::collections::BTreeSet;
+
+use dujiang_sbom::osv::Database;
+use dujiang_sbom::{Component, Inventory, license};
+use serde_json::{Value, json};
+
+use crate::subject::Subject;
+
+/// The scopes of the subjects of an SBOM or a manifest.
+pub const DEPENDENCY_KINDS: [&str; 3] = ["Sbom", "Licenses", "Vulnerabilities"];
+const EXAMPLES_MAX: usize = 3;
+
+/// Until [`match_advisories`] has run, no component counts as examined for vulnerabilities.
+pub(crate) fn subjects(name: &str, inventory: Inventory) -> Vec<Subject> {
+    let subject = |kind: &str, gap: Option<String>| {
+        let components: Vec<Value> = inventory.components.iter().map(facts).collect();
+        let gaps: BTreeSet<String> = inventory.gaps.iter().cloned().chain(gap).collect();
+        Subject::new(kind, name, Ok(with_gaps(&components, &gaps)))
+    };
+
+    let [identities, licenses, vulnerabilities] = DEPENDENCY_KINDS;
+    let mut all = vec![
+        subject(
+            identities,
+            lacking(&inventory, "exact version", |component| {
+                component.version.is_some()
+            }),
+        ),
+        subject(
+            licenses,
+            lacking(&inventory, "recognized license", has_recognized_license),
+        ),
+        subject(
+            vulnerabilities,
+            lacking(&inventory, "advisories", |_| false),
+        ),
+    ];
+    all[2].inventory = Some(inventory);
+    all
+}
+
+/// Adds the advisories of their components to the subjects of the scope `Vulnerabilities`.
+pub fn match_advisories(subjects: &mut [Subject], database: &Database) {
+    let index = database.index();
+    for subject in subjects {
+        let Some(Inventory {
+            components,
+            mut gaps,
+        }) = subject.inventory.take()
+        else {
+            continue;
+        };
+
+        let mut examined = Vec::new();
+        for component in &components {
+            let (found, gap) = index.find(component);
+            gaps.extend(gap);
+
+            let mut entry = facts(component);
+            entry["advisories"] = found
+                .iter()
+                .map(|advisory| json!({"id": advisory.id, "severity": advisory.severity}))
+                .collect();
+            examined.push(entry);
+        }
+        subject.facts = Ok(with_gaps(&examined, &gaps));
+    }
+}
+
+fn with_gaps(components: &[Value], gaps: &BTreeSet<String>) -> Value {
+    json!({"components": components, "is_partial": !gaps.is_empty(), "gaps": gaps})
+}
+
+fn facts(component: &Component) -> Value {
+    let version = component.version.as_deref().unwrap_or_default();
+    let numeric = version
+        .trim_start_matches('v')
+        .split(|character: char| !character.is_ascii_digit() && character != '.')
+        .next();
+    let mut release: Vec<u64> = numeric
+        .unwrap_or_default()
+        .split('.')
+        .map_while(|digits| digits.parse().ok())
+        .collect();
+    if !release.is_empty() {
+        release.resize(3, 0);
+    }
+
+    json!({
+        "path": component.path,
+        "line": component.line,
+        "ecosystem": component.ecosystem,
+        "group": component.group,
+        "name": component.name,
+        "version": version,
+        "release": release,
+        "licenses": component.license.as_deref().map(license::clauses).unwrap_or_default(),
+        "advisories": [],
+    })
+}
+
+/// An unrecognized alternative counts too, because a rule might accept the component for it.
+fn has_recognized_license(component: &Component) -> bool {
+    component
+        .license
+        .as_ref()
+        .is_some_and(|expression| !expression.contains(license::UNRECOGNIZED))
+}
+
+/// Describes the components that lack something.
+fn lacking(inventory: &Inventory, what: &str, has: fn(&Component) -> bool) -> Option<String> {
+    let without = inventory
+        .components
+        .iter()
+        .filter(|component| !has(component));
+    let mut names: Vec<&str> = without.map(|component| component.name.as_str()).collect();
+    let count = names.len();
+    names.truncate(EXAMPLES_MAX);
+
+    (count > 0).then(|| {
+        format!(
+            "no {what} for {count} of {} components, such as {}",
+            inventory.components.len(),
+            names.join(", ")
+        )
+    })
+}

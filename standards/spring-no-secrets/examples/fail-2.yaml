@@ -1,0 +1,3 @@
+spring:
+  datasource:
+    password: ${PGPASSWORD:example}
