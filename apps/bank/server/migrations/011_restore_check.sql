@@ -146,3 +146,20 @@ BEGIN
     WHERE (SELECT max(entry) FROM entries) >= last_value + is_called::integer;
 END
 $$;
+
+-- The loss report of a forced promotion
+
+-- The postings that the owner of `slots` must have, because this unit has booked or settled their other side in a period.
+CREATE FUNCTION expected_transfers(since timestamptz, until timestamptz, slots int4multirange, own_slots int4multirange)
+    RETURNS SETOF jsonb LANGUAGE sql STABLE AS $$
+    SELECT body - 'details' || jsonb_build_object('kind', kind) FROM export_transfers(since, slots, own_slots)
+    WHERE kind IN ('transfer_out', 'transfer_in') AND body ->> 'state' <> 'reversed' AND payee_slot(body ->> 'account') <@ slots
+        AND (body ->> 'created_at')::timestamptz < until
+$$;
+
+-- Those of them that this unit lacks, with their values as strings.
+CREATE FUNCTION missing_transfers(expected jsonb[]) RETURNS SETOF jsonb LANGUAGE sql STABLE AS $$
+    SELECT (SELECT jsonb_object_agg(key, value) FROM jsonb_each_text(body) WHERE value IS NOT NULL) FROM unnest(expected) AS body
+    WHERE NOT EXISTS (SELECT FROM postings WHERE posting = (body ->> 'posting')::uuid)
+        AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = (body ->> 'peer_posting')::uuid)
+$$;

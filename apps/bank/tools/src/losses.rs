@@ -1,5 +1,7 @@
 //! Decodes the rows of loss manifests into lost postings, holds and other requests, with their corrections.
 
+mod transfers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::loss::{LossManifest, Row};
@@ -19,6 +21,7 @@ const COLUMNS: [&str; 6] = [
 const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
     UNION SELECT idempotency_key FROM postings \
         WHERE key_digest(idempotency_key) = ANY (ARRAY(SELECT key_digest(unnest($1::text[])))) \
+    UNION SELECT peer_posting || '/credit' FROM postings WHERE peer_posting || '/credit' = ANY ($1) \
     UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
@@ -74,6 +77,14 @@ fn value(row: &Row, column: &str) -> String {
     row.get(column).cloned().unwrap_or_default()
 }
 
+/// A credit is named after its transfer, because a repeated delivery books it under another ID.
+fn posting_id(row: &Row) -> String {
+    match row.get("peer_posting") {
+        Some(transfer) if value(row, "kind") == "transfer_in" => format!("{transfer}/credit"),
+        _ => value(row, "posting"),
+    }
+}
+
 /// The record of a row that has no `kind` column.
 fn record_of(
     row: &Row,
@@ -110,7 +121,7 @@ fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
     }
 
     let record = |row: &Row| LostRecord {
-        id: value(row, "posting"),
+        id: posting_id(row),
         key: row.get("idempotency_key").cloned(),
         values: COLUMNS.map(|column| value(row, column)).into(),
         present: false,
@@ -149,6 +160,12 @@ pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Fai
                 .any(|key| present.contains(key));
         }
     }
+
+    // A retry under the same key is another transfer, and does not make up for the missing side of this one.
+    let unmatched = transfers::unmatched(request).await;
+    let ids: BTreeSet<_> = unmatched.iter().map(|record| record.id.clone()).collect();
+    records.retain(|record| !ids.contains(&record.id));
+    records.extend(unmatched);
 
     Ok(DecodedLosses {
         columns: COLUMNS.map(str::to_owned).into(),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use dujiang_api::UnitId;
 use dujiang_api::loss::LossManifest;
+use dujiang_api::unit::UnverifiedInterval;
 pub use dujiang_evidence::Measurement;
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +102,9 @@ pub struct DecodeRequest {
     pub unit: UnitId,
     /// Its loss manifests.
     pub manifests: Vec<LossManifest>,
+    /// The periods in which it may have lost commits. Other units can know of some that no manifest lists.
+    #[serde(default)]
+    pub unverified: Vec<UnverifiedInterval>,
 }
 
 /// The business records in a unit's loss manifests.

@@ -597,3 +597,34 @@ async fn check_covers_payees_and_all_history() {
         .chain();
     assert!(error.contains("the units disagree"), "{error}");
 }
+
+#[tokio::test]
+async fn other_unit_knows_the_transfers_that_a_promotion_has_lost() {
+    let world = World::new(2).await;
+    let own = world.account(0, 1_000, 0).await;
+    let remote = world.account(1, 500, 0).await;
+    for minor in [1, 2] {
+        send(&world, &fresh_key(), &own, &remote, minor).await;
+        send(&world, &fresh_key(), &remote, &own, minor).await;
+    }
+    execute(
+        &world,
+        0,
+        "SET session_replication_role = replica; DELETE FROM postings WHERE amount_minor = 2",
+    )
+    .await;
+
+    let other = world.units[1].postgres.admin().await;
+    let export = "SELECT quote_literal(ARRAY(SELECT expected_transfers('epoch', 'infinity', '{[0,8192)}', '{[8192,16384)}')))";
+    let expected: String = other.query_one(export, &[]).await.unwrap().get(0);
+    let missing = format!(
+        "SELECT concat_ws(' ', lost ->> 'kind', lost ->> 'account', lost ->> 'amount_minor') FROM missing_transfers({expected}) AS lost ORDER BY 1"
+    );
+    assert_eq!(
+        column(&world, &missing).await,
+        [
+            format!("transfer_in {own} 2"),
+            format!("transfer_out {own} 2")
+        ]
+    );
+}
