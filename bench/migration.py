@@ -30,6 +30,8 @@ def write_extract(directory):
             master.write(f"6210330002{serial:09}{serial:09}00020001C".encode("cp037") + amounts)
     totals = {"2011": BALANCE_MINOR, "2231": ACCRUED_MINOR, "1001": -BALANCE_MINOR - ACCRUED_MINOR}
     (directory / "LEDGER").write_bytes(b"".join(f"00020001{code}".encode("cp037") + packed(ACCOUNTS * minor, 9) for code, minor in totals.items()))
+    for dataset in "FREEZES", "SCHEDULE":
+        (directory / dataset).touch()
     (directory / "copybooks").symlink_to(EXAMPLE / "copybooks")
     rules = (EXAMPLE / "mapping.yaml").read_text().split("\nfallback:")[0].split("  - type: ")
     (directory / "mapping.yaml").write_text("  - type: ".join([rules[0], *(it for it in rules if it.startswith(("customer", "account", "ledger")))]))

@@ -9,6 +9,7 @@ import contextlib
 import hmac
 import json
 import re
+import ssl
 import subprocess
 import tempfile
 import threading
@@ -219,15 +220,31 @@ class Server(ThreadingHTTPServer):
         """A gateway that is killed resets its connections."""
 
 
+def serve_tls(core, address, certificate, client_ca):
+    """Serves clients with a certificate of the platform, in the background."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate)
+    context.load_verify_locations(client_ca)
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    server = Server(address, Handler)
+    server.core = core
+    server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--listen", required=True, metavar="ADDRESS:PORT")
     parser.add_argument("--customers", type=int, default=100, help="per member, at most 100,000")
+    parser.add_argument("--certificate", metavar="FILE", help="a certificate with its key, to serve TLS on the next port too")
     add_gateway_options(parser)
     options = parser.parse_args()
     address, port = options.listen.split(":")
     with tempfile.TemporaryDirectory() as directory:
         core = Core(Path(directory), options.customers, Gateways(options))
+        if options.certificate:
+            serve_tls(core, (address, int(port) + 1), options.certificate, options.ca)
         server = Server((address, int(port)), Handler)
         server.core = core
         server.serve_forever()

@@ -2,6 +2,9 @@
 datasets:
   CUSTOMERS: { copybook: copybooks/CUSTOMER.cpy, code_page: 1388 }
   MASTER: { copybook: copybooks/MASTER.cpy, select: ["IS-CURRENT:CURRENT-TERMS", "IS-CONTRACT:CONTRACT-TERMS"] }
+  IDENTITIES: { copybook: copybooks/IDENTITY.cpy }
+  FREEZES: { copybook: copybooks/FREEZE.cpy }
+  SCHEDULE: { copybook: copybooks/SCHEDULE.cpy }
   LEDGER: { copybook: copybooks/LEDGER.cpy }
   REQUESTS: { copybook: copybooks/REQUEST.cpy }
   TRANSACTIONS: { copybook: copybooks/POSTING.cpy }
@@ -10,6 +13,7 @@ datasets:
 lookups:
   chart:
     values: { "1001": "100102", "1132": "113201", "1303": "130302", "2011": "201101", "2012": "201102", "2231": "223101", "2232": "223102" }
+  kyc-state: { values: { "0": pending, "1": active } }
   card-holder: { dataset: MASTER, when: { "${ACCOUNT-TYPE}": C }, key: "${CARD-NUMBER}", value: "${CUSTOMER-ID}/${ACCOUNT-NUMBER}" }
 
 # Each item is summed over its whole dataset, without the rules below, and compared with what the bank holds.
@@ -17,12 +21,23 @@ control_totals:
   balances: { items: [MASTER.BALANCE], fields: [account.balance, time-deposit.balance, loan.balance] }
   interest: { items: [MASTER.ACCRUED-INTEREST], fields: [account.accrued_interest, time-deposit.accrued_interest, loan.accrued_interest] }
   holds: { items: [MASTER.HOLD-AMOUNT], fields: [hold.amount] }
+  freezes: { items: [FREEZES.FREEZE-AMOUNT], fields: [block.amount] }
+  instalments: { items: [SCHEDULE.DUE-PRINCIPAL, SCHEDULE.DUE-INTEREST], fields: [instalment.principal, instalment.interest] }
   ledger: { items: [LEDGER.LEDGER-BALANCE], fields: [ledger.balance] }
 
 records:
   - type: customer
     dataset: CUSTOMERS
     fields: { customer: "${HOLDER-ID}", name: "${HOLDER-NAME}" }
+  - type: kyc
+    dataset: IDENTITIES
+    fields:
+      customer: ${IDENTITY-HOLDER}
+      state: ${VERIFIED-FLAG|lookup:kyc-state}
+      kind: person
+      birth_date: ${BIRTH-DATE|date:%Y%m%d}
+      document: household-register ${REGISTER-NUMBER}
+      valid_from: ${ISSUE-DATE|date:%Y%m%d}
   - type: account
     dataset: MASTER
     when: { "${ACCOUNT-TYPE}": C }
@@ -56,7 +71,27 @@ records:
       rate: ${ANNUAL-RATE}
       period_start: ${START-DATE|date:%Y%m%d}
       instalments: ${TERM-MONTHS}
-      method: equal_instalments
+      method: equal_principal
+  - type: instalment
+    dataset: SCHEDULE
+    fields:
+      customer: ${DUE-CUSTOMER}
+      loan: ${DUE-LOAN}
+      due: ${DUE-DATE|date:%Y%m%d}
+      principal: ${DUE-PRINCIPAL}
+      interest: ${DUE-INTEREST}
+      currency: CNY
+  - type: block
+    dataset: FREEZES
+    fields:
+      customer: ${FREEZE-CUSTOMER}
+      account: ${FREEZE-ACCOUNT}
+      reference: court order
+      scope: debits
+      reason: authority
+      amount: ${FREEZE-AMOUNT}
+      currency: CNY
+      last_day: ${FREEZE-LAST-DAY|date:%Y%m%d}
   - type: hold
     dataset: MASTER
     when: { "${ACCOUNT-TYPE}": C, "${HOLD-AMOUNT}": "!0" }

@@ -26,7 +26,7 @@ sys.path.append(str(EXAMPLE))
 from bank import Gateways
 
 SCOPES = "accounts:read,payments:write,cash:write,holds:write,ledger:read,catalog:write,legacy-credits:write,business-day:write"
-DATASETS = "CUSTOMERS", "MASTER", "LEDGER", "REQUESTS", "TRANSACTIONS"
+DATASETS = "CUSTOMERS", "IDENTITIES", "MASTER", "FREEZES", "SCHEDULE", "LEDGER", "REQUESTS", "TRANSACTIONS"
 MASTER_BYTES = 84
 
 
@@ -111,8 +111,9 @@ class Imports(MigrationCase):
         other = ["other" if word == self.name else word for word in self.job("load", full, "--dry-run", mapping=renaming)]
         self.assertIn("600 × customer", dujiang(*other, status=EXIT_FAILED))
 
-        # Nothing but the loader can change an import that is not live, and the day stays open.
-        self.assertTrue(all(self.name in response["detail"] for _, response in self.cut_off()))
+        # Nothing but the loader can change an import that is not live, not even end of day.
+        self.assertEqual({status for status, _ in self.cut_off()}, {201})
+        dujiang(*self.job("reconcile", full))
         account = cluster.psql("unit-1", f"SELECT min(account) FROM accounts WHERE import_id = '{self.name}' AND blocks = 0").strip()
         request = urllib.request.Request(
             f"https://{cluster.host_address(cluster.HOME)}:8080/v1/accounts/{account}/deposits", b'{"amount": {"minor": 1, "currency": "CNY"}}',

@@ -3,9 +3,9 @@
 mod products;
 
 pub use products::{
-    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation,
-    NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term,
-    Tier, TimeDeposit,
+    DayCount, Deposit, DepositTakeover, DepositTerms, Fixing, FloatingTerms, Loan, LoanTakeover,
+    Method, NoticeCancellation, NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder,
+    Revolving, RollConvention, Term, Tier, TimeDeposit, UnpaidInstalment,
 };
 
 use std::collections::BTreeSet;
@@ -242,6 +242,8 @@ pub enum Kind {
     Exchange,
     /// Year-end closing entry.
     YearEnd,
+    /// The import of a balance from a legacy system. It can precede the day on which the account is taken over.
+    Migration,
     /// Any other posting.
     Other,
 }

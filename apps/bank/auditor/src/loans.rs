@@ -15,7 +15,7 @@ use crate::input::{
     Product, Risk,
 };
 use crate::ledger::ExpectedBalances;
-use schedule::{PaymentRule, Period, Row, amortize, payment_rule, schedule};
+use schedule::{PaymentRule, Period, Row, amortize, contractual, payment_rule, schedule};
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
     let rates = Rates::new(input);
@@ -41,6 +41,8 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         report.coverage.loans += 1;
         let scheduled = if loan.revolving.is_some() {
             Some(Vec::new())
+        } else if let Some(takeover) = &loan.takeover {
+            contractual(loan, takeover)
         } else {
             schedule(loan, account.opened)
         };
@@ -72,7 +74,12 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
                 from: account.opened,
                 sum: Fraction::zero(),
             },
-            penalty: Fraction::zero(),
+            penalty: Fraction::new(
+                loan.takeover
+                    .as_ref()
+                    .map_or(0, |takeover| takeover.penalty_minor),
+                1,
+            ),
             paid: RepaymentTotals::default(),
         };
 
@@ -121,6 +128,14 @@ struct LoanReplay<'b> {
 }
 
 impl<'b> LoanReplay<'b> {
+    /// The day since which the loan has had its initial rate.
+    fn rate_set_on(&self) -> Date {
+        let takeover = self.loan.takeover.as_ref();
+        takeover
+            .and_then(|takeover| takeover.repriced_on)
+            .unwrap_or(self.account.opened)
+    }
+
     /// The yearly rate on a day.
     fn rate(&self, day: Date) -> Option<Fraction> {
         if let Some(terms) = &self.loan.revolving {
@@ -129,10 +144,7 @@ impl<'b> LoanReplay<'b> {
 
         let floating = self.loan.floating.as_ref();
         match floating.and_then(|floating| {
-            Some((
-                floating,
-                last_repricing(floating, self.account.opened, day)?,
-            ))
+            Some((floating, last_repricing(floating, self.rate_set_on(), day)?))
         }) {
             Some((floating, taken)) => {
                 Some(parse_rate(self.rates.on(taken, &floating.rate)?)?.floor_at_zero())
@@ -187,7 +199,7 @@ impl<'b> LoanReplay<'b> {
 
     /// Reschedules future instalments if the rate changes on `day`.
     fn reprice(&mut self, day: Date) -> Option<()> {
-        if self.loan.floating.is_none() || day == self.account.opened {
+        if self.loan.floating.is_none() || day == self.rate_set_on() {
             return Some(());
         }
 

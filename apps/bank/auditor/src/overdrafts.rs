@@ -40,12 +40,12 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             .as_deref()
             .and_then(|account| deposits.get(account));
         if let Some(account) = account.filter(|account| entry.code == account.principal)
-            && day <= input.closed_through
+            && day.max(account.opened) <= input.closed_through
         {
             let of_day = movements
                 .entry(&account.account)
                 .or_default()
-                .entry(day)
+                .entry(day.max(account.opened))
                 .or_default();
             *of_day += i128::from(entry.credit_minor);
         }

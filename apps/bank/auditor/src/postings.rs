@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::Report;
 use crate::currency::Currency;
-use crate::input::{Account, AuditInput, BookingEntity, Entry, Product};
+use crate::input::{Account, AuditInput, BookingEntity, Entry, Kind, Product};
 
 pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     report.coverage.entries = input.entries.len() as u64;
@@ -128,7 +128,7 @@ fn check_entry(account: &Account, entry: &Entry, report: &mut Report) {
         );
     }
 
-    if entry.booked_on < account.opened
+    if entry.booked_on < account.opened && entry.kind != Kind::Migration
         || account
             .closed
             .is_some_and(|closed| entry.booked_on > closed)

@@ -47,7 +47,10 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             deposit,
             rates: &rates,
             principal: 0,
-            start: account.opened,
+            start: deposit
+                .takeover
+                .as_ref()
+                .map_or(account.opened, |takeover| takeover.start),
             lapsed: Vec::new(),
             exercised: Vec::new(),
             paid: BTreeMap::new(),
@@ -94,6 +97,14 @@ impl<'b> DepositReplay<'b> {
         parse_rate(self.rates.on(day, rate)?)
     }
 
+    /// The rate of the current term.
+    fn term_rate(&self) -> Option<Fraction> {
+        match &self.deposit.takeover {
+            Some(takeover) if takeover.start == self.start => Fraction::percent(&takeover.rate),
+            _ => self.rate(self.start, &self.deposit.rate),
+        }
+    }
+
     fn pay(&mut self, day: Date, interest: &Fraction) -> Option<i128> {
         let interest = interest.rounded();
         let tax = match &self.deposit.tax {
@@ -109,13 +120,19 @@ impl<'b> DepositReplay<'b> {
     /// Replays the deposit day by day and returns the final accrued interest.
     fn run(&mut self, own: &[&Entry], through: Date) -> Option<i128> {
         let mut movements: BTreeMap<Date, Vec<&Entry>> = BTreeMap::new();
+        let mut imported = 0;
         let principal = |entry: &&&Entry| {
             entry.code == self.account.principal
                 && !matches!(entry.kind, Kind::Interest | Kind::Tax)
         };
         for entry in own.iter().filter(principal) {
-            movements.entry(entry.booked_on).or_default().push(entry);
+            if entry.kind == Kind::Migration {
+                imported += i128::from(entry.credit_minor);
+            } else {
+                movements.entry(entry.booked_on).or_default().push(entry);
+            }
         }
+        self.principal = imported;
 
         let mut day = self.account.opened;
         let mut accrued = 0;
@@ -174,7 +191,7 @@ impl<'b> DepositReplay<'b> {
             return Some(());
         }
 
-        let rate = self.rate(self.start, &self.deposit.rate)?;
+        let rate = self.term_rate()?;
         let earned = rate.scaled(
             self.principal * i128::from(self.interest_days(term, day)),
             YEAR,
@@ -222,7 +239,7 @@ impl<'b> DepositReplay<'b> {
             && months_later(self.start, term.months.into())? <= day
         {
             // Between the unadjusted and the adjusted maturity.
-            let rate = self.rate(self.start, &self.deposit.rate)?;
+            let rate = self.term_rate()?;
             return Some(rate.scaled(minor * i128::from(self.interest_days(term, day)), YEAR));
         }
 
@@ -283,7 +300,7 @@ impl<'b> DepositReplay<'b> {
     fn accrued(&self, day: Date) -> Option<Fraction> {
         let next = next_day(day);
         if let Some(term) = &self.deposit.term {
-            let rate = self.rate(self.start, &self.deposit.rate)?;
+            let rate = self.term_rate()?;
             return Some(rate.scaled(
                 self.principal * i128::from(self.interest_days(term, next)),
                 YEAR,

@@ -33,11 +33,14 @@ CREATE TABLE identities (
     customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT
 );
 CREATE INDEX identities_by_customer ON identities (customer);
--- Assigns each document key to one customer of the whole bank, in the unit that the key's SHA-256 digest hashes to.
+-- Assigns each document key to one customer of the whole bank, in the unit that the key hashes to. Only its SHA-256 is stored.
 CREATE TABLE identity_claims (
     digest text COLLATE "C" PRIMARY KEY,
-    customer text COLLATE "C" NOT NULL
+    customer text COLLATE "C" NOT NULL,
+    -- The import that alone has made it, and removes it when it is discarded.
+    import_id text COLLATE "C"
 );
+CREATE INDEX identity_claims_by_import ON identity_claims (import_id) WHERE import_id IS NOT NULL;
 CREATE TABLE identity_documents (
     customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT,
     document integer NOT NULL CHECK (document > 0),
@@ -46,11 +49,14 @@ CREATE TABLE identity_documents (
     valid_from date NOT NULL,
     valid_until date CHECK (valid_until >= valid_from),
     added_at timestamptz NOT NULL DEFAULT now(),
+    -- The import that alone has supplied it, and can replace it.
+    import_id text COLLATE "C",
     PRIMARY KEY (customer, document)
 );
+CREATE INDEX identity_documents_by_import ON identity_documents (import_id) WHERE import_id IS NOT NULL;
 CREATE INDEX identity_documents_by_expiry ON identity_documents (valid_until);
 CREATE TRIGGER identity_documents_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON identity_documents
-    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('add a new document');
+    FOR EACH STATEMENT WHEN (current_setting('bank.is_importing', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION reject_change('add a new document');
 
 -- Related parties of a customer.
 CREATE TABLE relations (

@@ -90,7 +90,8 @@ DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY ARRAY['account_blocks', 'account_usage', 'payment_files', 'scheduled_files', 'deposit_state', 'overdrafts',
-        'payees', 'time_deposits', 'loan_state', 'repayment_schedule', 'credit_state', 'loan_agreements', 'receivables', 'accounts']
+        'payees', 'time_deposits', 'loan_state', 'repayment_schedule', 'credit_state', 'loan_agreements', 'receivables',
+        'imported_instalments', 'accounts']
     LOOP
         EXECUTE format('DELETE FROM %I WHERE account = ANY ($1)', name) USING numbers;
     END LOOP;

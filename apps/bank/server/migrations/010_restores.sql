@@ -233,9 +233,9 @@ CREATE FUNCTION export_shared_data(since timestamptz, slots int4multirange)
     UNION ALL (SELECT 'broadcast', NULL, NULL FROM outbox.pending WHERE kind NOT IN ('credit', 'recall') LIMIT 1)
     UNION ALL
     SELECT 'identity_claims', digest, to_jsonb(claim) FROM (
-        SELECT encode(sha256(convert_to(identity, 'UTF8')), 'hex') AS digest, customer FROM identities
+        SELECT encode(sha256(convert_to(identity, 'UTF8')), 'hex') AS digest, customer, key_slot(identity) AS slot FROM identities
         WHERE customer IN (SELECT customer FROM identity_documents WHERE added_at >= $1) OFFSET 0
-    ) AS claim WHERE NOT isempty(slots) AND customer_slot(digest) <@ slots
+    ) AS claim WHERE NOT isempty(slots) AND slot <@ slots
 $$;
 
 -- Counts what is older than a time.

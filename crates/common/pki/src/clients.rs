@@ -62,6 +62,15 @@ impl Connector {
         )?))))
     }
 
+    /// Presents `identity` to a server outside the platform that one of these CAs (PEM) has certified. If they are unreadable,
+    /// it trusts no server.
+    pub fn external(identity: &Identity, ca_certificates: &str) -> Self {
+        let roots = roots(ca_certificates).unwrap_or_else(|_| RootCertStore::empty());
+        Self(TlsConnector::from(Arc::new(external_config(
+            identity, roots,
+        ))))
+    }
+
     /// Performs the handshake and verifies the certificate for `address`. The caller sets the timeout.
     pub async fn connect<S>(&self, address: IpAddr, stream: S) -> io::Result<TlsStream<S>>
     where
@@ -144,13 +153,17 @@ pub fn external_http_client(
     ca: Option<&str>,
 ) -> Result<reqwest::ClientBuilder, Error> {
     let roots = ca.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
-    let config = ClientConfig::builder_with_provider(crate::crypto::provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_cert_resolver(identity.client_resolver());
     Ok(reqwest::Client::builder()
         .no_proxy()
-        .tls_backend_preconfigured(config))
+        .tls_backend_preconfigured(external_config(identity, roots)))
+}
+
+fn external_config(identity: &Identity, roots: RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(crate::crypto::provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has the suites of TLS 1.3")
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(identity.client_resolver())
 }
 
 /// An HTTPS-only client with mutual TLS.

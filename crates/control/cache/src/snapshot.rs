@@ -427,6 +427,7 @@ impl ResourceCache {
                             port,
                             prefixes,
                             legacy_of,
+                            ca,
                         }),
                 }) = system
                     .map(|system| serde_json::from_value(system.spec))
@@ -438,6 +439,7 @@ impl ResourceCache {
                             address: (address, port).into(),
                             prefixes,
                             legacy_of,
+                            ca,
                         },
                     );
                 }

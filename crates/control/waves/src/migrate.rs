@@ -10,6 +10,7 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, load};
 use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
 
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
@@ -20,8 +21,8 @@ use crate::session::{
     start_pause,
 };
 
-/// An open import delays the application's end of day, so a load is not allowed to take longer.
-const LOAD_TIMEOUT_S: u64 = 4 * 3_600;
+/// An application's records can be outdated after a day, so a longer load could never be switched.
+const LOAD_TIMEOUT_S: u64 = 24 * 3_600;
 /// Of each step during which requests are held; long enough for a failover.
 pub(crate) const HELD_TIMEOUT_S: u64 = 120;
 const READY: [WavePhase; 2] = [WavePhase::Planned, WavePhase::Returned];
@@ -32,6 +33,7 @@ pub(crate) enum MigrateStep {
     Preload,
     Verify,
     Check,
+    Refresh,
     CatchUp,
     Hold,
     FinalDelta,
@@ -41,6 +43,17 @@ pub(crate) enum MigrateStep {
     Switch,
     ArchiveSwitch,
     Release,
+}
+
+impl MigrateStep {
+    /// The event that ends a step which reads an extract.
+    fn event(self) -> &'static str {
+        match self {
+            Self::Preload | Self::FinalDelta => "loaded",
+            Self::Refresh => "refreshed",
+            _ => "reconciled",
+        }
+    }
 }
 
 pub(crate) struct MigrateWorkflow;
@@ -59,6 +72,7 @@ impl Workflow for MigrateWorkflow {
         Step::new(MigrateStep::Preload, "preload").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Verify, "verify").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
+        Step::new(MigrateStep::Refresh, "refresh").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::CatchUp, "catch-up").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Hold, "hold")
             .timeout_s(HELD_TIMEOUT_S)
@@ -199,12 +213,7 @@ impl Workflow for MigrateWorkflow {
                 return release(ctx, operation, wave, WavePhase::Migrated).await;
             }
             _ => {
-                let event = if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) {
-                    "loaded"
-                } else {
-                    "reconciled"
-                };
-                return run_job(app, operation, event, |progress, reporter| {
+                return run_job(app, operation, step.event(), |progress, reporter| {
                     transfer(session, import, step, progress, reporter)
                 })
                 .await;
@@ -258,10 +267,24 @@ async fn transfer(
             .require_complete(&session.target.types().await?)?;
     }
 
+    if step == MigrateStep::Refresh {
+        let units = session.target.status().await?;
+        if !units.iter().any(|unit| unit.is_outdated) {
+            return Ok(Outcome {
+                progress,
+                summary: "the preload is up to date".to_owned(),
+                ..Outcome::default()
+            });
+        }
+        progress.reconciled_through = 0;
+    }
+
     let stage = match step {
-        MigrateStep::Preload | MigrateStep::Verify => "full",
-        MigrateStep::CatchUp => "catch-up",
-        _ => "final",
+        MigrateStep::Preload | MigrateStep::Verify => "full".to_owned(),
+        // The extract of an earlier attempt may be outdated too.
+        MigrateStep::Refresh => format!("refresh-{}", Timestamp::now().as_millisecond()),
+        MigrateStep::CatchUp => "catch-up".to_owned(),
+        _ => "final".to_owned(),
     };
     let (extract, _dir) = session
         .legacy
@@ -278,7 +301,10 @@ async fn transfer(
 
     if matches!(
         step,
-        MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta
+        MigrateStep::Preload
+            | MigrateStep::Refresh
+            | MigrateStep::CatchUp
+            | MigrateStep::FinalDelta
     ) {
         let report = load(&extract, &session.target, false, &mut reporter).await?;
         let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), type_load| {
@@ -294,7 +320,7 @@ async fn transfer(
             progress.loaded = report;
         }
 
-        if step != MigrateStep::CatchUp {
+        if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) {
             let summary = format!(
                 "{read} records up to position {}, of which {} were rejected",
                 extract.position,

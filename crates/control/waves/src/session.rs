@@ -1,8 +1,9 @@
 //! What the two workflows share: their admission, their connections to both systems, and the handling of a step's result.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dujiang_api::backend::BackendSpec;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::ApplicationSpec;
@@ -12,7 +13,7 @@ use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::{App, issue_application_token};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Endpoints, Error, Extract, Scope, Target, reconcile};
-use dujiang_pki::{anonymous_http_client, read_token_file};
+use dujiang_pki::{anonymous_http_client, external_http_client, read_token_file};
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::Deserialize as _;
@@ -117,6 +118,25 @@ pub(crate) fn end_pause(operation: &mut Operation, server: &str, now: Timestamp)
     );
 }
 
+/// The client of a legacy system's adapter.
+fn adapter(app: &App, address: IpAddr, backend: &BackendSpec) -> ApiResult<Endpoints> {
+    let client = external_http_client(&app.trust.identity, backend.ca.as_deref())
+        .map_err(|error| rejected(format!("spec.backend.ca: {}", chain(&error))))?
+        .https_only(backend.ca.is_some())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(LEGACY_READ_TIMEOUT)
+        .build()
+        .map_err(ApiError::internal)?;
+
+    let scheme = if backend.ca.is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let url = format!("{scheme}://{}", SocketAddr::from((address, backend.port)));
+    Ok(Endpoints::new(client, vec![url], None))
+}
+
 /// Connections to both systems, for one import of a wave.
 pub(crate) struct Session {
     pub(crate) spec: WaveSpec,
@@ -164,27 +184,11 @@ impl Session {
             ))
         })?;
 
-        let client = || {
-            Ok::<_, ApiError>(
-                anonymous_http_client(app.trust.ca().certificate())
-                    .map_err(ApiError::internal)?
-                    .https_only(false)
-                    .connect_timeout(CONNECT_TIMEOUT),
-            )
-        };
-        let adapter = vec![format!(
-            "http://{}",
-            SocketAddr::from((source.address, backend.port))
-        )];
-
-        let adapter = Endpoints::new(
-            client()?
-                .read_timeout(LEGACY_READ_TIMEOUT)
-                .build()
-                .map_err(ApiError::internal)?,
-            adapter,
-            None,
-        );
+        let client = anonymous_http_client(app.trust.ca().certificate())
+            .map_err(ApiError::internal)?
+            .https_only(false)
+            .connect_timeout(CONNECT_TIMEOUT);
+        let adapter = adapter(app, source.address, &backend)?;
         let cache = app.cache();
         let mut hosts = app.hosts_nearest_first();
         hosts.sort_by_key(|host| {
@@ -200,7 +204,7 @@ impl Session {
             )
         });
         let gateways = Endpoints::new(
-            client()?
+            client
                 .timeout(GATEWAY_TIMEOUT)
                 .build()
                 .map_err(ApiError::internal)?,

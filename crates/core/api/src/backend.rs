@@ -12,7 +12,10 @@ use crate::{AppId, FieldErrors, ResourceSet};
 /// Plural of the kind whose spec has an `address` and an optional [`BackendSpec`].
 pub const EXTERNAL_SYSTEMS: &str = "externalsystems";
 
-/// The requests that gateways forward to an external system, over plain HTTP.
+/// Every gateway's routing table has the CAs.
+const CA_BYTES_MAX: usize = 16 * 1024;
+
+/// The requests that gateways forward to an external system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackendSpec {
@@ -25,6 +28,10 @@ pub struct BackendSpec {
     /// them by `Idempotency-Key`, and has no `prefixes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub legacy_of: Option<AppId>,
+    /// The CAs of its TLS certificate, in PEM. That certificate must name its IP address. Gateways and control servers present
+    /// their own. Without this, they use plain HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
 }
 
 impl BackendSpec {
@@ -32,6 +39,15 @@ impl BackendSpec {
     pub fn validate(&self, address: IpAddr, others: &ResourceSet, errors: &mut FieldErrors) {
         let field = "spec.backend.prefixes";
         errors.range("spec.backend.port", self.port, 1..=65_535);
+
+        if let Some(ca) = &self.ca {
+            let is_pem = ca.contains("-----BEGIN CERTIFICATE-----") && !ca.contains("PRIVATE KEY");
+            errors.require(
+                is_pem && ca.len() <= CA_BYTES_MAX,
+                "spec.backend.ca",
+                "must be at most 16 KiB of certificates in PEM, without a key",
+            );
+        }
 
         // A prefix would expose a legacy system's migration and message endpoints to clients.
         errors.length(

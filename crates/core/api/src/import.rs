@@ -57,6 +57,8 @@ pub struct RecordType {
     /// By type, a further record that makes each of these unique across units. The values name fields of this record.
     /// It is loaded first, and its rejection rejects this record.
     pub reserves: BTreeMap<String, Fields>,
+    /// Whether all its records are such reservations, so that a mapping needs no rule for it.
+    pub is_reserved_only: bool,
 }
 
 /// How the records of a type are reconciled.
@@ -131,6 +133,9 @@ pub struct ImportStatus {
     pub revision: u64,
     /// Whether the latest reconciliation was clean, and covers this revision.
     pub is_reconciled: bool,
+    /// Whether its records have aged, so that it cannot be held until a new full extract is loaded and reconciled.
+    #[serde(default)]
+    pub is_outdated: bool,
     /// During a fallback, the number of its operations whose outcome is still open.
     pub pending: u64,
     /// During a fallback, the changes that an export cannot express.

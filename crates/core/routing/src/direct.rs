@@ -120,6 +120,7 @@ impl CompiledTable {
                     address: (Ipv4Addr::UNSPECIFIED, 0).into(),
                     prefixes: backend.prefixes.clone(),
                     legacy_of: None,
+                    ca: None,
                 }));
         }
 

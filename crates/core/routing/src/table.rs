@@ -151,6 +151,9 @@ pub struct BackendRoute {
     /// The application whose unmigrated aliases it serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub legacy_of: Option<AppId>,
+    /// The CAs of its certificate, in PEM; `None` for plain HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
 }
 
 /// The difference between two tables that have the same units, hosts and applications.

@@ -215,6 +215,7 @@ impl Mapping {
         };
         let missing: Vec<&str> = types
             .iter()
+            .filter(|record_type| !record_type.is_reserved_only)
             .map(|record_type| record_type.name.as_str())
             .filter(is_missing)
             .collect();

@@ -303,6 +303,7 @@ fn tls_config(options: &Options, certificates: &CertificateReloader) -> Result<T
         instances: Connector::new(identity, expect_instances(identity))?,
         gateways: Connector::new(identity, AllowedPeers::roles(&[Role::Gateway]))?,
         mesh: Acceptor::new(identity, mesh_peers)?.with_http2(),
+        identity: identity.clone(),
     })
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct Upstream {
     pub(crate) address: SocketAddr,
     /// `None` for remote gateways and external systems, which are selected by the routing table alone.
     pub(crate) health: Option<Arc<Health>>,
-    /// `None` for an external system.
+    /// `None` for an external system without TLS.
     connector: Option<Connector>,
     idle: RefCell<Vec<Idle>>,
 }

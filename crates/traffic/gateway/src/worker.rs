@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_UNIT};
 use dujiang_api::rate_limit::RateLimiter;
-use dujiang_pki::{Acceptor, Connector, PublicAcceptor};
+use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
 use dujiang_routing::decision::CompiledTable;
 use tokio::sync::{Notify, watch};
@@ -59,6 +59,8 @@ pub(crate) struct TlsConfig {
     pub(crate) gateways: Connector,
     /// From other gateways.
     pub(crate) mesh: Acceptor,
+    /// For external systems, each of which has its own CAs.
+    pub(crate) identity: Identity,
 }
 
 /// A worker thread's state.
@@ -98,11 +100,12 @@ pub(crate) struct Worker {
     random: Cell<u64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, Hash)]
 enum UpstreamKind {
     Instance,
     Gateway,
-    External,
+    /// With its CAs, so that no connection outlives a change of them.
+    External(Option<String>),
 }
 
 /// The routing table joined with this thread's counters and pools.
@@ -316,7 +319,9 @@ impl Worker {
         let backends = compiled
             .backends
             .iter()
-            .map(|backend| self.upstream(backend.address, UpstreamKind::External))
+            .map(|backend| {
+                self.upstream(backend.address, UpstreamKind::External(backend.ca.clone()))
+            })
             .collect();
         View {
             compiled,
@@ -327,17 +332,24 @@ impl Worker {
     }
 
     fn upstream(&self, address: SocketAddr, kind: UpstreamKind) -> Rc<Upstream> {
-        let mut targets = self.targets.borrow_mut();
-        let connector = match kind {
-            UpstreamKind::Instance => Some(&self.tls.instances),
-            UpstreamKind::Gateway => Some(&self.tls.gateways),
-            UpstreamKind::External => None,
+        let make = |(_, kind): &(SocketAddr, UpstreamKind)| {
+            let connector = match kind {
+                UpstreamKind::Instance => Some(self.tls.instances.clone()),
+                UpstreamKind::Gateway => Some(self.tls.gateways.clone()),
+                UpstreamKind::External(ca) => ca
+                    .as_deref()
+                    .map(|ca| Connector::external(&self.tls.identity, ca)),
+            };
+            let health =
+                (*kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
+            Rc::new(Upstream::new(address, health, connector))
         };
-        let health =
-            || (kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
-        let make = || Rc::new(Upstream::new(address, health(), connector.cloned()));
 
-        targets.entry((address, kind)).or_insert_with(make).clone()
+        let mut targets = self.targets.borrow_mut();
+        targets
+            .entry((address, kind))
+            .or_insert_with_key(make)
+            .clone()
     }
 
     /// Tracks a new client connection or HTTP/2 stream until the guard is dropped.

@@ -143,6 +143,18 @@ pub struct TimeDeposit {
     pub notices: Vec<NoticeRecord>,
     /// Withholding tax rate, evaluated on the payment date.
     pub tax: Option<RateRef>,
+    /// For an imported deposit, the term that was running on its account's opening date.
+    pub takeover: Option<DepositTakeover>,
+}
+
+/// A term that began in a legacy system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DepositTakeover {
+    /// Its first day.
+    pub start: Date,
+    /// Its annual rate, such as `1.75%`.
+    pub rate: String,
 }
 
 /// Term of a fixed-term deposit.
@@ -233,6 +245,34 @@ pub struct Loan {
     pub prepayments: Vec<PrepaymentRecord>,
     /// The date of the write-off, or of the reversal of the disbursement.
     pub written_off: Option<Date>,
+    /// For an imported loan, what was owed on its account's opening date.
+    pub takeover: Option<Box<LoanTakeover>>,
+}
+
+/// The remainder of a loan that began in a legacy system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoanTakeover {
+    /// The first day of the first instalment's period.
+    pub start: Date,
+    /// The day on which a floating rate was last set.
+    pub repriced_on: Option<Date>,
+    /// Unpaid penalty interest, in minor units.
+    pub penalty_minor: i64,
+    /// The contractual schedule including arrears, oldest first.
+    pub instalments: Vec<UnpaidInstalment>,
+}
+
+/// What remains to be paid of a contractual instalment, in minor units.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnpaidInstalment {
+    /// Unadjusted due date.
+    pub due: Date,
+    /// Principal.
+    pub principal_minor: i64,
+    /// Interest.
+    pub interest_minor: i64,
 }
 
 /// Annual repricing terms. The rate is floored at zero.

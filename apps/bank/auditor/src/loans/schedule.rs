@@ -4,7 +4,7 @@ use jiff::civil::Date;
 
 use crate::calendar::{days, months_later, year};
 use crate::fraction::Fraction;
-use crate::input::{DayCount, Loan, Method};
+use crate::input::{DayCount, Loan, LoanTakeover, Method};
 
 /// Maximum instalments (100 years, monthly). Bounds the size of the annuity fraction.
 const PERIODS_MAX: u16 = 1_200;
@@ -96,6 +96,52 @@ pub(super) fn schedule(loan: &Loan, drawn: Date) -> Option<Vec<Row>> {
         &payment_rule(loan, &rate, principal, &periods)?,
         &periods,
     )
+}
+
+/// The schedule that a loan has brought from a legacy system; `None` unless it repays the principal.
+pub(super) fn contractual(loan: &Loan, takeover: &LoanTakeover) -> Option<Vec<Row>> {
+    let mut rows = Vec::new();
+    let mut from = takeover.start;
+    let mut opening = i128::from(loan.principal_minor);
+    for instalment in takeover.instalments.iter().take(PERIODS_MAX.into()) {
+        let due = instalment.due;
+        if due <= from {
+            return None;
+        }
+
+        let interest_days = match loan.days {
+            DayCount::Months => days_of_months(from, due),
+            count => days(count, from, due),
+        };
+        let period = Period {
+            from,
+            due,
+            interest_days,
+        };
+        let principal = i128::from(instalment.principal_minor);
+        rows.push(Row::new(
+            period,
+            opening,
+            principal,
+            instalment.interest_minor.into(),
+        ));
+        opening -= principal;
+        from = due;
+    }
+
+    (opening == 0).then_some(rows)
+}
+
+/// Thirty days a month, and the difference of the days unless a short month has caused it.
+fn days_of_months(from: Date, due: Date) -> i64 {
+    let month = |day: Date| i64::from(day.year()) * 12 + i64::from(day.month());
+    let is_clamped = |day: Date, other: Date| day.day() == other.day().min(day.days_in_month());
+    let whole = (month(due) - month(from)) * 30;
+    if is_clamped(due, from) || is_clamped(from, due) {
+        whole
+    } else {
+        (whole + i64::from(due.day() - from.day())).max(1)
+    }
 }
 
 /// Computes the constant amount that amortizes `principal` over `periods`.

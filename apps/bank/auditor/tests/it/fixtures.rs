@@ -64,6 +64,7 @@ pub(crate) fn bullet_loan() -> Product {
         revolving: None,
         prepayments: Vec::new(),
         written_off: None,
+        takeover: None,
     })
 }
 

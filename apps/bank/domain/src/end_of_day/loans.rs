@@ -26,7 +26,7 @@ use crate::rules::calendar::BusinessDays;
 use crate::rules::loan::allocation::{AmountDue, DebtComponent};
 use crate::rules::loan::classification::RiskTables;
 
-pub use agreement::{CreditTerms, LoanAgreement};
+pub use agreement::{CreditTerms, LoanAgreement, Takeover};
 pub use replay::{Repayment, ReplayedLoan};
 pub use state::{InstalmentState, LoanState, PostedTotals, PrepaymentAmounts, RevolvingBalance};
 

@@ -1,9 +1,9 @@
 //! Translates stored product versions and customer agreements into the auditor's model.
 
 use dujiang_bank_auditor::input::{
-    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation,
-    NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term,
-    Tier, TimeDeposit,
+    DayCount, Deposit, DepositTakeover, DepositTerms, Fixing, FloatingTerms, Loan, LoanTakeover,
+    Method, NoticeCancellation, NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder,
+    Revolving, RollConvention, Term, Tier, TimeDeposit,
 };
 use dujiang_bank_domain::Money;
 use jiff::civil::Date;
@@ -95,6 +95,9 @@ pub(super) struct StoredAgreement {
     pub(super) early: Option<Value>,
     /// Time deposit contract versions by effective date.
     pub(super) contract: Option<Value>,
+    pub(super) is_imported: bool,
+    /// The [`LoanTakeover`] of an imported loan.
+    pub(super) takeover: Option<Value>,
 }
 
 impl StoredAgreement {
@@ -114,6 +117,7 @@ impl StoredAgreement {
                 kind,
                 accrued,
                 &Vec::deserialize(self.contract.as_ref()?).ok()?,
+                self.is_imported,
             ),
             ("term_loan" | "revolving_credit", [interest, penalty, allowance]) => self
                 .loan(kind, [interest, penalty, allowance])
@@ -169,6 +173,10 @@ impl StoredAgreement {
             },
             // Set later from the write-off entry.
             written_off: None,
+            takeover: match &self.takeover {
+                None => None,
+                Some(takeover) => Some(Box::new(LoanTakeover::deserialize(takeover).ok()?)),
+            },
         })
     }
 }
@@ -253,12 +261,20 @@ struct StoredDeposit {
     principal: Money,
     /// Fixed term, if any.
     months: Option<u16>,
+    /// The start and the rate of that term.
+    opened: Option<Date>,
+    rate: Option<String>,
     /// Lapsed or cancelled notices that still forfeit interest.
     #[serde(default)]
     lapsed: Vec<NoticeRecord>,
 }
 
-fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Option<Product> {
+fn time_deposit(
+    kind: &Value,
+    accrued: &str,
+    versions: &[ContractVersion],
+    is_imported: bool,
+) -> Option<Product> {
     // A deposit withdrawn on its opening day earns no interest.
     let Some(first) = &versions.first()?.contract else {
         return Some(Product::Plain);
@@ -272,7 +288,17 @@ fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Op
         ),
     };
 
+    let takeover = if is_imported {
+        Some(DepositTakeover {
+            start: first.deposit.opened?,
+            rate: first.deposit.rate.clone()?,
+        })
+    } else {
+        None
+    };
+
     Some(Product::Time(TimeDeposit {
+        takeover,
         accrued: accrued.to_owned(),
         rate,
         current: rate_of(&kind["current_rate"])?,
@@ -568,6 +594,8 @@ mod tests {
             agreement: None,
             early: None,
             contract: Some(contract),
+            is_imported: false,
+            takeover: None,
         };
 
         let class = Class::of("personal-term.saving").unwrap();

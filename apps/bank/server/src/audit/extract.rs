@@ -49,7 +49,7 @@ pub struct AuditExtract {
     /// The ledger data.
     pub input: AuditInput,
     /// Count of accounts whose interest cannot be recomputed, by product: the terms changed or are
-    /// unsupported, the contract was imported, or a notice cancellation and a withdrawal fall on the same day.
+    /// unsupported, its import is not complete, or a notice cancellation and a withdrawal fall on the same day.
     pub skipped: BTreeMap<String, u64>,
     /// Index of each account in the ledger data.
     indexes: HashMap<String, usize>,
@@ -314,27 +314,31 @@ impl AuditExtract {
             agreement: row.try_get("agreement")?,
             early: row.try_get("early")?,
             contract: row.try_get("contract")?,
+            is_imported: row.try_get("is_imported")?,
+            takeover: row.try_get("takeover")?,
         };
 
         let opened_under = row.try_get("product_version")?;
         let none = ProductHistory::default();
         let line = lines.get(code).unwrap_or(&none);
 
-        // An imported contract began in the legacy system, and an account that is not live may continue there.
-        let is_unverifiable: bool = row.try_get("is_unverifiable")?;
-        let terms = in_force(&line.versions, opened_under).filter(|_| !is_unverifiable);
-        let product = terms
-            .and_then(|kind| own.product(class, kind))
-            .unwrap_or_else(|| {
-                *self.skipped.entry(code.to_owned()).or_default() += 1;
-                Product::UnknownTerms(
-                    class
-                        .accruals
-                        .iter()
-                        .map(|code| (*code).to_owned())
-                        .collect(),
-                )
-            });
+        let known = if row.try_get("is_unverifiable")? {
+            None
+        } else if row.try_get("is_void")? {
+            Some(Product::Plain)
+        } else {
+            in_force(&line.versions, opened_under).and_then(|kind| own.product(class, kind))
+        };
+        let product = known.unwrap_or_else(|| {
+            *self.skipped.entry(code.to_owned()).or_default() += 1;
+            Product::UnknownTerms(
+                class
+                    .accruals
+                    .iter()
+                    .map(|code| (*code).to_owned())
+                    .collect(),
+            )
+        });
 
         // Only current accounts have fees and limits.
         if line

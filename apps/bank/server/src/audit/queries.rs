@@ -35,6 +35,9 @@ macro_rules! entries {
 
 /// Accounts with their agreements. An instalment due off the regular monthly cycle is a prepayment on that
 /// day.
+///
+/// An imported account is unverifiable if the last closed day has its balance, and the bank has not processed it on that day or is
+/// handing it back. It is void once it has left the general ledger without a contract that the bank has ended.
 const ACCOUNTS: &str = "
     WITH repaid AS (
         SELECT account,
@@ -43,19 +46,29 @@ const ACCOUNTS: &str = "
             SELECT ((extract(year FROM due) - extract(year FROM drawn_on)) * 12
                 + extract(month FROM due) - extract(month FROM drawn_on))::integer
         ) AS gone (by)
-        WHERE NOT agreement ? 'credit' AND (due = from_day OR due <> drawn_on + make_interval(months => gone.by)
-            OR gone.by % (agreement->'terms'->>'every_months')::integer <> 0)
+        WHERE NOT agreement ? 'credit' AND (due = from_day OR CASE WHEN agreement ? 'takeover' THEN NOT EXISTS (
+            SELECT FROM imported_instalments WHERE account = schedule.account AND due = schedule.due AND principal_minor + interest_minor > 0
+        ) ELSE due <> drawn_on + make_interval(months => gone.by) OR gone.by % (agreement->'terms'->>'every_months')::integer <> 0 END)
         GROUP BY account
     ), contracts AS (
         SELECT account, jsonb_agg(jsonb_build_object('since', since, 'contract', contract) ORDER BY since) AS contract
         FROM time_deposits GROUP BY account
     )
-    SELECT account, currency, member, branch, cohort, opened_on, limit_minor, balance_minor, product,
+    SELECT account, currency, member, branch, cohort, limit_minor, balance_minor, product,
+        CASE WHEN import_id IN (SELECT import_id FROM preloaded_imports) THEN (SELECT day FROM business_day) ELSE opened_on END AS opened_on,
         version_position(product, product_version) AS product_version,
-        CASE state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract,
-        imported_interest_minor, import_id IS NOT NULL
-            AND (blocks & 3 = 3 OR import_id IN (SELECT import_id FROM imports WHERE state <> 'live')) AS is_unverifiable
-    FROM accounts LEFT JOIN deposit_state USING (account) LEFT JOIN loan_agreements USING (account)
+        CASE accounts.state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract,
+        imported_interest_minor, import_id IS NOT NULL AS is_imported,
+        CASE WHEN agreement ? 'takeover' THEN jsonb_build_object('start', drawn_on, 'repriced_on', agreement #> '{floating,drawn}',
+            'penalty_minor', agreement #> '{takeover,penalty_minor}', 'instalments', ARRAY(
+                SELECT to_jsonb(unpaid) - 'account' FROM imported_instalments AS unpaid
+                WHERE account = accounts.account AND due > drawn_on AND principal_minor + interest_minor > 0 ORDER BY due
+        )) END AS takeover,
+        coalesce(imports.state <> 'live' AND NOT is_unloaded
+            OR (SELECT max(day) FROM closed_days) BETWEEN started_on AND current_on - 1, false) AS is_unverifiable,
+        import_id IS NOT NULL AND (is_unloaded OR accounts.state = 'closed' AND blocks & 3 = 3 AND contract IS NULL
+            AND NOT EXISTS (SELECT FROM repayment_schedule WHERE account = accounts.account OFFSET 0)) AS is_void
+    FROM accounts LEFT JOIN imports USING (import_id) LEFT JOIN deposit_state USING (account) LEFT JOIN loan_agreements USING (account)
         LEFT JOIN repaid USING (account) LEFT JOIN contracts USING (account)";
 
 /// Accounts with receivables whose collection may have been restricted. Past states come from the journal.
@@ -265,6 +278,7 @@ pub(super) fn kind(name: &str) -> Kind {
         "replayed" => Kind::Replayed,
         "fee" => Kind::Fee,
         "exchange" => Kind::Exchange,
+        "migration" => Kind::Migration,
         "year_end" => Kind::YearEnd,
         "deposit_accrual" | "loan_accrual" | "penalty_accrual" | "provision" => Kind::Accrual,
         _ => Kind::Other,

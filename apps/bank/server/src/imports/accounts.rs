@@ -13,9 +13,11 @@ use super::error::RecordError;
 use super::general_ledger::{members, place};
 use super::position::{Booking, MIGRATION, Position, StoredAccount, post};
 use super::record::{Parsed, Record, Records, accepted, column};
+use super::{instalments, loans};
 use crate::catalog::products::Catalog;
 use crate::common::business_day::open_day;
 use crate::ledger::account::BANK_MANAGED;
+use crate::ledger::writer::NewPosting;
 
 /// The state of a record that omits it.
 pub(super) const DEFAULT_STATE: &str = "active";
@@ -44,10 +46,17 @@ const INSERT: &str = "
 const LOWER_LIMITS: &str = "
     UPDATE accounts SET limit_minor = new.limit_minor FROM unnest($1::text[], $2::bigint[]) AS new (account, limit_minor)
     WHERE accounts.account = new.account AND accounts.account = ANY($1) AND new.limit_minor < accounts.limit_minor";
-/// A loan's limit stays at its highest principal.
+/// The accounts of a suspended customer are restricted from the start.
+const RESTRICT: &str = "
+    SELECT restrict_accounts(ARRAY(
+        SELECT account FROM unnest($1::text[], $2::text[]) AS new (account, customer)
+        WHERE (SELECT state FROM customers WHERE customer = new.customer) IN ('suspended', 'ended', 'closed')))";
+const DELETE_CONTRACTS: &str = "
+    WITH deposits AS (DELETE FROM time_deposits WHERE account = ANY($1)) DELETE FROM repayment_schedule WHERE account = ANY($1)";
+/// A loan's limit stays at its highest principal. The bank computes interest from the day of an account's last record.
 const UPDATE: &str = "
     UPDATE accounts SET limit_minor = CASE WHEN blocks & 3 = 3 THEN accounts.limit_minor ELSE new.limit_minor END,
-        imported_interest_minor = new.interest, state = new.state
+        imported_interest_minor = new.interest, state = new.state, opened_on = $5::date
     FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::text[]) AS new (account, limit_minor, interest, state)
     WHERE accounts.account = new.account AND accounts.account = ANY($1)";
 /// Ends the holds and contracts of accounts that are about to be closed.
@@ -92,13 +101,7 @@ fn parse<'a>(
         match records.kind {
             "account" => &["overdraft_limit"],
             "time-deposit" => &["linked_account", "rate", "term_start", "months", "renews"],
-            _ => &[
-                "linked_account",
-                "rate",
-                "period_start",
-                "instalments",
-                "method",
-            ],
+            _ => loans::FIELDS,
         },
     ])?;
 
@@ -129,6 +132,8 @@ fn parse<'a>(
     let mut position = Position {
         balance: record.minor("balance")?,
         accrued: record.minor("accrued_interest")?,
+        penalty: record.minor("accrued_penalty")?,
+        imported_allowance: record.minor("allowance")?,
         ..Position::default()
     };
     let state = record.text_or("state", DEFAULT_STATE)?;
@@ -255,9 +260,18 @@ pub(super) async fn load(
         .iter()
         .map(|row| row.try_get(0))
         .collect::<Result<HashSet<&str>, _>>()?;
-    let rows = accepted(rows, result, |account| {
+    let schedules = if records.kind == "loan" {
+        instalments::read(tx, &column(&rows, |row| row.name.clone())).await?
+    } else {
+        HashMap::new()
+    };
+    let rows = accepted(rows, result, |mut account| {
         if missing.contains(account.customer) {
             return Err(RecordError::UnknownCustomer);
+        }
+        if let Some((_, Contract::Loan(loan))) = &mut account.contract {
+            let unpaid = schedules.get(&account.name).map_or(&[][..], Vec::as_slice);
+            loan.set_schedule(unpaid, &reference.catalog)?;
         }
         check(&account, &stored).map(|()| account)
     });
@@ -282,29 +296,7 @@ pub(super) async fn load(
     if existing.is_empty() {
         post(tx, postings).await?;
     } else {
-        // The balance must stay above the limit at every statement.
-        let names = column(&existing, |row| &row.name);
-        let limits = column(&existing, |row| row.limit_minor);
-        tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
-        post(tx, postings).await?;
-
-        let closed: Vec<&str> = existing
-            .iter()
-            .filter(|(_, account)| account.state == "closed")
-            .map(|(_, account)| account.name.as_str())
-            .collect();
-        tx.query(END_CONTRACTS, &[&closed, &reference.today])
-            .await?;
-        tx.query(
-            UPDATE,
-            &[
-                &names,
-                &limits,
-                &column(&existing, |row| row.position.accrued),
-                &column(&existing, |row| row.state),
-            ],
-        )
-        .await?;
+        restate(tx, reference.today, &existing, postings).await?;
     }
 
     let with_contract = new.iter().chain(&existing).filter_map(|(_, account)| {
@@ -314,6 +306,34 @@ pub(super) async fn load(
             .map(|(linked, terms)| (account.number, *linked, terms))
     });
     contracts::write(tx, reference.today, &with_contract.collect::<Vec<_>>()).await
+}
+
+/// Brings stored accounts to their new records, except for their contracts, which it removes.
+async fn restate(
+    tx: &Transaction,
+    today: Date,
+    existing: &[(usize, ImportedAccount<'_>)],
+    postings: Vec<NewPosting>,
+) -> Result<(), Failure> {
+    // The balance must stay above the limit at every statement.
+    let names = column(existing, |row| &row.name);
+    let limits = column(existing, |row| row.limit_minor);
+    tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
+    post(tx, postings).await?;
+
+    let closed: Vec<&str> = existing
+        .iter()
+        .filter(|(_, account)| account.state == "closed")
+        .map(|(_, account)| account.name.as_str())
+        .collect();
+    tx.query(DELETE_CONTRACTS, &[&names]).await?;
+    tx.query(END_CONTRACTS, &[&closed, &today]).await?;
+
+    let interests = column(existing, |row| row.position.accrued);
+    let states = column(existing, |row| row.state);
+    tx.query(UPDATE, &[&names, &limits, &interests, &states, &today])
+        .await
+        .map(drop)
 }
 
 async fn insert(
@@ -346,8 +366,11 @@ async fn insert(
             &today,
         ],
     )
-    .await
-    .map(drop)
+    .await?;
+
+    let names = column(new, |row| &row.name);
+    let customers = column(new, |row| row.customer);
+    tx.query(RESTRICT, &[&names, &customers]).await.map(drop)
 }
 
 pub(super) async fn lookup(

@@ -1,6 +1,7 @@
-//! Imports customers, by name only.
+//! Imports the numbers and names of customers.
 
 use dujiang_api::import::{BatchResult, Fields};
+use dujiang_bank_domain::parties::party::Name;
 use dujiang_sdk::{Failure, Transaction};
 
 use super::error::RecordError;
@@ -10,7 +11,7 @@ use super::record::{Record, Records, accepted, column, fields};
 /// import cannot rename a customer who has a KYC record or an account outside it.
 const CONFLICTS: &str = "
     SELECT customer FROM unnest($1::text[], $2::text[]) AS new (customer, name) CROSS JOIN LATERAL (
-        SELECT FROM customers WHERE customer = new.customer AND (import_id IS NULL OR name <> new.name AND (state IS NOT NULL OR EXISTS (
+        SELECT FROM customers WHERE customer = new.customer AND (import_id IS NULL OR name <> new.name AND (NOT owns_kyc($3, customer) OR EXISTS (
             SELECT FROM accounts WHERE customer = new.customer AND import_id IS DISTINCT FROM $3 AND state <> 'closed'
         ))) OFFSET 0
     ) AS existing";
@@ -45,6 +46,7 @@ pub(super) async fn load(
 ) -> Result<(), Failure> {
     let rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["customer", "name"]])?;
+        Name::new(record.text("name")?).map_err(RecordError::rule)?;
         Ok(Customer {
             number: record.customer()?,
             name: record.text("name")?,

@@ -61,10 +61,34 @@ pub(crate) enum RecordError {
     InvalidRate,
     #[error("term_start: the term has ended; renew or pay out the deposit first")]
     TermEnded,
-    #[error("period_start: an instalment is overdue, and loans in arrears cannot be imported")]
-    InArrears,
-    #[error("method: must be equal_instalments, equal_principal or bullet")]
-    InvalidMethod,
+    #[error(
+        "penalty: must not be positive, accrued_penalty must be a part of it, and allowance must not be negative"
+    )]
+    InvalidArrears,
+    #[error(
+        "instalments: as many instalment records must be due after period_start, and their principal must equal the balance"
+    )]
+    IncompleteSchedule,
+    #[error(
+        "repriced_on: must be the latest repricing, and no instalment's period may contain both it and the next"
+    )]
+    UnknownRateHistory,
+    #[error("principal and interest: must not be negative")]
+    NegativeInstalment,
+    #[error("state: must be active or lifted")]
+    InvalidBlockState,
+    #[error("last_day: has passed; correct it, or state that the block is lifted")]
+    BlockExpired,
+    #[error("state: must be pending, active, suspended or ended")]
+    InvalidKycState,
+    #[error("kind: must be person with a birth_date, or company without one")]
+    InvalidPartyKind,
+    #[error(
+        "document: must be `resident`, `credit code`, `passport COUNTRY` or another type, then a space and the number in upper case"
+    )]
+    InvalidDocument,
+    #[error("document: belongs to another customer")]
+    DocumentTaken,
     #[error("instalments: at most 600")]
     TooManyInstalments,
     #[error("amount: must be positive")]
@@ -76,7 +100,7 @@ pub(crate) enum RecordError {
     #[error("reference: a hold can only end; give a changed one a new reference")]
     HoldChanged,
     #[error("account: must be an open current account of the customer in this currency")]
-    UnsuitableHoldAccount,
+    UnsuitableAccount,
     #[error(
         "a new hold must be in force; correct its state or last_day, or omit it and explain the break"
     )]

@@ -7,9 +7,9 @@ use jiff::civil::Date;
 use uuid::Uuid;
 
 use super::accounts::END_CONTRACTS;
-use super::general_ledger;
 use super::position::{MIGRATION, Position, StoredAccount, post};
 use super::record::{decimal, fields};
+use super::{general_ledger, kyc};
 use crate::common::business_day::open_day;
 use crate::common::rows::currency_of;
 
@@ -29,11 +29,14 @@ const PENDING: &str = "
 const BLOCKERS: &str = "
     SELECT format('%s (%s, such as account %s)', reason, count(*), min(legacy_number)) FROM (
         SELECT 'holds were placed' AS reason, account FROM holds WHERE state = 'open' AND placing_event IS NOT NULL
-        UNION ALL SELECT 'blocks were placed', account FROM account_blocks WHERE lifted_at IS NULL
+        UNION ALL SELECT 'blocks were placed', account FROM account_blocks WHERE lifted_at IS NULL AND placed_by IS DISTINCT FROM 'legacy system'
+        UNION ALL SELECT 'imported blocks were lifted', account FROM account_blocks
+            WHERE lifted_at IS NOT NULL AND placed_by = 'legacy system' AND lifted_by IS DISTINCT FROM placed_by
         UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
         UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
-        UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state WHERE booked_penalty_minor <> penalty_paid_minor
+        UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state JOIN accounts USING (account)
+            WHERE until > opened_on AND greatest(booked_penalty_minor, penalty_minor) > penalty_paid_minor
         UNION ALL SELECT 'newer deposits or loans depend on imported accounts', linked FROM (
             SELECT account, paid_to AS linked FROM payees UNION ALL SELECT account, repaid_from FROM loan_agreements
         ) AS links JOIN accounts USING (account) WHERE import_id IS NULL AND state <> 'closed'
@@ -50,8 +53,7 @@ const ENTRIES: &str = "
 const PROGRESS: &str = "SELECT unloaded_through, is_unloaded FROM imports WHERE import_id = $1";
 const CLOSE: &str =
     "UPDATE accounts SET state = 'closed' WHERE account = ANY($1) AND state <> 'closed'";
-const ADVANCE: &str =
-    "UPDATE imports SET unloaded_through = $2, is_unloaded = $3 WHERE import_id = $1";
+const ADVANCE: &str = "UPDATE imports SET unloaded_through = $2, is_unloaded = $3, current_on = booking_day() WHERE import_id = $1";
 
 /// The number of operations whose outcome is open, and the changes that the export cannot express.
 pub(super) async fn obstacles(
@@ -154,6 +156,10 @@ pub(crate) async fn unload(
     let progress = tx.query_one(PROGRESS, &[&import]).await?;
     if progress.try_get("is_unloaded")? {
         return Ok(false);
+    }
+
+    if kyc::unload(tx, import).await? {
+        return Ok(true);
     }
 
     let counter = if state == ImportState::Returned {

@@ -132,7 +132,7 @@ pub(super) async fn load(
                 .get(&hold.account)
                 .is_none_or(|currency| currency != hold.currency) =>
             {
-                Err(RecordError::UnsuitableHoldAccount)
+                Err(RecordError::UnsuitableAccount)
             }
             // It would count towards the control total without freezing anything.
             None if !hold.is_open || hold.last_day < today => Err(RecordError::HoldNotInForce),

@@ -12,7 +12,9 @@ use crate::common::rows::enum_from_text;
 const BARRIER: &str = "SELECT pg_advisory_xact_lock(1684826988, 2)";
 /// Takes that lock before the import's row lock, in the same order as a change of state, and passes the fence.
 const ENTER: &str = "SELECT booking_day(), set_config('bank.is_importing', 'on', true)";
-const PROGRESS: &str = "SELECT state, revision, is_reconciled, unreconciled_delta, is_final FROM imports WHERE import_id = $1";
+const PROGRESS: &str = "
+    SELECT state, revision, is_reconciled, unreconciled_delta, is_final, state = 'loading' AND current_on < day AS is_outdated
+    FROM imports, business_day WHERE import_id = $1";
 const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
 const UPSERT: &str = "
     INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
@@ -21,7 +23,11 @@ const ADVANCE: &str = "
         unreconciled_delta = CASE WHEN is_reconciled OR unreconciled_delta = $3 THEN $3::text END
     WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
 const RECORD_VERDICT: &str = "
-    UPDATE imports SET is_reconciled = $2, unreconciled_delta = NULL, is_final = $2 AND state = 'held' WHERE import_id = $1";
+    UPDATE imports SET is_reconciled = $2, unreconciled_delta = NULL, is_final = $2 AND state = 'held',
+        current_on = CASE WHEN current_on = day OR NOT $2 OR EXISTS (
+            SELECT FROM accounts WHERE import_id = $1 AND state <> 'closed' AND opened_on < (SELECT day FROM business_day)
+        ) THEN current_on ELSE day END
+    FROM business_day WHERE import_id = $1";
 const IS_BUSY: &str = "
     SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up";
 /// Before the cutover, ended holds count too: each one in the extract would otherwise hide a surplus open one.
@@ -29,6 +35,7 @@ const COUNTS: &str = "
     SELECT CASE WHEN blocks & 3 = 0 THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
     FROM accounts WHERE import_id = $1 GROUP BY 1
     UNION ALL SELECT 'number', count(*) FROM legacy_numbers WHERE import_id = $1
+    UNION ALL SELECT 'block', count(*) FROM account_blocks JOIN accounts USING (account) WHERE import_id = $1 AND placed_by = 'legacy system'
     UNION ALL SELECT 'hold', count(*) FROM holds JOIN accounts USING (account) JOIN imports USING (import_id)
     WHERE import_id = $1 AND placing_event IS NULL AND (holds.state = 'open' OR imports.state IN ('loading', 'held'))";
 
@@ -39,6 +46,7 @@ struct Progress {
     is_reconciled: bool,
     unreconciled_delta: Option<String>,
     is_final: bool,
+    is_outdated: bool,
 }
 
 fn conflict(import: &str, state: ImportState, action: &str) -> Failure {
@@ -70,6 +78,7 @@ async fn progress(tx: &Transaction, import: &str) -> Result<Progress, Failure> {
         is_reconciled: row.try_get("is_reconciled")?,
         unreconciled_delta: row.try_get("unreconciled_delta")?,
         is_final: row.try_get("is_final")?,
+        is_outdated: row.try_get("is_outdated")?,
     })
 }
 
@@ -181,6 +190,12 @@ pub(crate) async fn change(
                 "become live without a clean reconciliation after its last load; reconcile it";
             return Err(conflict(import, ImportState::Held, action));
         }
+        Some(ImportState::Loading)
+            if next == ImportState::Held && progress(tx, import).await?.is_outdated =>
+        {
+            let action = "be held with the interest of an earlier business day; load and reconcile a new full extract";
+            return Err(conflict(import, ImportState::Loading, action));
+        }
         None if !matches!(next, ImportState::Loading | ImportState::Discarded) => {
             return Err(not_found(import));
         }
@@ -210,12 +225,14 @@ pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatu
         state,
         revision,
         is_reconciled,
+        is_outdated,
         ..
     } = progress(tx, import).await?;
     let mut status = ImportStatus {
         state,
         revision,
         is_reconciled,
+        is_outdated,
         pending: 0,
         blockers: Vec::new(),
     };

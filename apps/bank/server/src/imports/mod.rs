@@ -4,6 +4,7 @@
 //! A record states a target, and the difference to the stored values is posted, so loads can be repeated and take deltas.
 
 pub(crate) mod accounts;
+mod blocks;
 mod contracts;
 pub(crate) mod customers;
 pub(crate) mod directory;
@@ -11,8 +12,11 @@ mod error;
 pub(crate) mod fallback;
 pub(crate) mod general_ledger;
 pub(crate) mod holds;
+mod instalments;
+mod kyc;
 pub(crate) mod legacy_credit;
 pub(crate) mod lifecycle;
+mod loans;
 mod position;
 pub(crate) mod record;
 pub(crate) mod record_types;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use dujiang_api::import::Fields;
+use dujiang_bank_domain::end_of_day::loans::LoanAgreement;
 use dujiang_bank_domain::end_of_day::time_deposits::Holding;
 use dujiang_bank_domain::general_ledger::Event;
 use dujiang_bank_domain::{Currency, Money};
@@ -12,7 +13,8 @@ use serde_json::Value;
 use tokio_postgres::Row;
 use uuid::Uuid;
 
-use super::contracts::{accrued, describe_deposit, describe_loan};
+use super::contracts::{accrued, describe_deposit};
+use super::loans;
 use super::record::decimal;
 use crate::common::chart::{
     account_gl_key, accounting_rules, booking_entity, entry_gl_key, product_class,
@@ -26,10 +28,11 @@ use crate::ledger::writer::{ALLOCATE, Leg, NewPosting, PostingWriter};
 /// General ledger code of the migration account.
 pub(super) const MIGRATION: &str = "300106";
 
-/// Subledger rows exist only from the first end of day on.
+/// Subledger rows exist only from the first end of day on. A preloaded account stays on the day of its last record.
 const ACCOUNTS: &str = "
     SELECT account, import_id, legacy_number, customer, member, branch, product, currency, state, limit_minor, balance_minor,
-        held_minor, opened_on, day, imported_interest_minor, blocks & 3 = 3 AS is_managed,
+        held_minor, opened_on, imported_interest_minor, blocks & 3 = 3 AS is_managed,
+        CASE WHEN import_id IN (SELECT import_id FROM preloaded_imports) THEN opened_on ELSE day END AS day,
         CASE WHEN opened_on < day THEN (
             SELECT booked_minor - settled_interest_minor FROM deposit_state WHERE deposit_state.account = found.account
         ) END AS accrued_minor,
@@ -41,6 +44,7 @@ const ACCOUNTS: &str = "
 const CONTRACTS: &str = "
     SELECT wanted AS account, agreement, period_start, instalments, booked_provision_minor,
         (interest_paid - booked_interest_minor)::bigint AS accrued_minor,
+        penalty_paid_minor - booked_penalty_minor AS accrued_penalty_minor, least(penalty_paid_minor - penalty_minor, 0) AS owed_penalty_minor,
         (SELECT contract FROM time_deposits WHERE account = wanted ORDER BY since DESC LIMIT 1) AS contract,
         (SELECT legacy_number FROM accounts WHERE account = coalesce(repaid_from, (SELECT paid_to FROM payees WHERE account = wanted))) AS linked
     FROM unnest($1::text[]) AS wanted LEFT JOIN LATERAL (
@@ -64,6 +68,11 @@ pub(super) struct Position {
     pub(super) overdraft: i64,
     /// What the bank's own calculation adds to the legacy system's accrued interest. It is an expense.
     pub(super) adjustment: i64,
+    /// The penalty interest of a loan that was recognized as income, and is unpaid.
+    pub(super) penalty: i64,
+    /// The legacy system's loss allowance.
+    pub(super) imported_allowance: i64,
+    /// What the bank has added to that. It is an expense.
     pub(super) allowance: i64,
 }
 
@@ -105,8 +114,8 @@ impl StoredAccount {
                     .or(optional("imported_interest_minor")?)
                     .unwrap_or_default()
                     - overdraft,
-                adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
+                ..Position::default()
             };
 
             let member = row.try_get("member")?;
@@ -170,10 +179,18 @@ impl StoredAccount {
             };
             self.terms = describe_deposit(&deposit, renews);
         } else if let Some(agreement) = row.try_get::<_, Option<Value>>("agreement")? {
-            self.position.accrued = row.try_get("accrued_minor")?;
-            self.position.allowance = row.try_get("booked_provision_minor")?;
-            self.terms =
-                describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
+            let agreement: LoanAgreement = serde_json::from_value(agreement).map_err(malformed)?;
+            let imported_allowance = agreement
+                .takeover
+                .map_or(0, |takeover| takeover.allowance_minor);
+            self.position = Position {
+                accrued: row.try_get("accrued_minor")?,
+                penalty: row.try_get("accrued_penalty_minor")?,
+                imported_allowance,
+                allowance: row.try_get::<_, i64>("booked_provision_minor")? - imported_allowance,
+                ..self.position
+            };
+            self.terms = loans::describe(&agreement, row, self.booking.currency)?;
         }
 
         self.terms.extend(
@@ -211,6 +228,8 @@ impl StoredAccount {
             ("balance", self.position.balance),
             ("accrued_interest", self.position.accrued),
             ("overdraft_limit", limit),
+            ("accrued_penalty", self.position.penalty),
+            ("allowance", self.position.imported_allowance),
         ] {
             record.insert(name.to_owned(), decimal(minor, self.booking.currency));
         }
@@ -290,6 +309,8 @@ impl Booking {
         let money = |minor| Money::new(minor, *currency);
         let balance = new.balance - old.balance;
         let accrued = new.accrued - old.accrued;
+        let penalty = new.penalty - old.penalty;
+        let allowance = new.imported_allowance - old.imported_allowance;
         let default_gl = Some(account_gl_key(&format!("{member}/{branch}/{product}"))?);
 
         let mut legs = vec![
@@ -300,7 +321,7 @@ impl Booking {
             },
             Leg::general(
                 format!("{member}/{branch}/{counter}"),
-                money(-balance - accrued),
+                money(-balance - accrued - penalty - allowance),
             ),
         ];
 
@@ -314,6 +335,16 @@ impl Booking {
             // Every product has one account for accrued interest, whichever side it is on.
             let [_, key] = self.keys(Event::DepositInterestAccrued)?;
             legs.push(Leg::general(key, money(accrued + overdraft)));
+        }
+
+        if penalty != 0 {
+            let [key, _] = self.keys(Event::PenaltyAccrued)?;
+            legs.push(Leg::general(key, money(penalty)));
+        }
+
+        if allowance != 0 {
+            let [_, key] = self.keys(Event::LoanImpaired)?;
+            legs.push(Leg::general(key, money(allowance)));
         }
 
         let expense = |kind, event, minor: i64| -> Result<_, Failure> {

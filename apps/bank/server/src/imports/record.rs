@@ -3,12 +3,19 @@
 use std::str::FromStr;
 
 use dujiang_api::import::{BatchResult, Fields};
+use dujiang_bank_domain::rules::Rate;
 use dujiang_bank_domain::{AccountNumber, Currency, Money, SERIAL_LIMIT};
 use dujiang_routing::slot_of;
+use jiff::civil::Date;
+use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
 use super::error::RecordError;
 use crate::common::input::{self, AMOUNT_MINOR_MAX};
+use crate::common::rows::enum_from_text;
+
+/// An earlier year is a legacy system's placeholder for a missing date.
+const YEAR_MIN: i16 = 1801;
 
 /// A value, or the reason for which its record is rejected. A reason names a field and never quotes its value.
 pub(crate) type Parsed<T> = Result<T, RecordError>;
@@ -59,6 +66,46 @@ impl<'a> Record<'a> {
                 name: name.to_owned(),
                 expected: expected.to_owned(),
             })
+    }
+
+    /// A variant of an enum, by its name.
+    pub(super) fn variant<T: DeserializeOwned>(self, name: &str, expected: &str) -> Parsed<T> {
+        enum_from_text(self.text(name)?).map_err(|_| RecordError::InvalidValue {
+            name: name.to_owned(),
+            expected: expected.to_owned(),
+        })
+    }
+
+    pub(super) fn date(self, name: &str) -> Parsed<Date> {
+        let date: Date = self.parse(name, "a date")?;
+        if date.year() < YEAR_MIN {
+            return Err(RecordError::OutOfRange {
+                name: name.to_owned(),
+            });
+        }
+        Ok(date)
+    }
+
+    /// `None` if the field is omitted or empty.
+    pub(super) fn optional_date(self, name: &str) -> Parsed<Option<Date>> {
+        let is_given = self.0.get(name).is_some_and(|value| !value.is_empty());
+        is_given.then(|| self.date(name)).transpose()
+    }
+
+    pub(super) fn past_date(self, name: &str, today: Date) -> Parsed<Date> {
+        let date = self.date(name)?;
+        if date > today {
+            return Err(RecordError::FutureDate {
+                name: name.to_owned(),
+            });
+        }
+        Ok(date)
+    }
+
+    pub(super) fn rate(self) -> Parsed<Rate> {
+        let rate = format!("{}%", self.text("rate")?).parse::<Rate>().ok();
+        rate.filter(|rate| !rate.is_negative())
+            .ok_or(RecordError::InvalidRate)
     }
 
     pub(super) fn currency(self) -> Parsed<Currency> {
@@ -140,6 +187,11 @@ pub(super) fn decimal(minor: i64, currency: Currency) -> String {
     let mut text = Money::new(minor, currency).to_string();
     text.truncate(text.len() - currency.code().len() - 1);
     text
+}
+
+/// A rate without its percent sign.
+pub(super) fn percent(rate: Rate) -> String {
+    rate.to_string().trim_end_matches('%').to_owned()
 }
 
 pub(super) fn fields<const N: usize>(pairs: [(&str, String); N]) -> Fields {

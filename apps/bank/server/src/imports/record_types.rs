@@ -6,7 +6,9 @@ use dujiang_api::import::{BatchResult, Fields, RecordRole, RecordType};
 use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::record::{Records, fields};
-use super::{accounts, customers, directory, general_ledger, holds, reservations};
+use super::{
+    accounts, blocks, customers, directory, general_ledger, holds, instalments, kyc, reservations,
+};
 
 fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -21,9 +23,39 @@ fn new(name: &str, key: &[&str], route_by: &str) -> RecordType {
     }
 }
 
+fn refers(kind: &str, key: &[&str]) -> BTreeMap<String, Vec<String>> {
+    BTreeMap::from([(kind.to_owned(), names(key))])
+}
+
+fn kyc_type() -> RecordType {
+    let claim = fields(["document", "customer"].map(|name| (name, name.to_owned())));
+    RecordType {
+        defaults: fields([
+            ("incapable", "false".to_owned()),
+            ("valid_until", String::new()),
+        ]),
+        references: refers("customer", &["customer"]),
+        reserves: BTreeMap::from([("document".to_owned(), claim)]),
+        ..new("kyc", &["customer"], "customer")
+    }
+}
+
+fn block_type() -> RecordType {
+    RecordType {
+        amounts: names(&["amount"]),
+        numbers: names(&["released"]),
+        defaults: fields([
+            ("state", blocks::DEFAULT_STATE.to_owned()),
+            ("last_day", String::new()),
+        ]),
+        groupings: vec![names(&["reason", "currency"])],
+        references: refers("account", &["customer", "account"]),
+        ..new("block", &["account", "reference"], "customer")
+    }
+}
+
 /// Describes all types.
 pub(crate) fn describe() -> Vec<RecordType> {
-    let refers = |kind: &str, key: &[&str]| BTreeMap::from([(kind.to_owned(), names(key))]);
     let own_number = fields(
         [
             ("number", "number"),
@@ -51,12 +83,34 @@ pub(crate) fn describe() -> Vec<RecordType> {
 
     vec![
         new("customer", &["customer"], "customer"),
+        RecordType {
+            is_reserved_only: true,
+            references: refers("customer", &["customer"]),
+            ..new("document", &["document"], "document")
+        },
+        kyc_type(),
         account("account", refers("customer", &["customer"])),
         account(
             "time-deposit",
             refers("account", &["customer", "linked_account"]),
         ),
-        account("loan", refers("account", &["customer", "linked_account"])),
+        RecordType {
+            role: RecordRole::Transient,
+            amounts: names(&["principal", "interest"]),
+            groupings: vec![names(&["currency"])],
+            ..new("instalment", &["customer", "loan", "due"], "customer")
+        },
+        RecordType {
+            amounts: names(&[
+                "balance",
+                "accrued_interest",
+                "penalty",
+                "accrued_penalty",
+                "allowance",
+            ]),
+            ..account("loan", refers("account", &["customer", "linked_account"]))
+        },
+        block_type(),
         RecordType {
             amounts: names(&["amount"]),
             numbers: names(&["released"]),
@@ -99,6 +153,10 @@ pub(crate) async fn load(tx: &Transaction, records: &Records<'_>) -> Result<Batc
     match records.kind {
         "customer" => customers::load(tx, records, &mut result).await,
         "account" | "time-deposit" | "loan" => accounts::load(tx, records, &mut result).await,
+        "document" => kyc::load_claims(tx, records, &mut result).await,
+        "kyc" => kyc::load(tx, records, &mut result).await,
+        "instalment" => instalments::load(tx, records, &mut result).await,
+        "block" => blocks::load(tx, records, &mut result).await,
         "hold" => holds::load(tx, records, &mut result).await,
         "number" => reservations::load(tx, records, &mut result).await,
         "request" => directory::load_requests(tx, records, &mut result).await,
@@ -117,6 +175,10 @@ pub(crate) async fn lookup(
     match records.kind {
         "customer" => customers::lookup(tx, records).await,
         "account" | "time-deposit" | "loan" => accounts::lookup(tx, records).await,
+        "document" => kyc::lookup_claims(tx, records).await,
+        "kyc" => kyc::lookup(tx, records).await,
+        "instalment" => instalments::lookup(tx, records).await,
+        "block" => blocks::lookup(tx, records).await,
         "hold" => holds::lookup(tx, records).await,
         "number" => directory::lookup_numbers(tx, records).await,
         "request" => directory::lookup_requests(tx, records).await,

@@ -9,6 +9,7 @@ use jiff::civil::{Date, DateTime, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::year_end::is_year_end;
 use crate::common::business_day::{self, write_open};
 use crate::common::clock::{in_china, now_in_china};
 use crate::common::errors::internal_error;
@@ -17,9 +18,8 @@ use crate::common::errors::internal_error;
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// Retry delay after clock skew, which needs an operator.
 const CLOCK_SKEW_RETRY_S: u32 = 60;
-/// End-of-day processing must not run for accounts that a legacy system also processes.
-const OPEN_IMPORT: &str =
-    "SELECT import_id FROM imports WHERE state <> 'live' AND NOT is_unloaded LIMIT 1";
+/// A cutover completes within one day. End of day skips preloaded accounts, but the end of a year would close their imported income.
+const OPEN_IMPORT: &str = "SELECT import_id FROM imports WHERE state <> 'live' AND NOT is_unloaded AND (state <> 'loading' OR $1) LIMIT 1";
 const IMPORT_RETRY_S: u32 = 5;
 const CLOCK: &str = "SELECT clock_timestamp() AS clock";
 
@@ -73,7 +73,7 @@ impl TransactionBody for CutOff {
         write_open(tx, &record).await?;
 
         // Only now does the transaction hold the lock that excludes a new import.
-        if let Some(row) = tx.query_opt(OPEN_IMPORT, &[]).await? {
+        if let Some(row) = tx.query_opt(OPEN_IMPORT, &[&is_year_end(day)]).await? {
             let import: &str = row.try_get(0)?;
             let detail = format!(
                 "the import {import} is in progress; wait for its wave, or run `dujiang mainframe discard {import}`"

@@ -37,6 +37,7 @@ const ROWS: &str = "
         SELECT account, currency, balance_minor, member, branch, product, product_version, cohort, opened_on, imported_interest_minor
         FROM accounts
         WHERE account > $1 AND account <= $2 AND opened_on <= $3::date AND state <> 'closed'
+            AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
         ORDER BY account LIMIT $4
     ), later AS MATERIALIZED (
         SELECT account, sum(amount_minor) AS minor FROM (

@@ -37,11 +37,12 @@ const REPAYMENTS: &str = "
             SELECT posting FROM entries WHERE account = $2 AND booking_day >= (SELECT opened_on FROM accounts WHERE account = $1)))
         AND kind = 'repayment' AND state = 'completed' AND postings.account = $1
     GROUP BY postings.posting ORDER BY 2, 1";
-/// A prepayment is an instalment without days, or one that is due off the monthly cycle.
+/// A prepayment is an instalment without days, or one that is due off the monthly cycle or the imported dates.
 const IS_PREPAID_ON: &str = "
     SELECT FROM repayment_schedule JOIN loan_agreements USING (account) WHERE account = $1 AND due = $2 AND (due = from_day OR NOT EXISTS (
         SELECT FROM generate_series(1, (agreement->'terms'->>'periods')::integer) AS period
-        WHERE due = drawn_on + make_interval(months => period * (agreement->'terms'->>'every_months')::integer)
+        WHERE NOT agreement ? 'takeover' AND due = drawn_on + make_interval(months => period * (agreement->'terms'->>'every_months')::integer)
+        UNION ALL SELECT FROM imported_instalments WHERE account = $1 AND due = $2 AND principal_minor + interest_minor > 0
     ))";
 /// Marks a posting as reversed, and returns its entries.
 const REVERSE: &str = "

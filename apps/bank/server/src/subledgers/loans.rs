@@ -35,7 +35,9 @@ const ROWS: &str = "
         booked_provision_minor, class, drawn_minor, period, exact_minor, exact_atoms
     FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
         LEFT JOIN credit_state USING (account)
-    WHERE account > $1 AND account <= $2 AND drawn_on <= $3 AND state <> 'closed' ORDER BY account LIMIT $4";
+    WHERE account > $1 AND account <= $2 AND drawn_on <= $3 AND state <> 'closed'
+        AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+    ORDER BY account LIMIT $4";
 const SCHEDULES: &str = "
     SELECT account, instalment, from_day, due, coalesce(payable, due) AS payable, days, opening_minor, principal_minor,
         interest_minor, principal_paid_minor, interest_paid_minor, grace_minor, grace_atoms

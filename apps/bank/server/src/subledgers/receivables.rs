@@ -32,7 +32,9 @@ const CANDIDATES: &str = "
         WHERE open_minor > 0 AND account > $1 AND account <= $2 ORDER BY account LIMIT $3)
     UNION
     (SELECT account FROM unnest($4::text[]) AS charged (code) CROSS JOIN LATERAL (
-        SELECT account FROM accounts WHERE product = code AND account > $1 AND account <= $2 ORDER BY account LIMIT $3
+        SELECT account FROM accounts WHERE product = code AND account > $1 AND account <= $2
+            AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+        ORDER BY account LIMIT $3
     ) AS of_product ORDER BY account LIMIT $3)
     ORDER BY account LIMIT $3";
 const ACCOUNTS: &str = "

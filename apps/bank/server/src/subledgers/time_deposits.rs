@@ -29,7 +29,7 @@ const CONTRACTS: &str = "
         SELECT DISTINCT ON (account) account, contract FROM time_deposits
         WHERE account > $1 AND account <= $2 AND since <= $3::date ORDER BY account, since DESC
     ) AS latest JOIN accounts USING (account) JOIN payees USING (account)
-    WHERE contract IS NOT NULL ORDER BY account";
+    WHERE contract IS NOT NULL AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true) ORDER BY account";
 const PAYEE: &str = "SELECT paid_to FROM payees WHERE account = $1";
 /// Records the payout accounts.
 const INSERT_PAYEES: &str =

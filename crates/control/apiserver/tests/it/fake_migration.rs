@@ -100,6 +100,7 @@ impl Systems {
                 state,
                 revision: 0,
                 is_reconciled: false,
+                is_outdated: true,
                 pending: 0,
                 blockers: Vec::new(),
             };
@@ -118,6 +119,7 @@ impl Systems {
             [] => {
                 let next = next.filter(|next| {
                     status.state.permits(*next)
+                        && !(*next == ImportState::Held && status.is_outdated)
                         && (*next != ImportState::Live || status.is_reconciled)
                 })?;
 
@@ -136,6 +138,8 @@ impl Systems {
             }
             ["reconciliation"] if body["revision"] == status.revision => {
                 status.is_reconciled = body["is_clean"] == true;
+                // A day ends after the two batches of the preload.
+                status.is_outdated &= status.revision <= 2;
                 json!(status)
             }
             ["lookup"] => json!([stored.map(|quantity| json!({"sku": KEY, "quantity": quantity}))]),

@@ -77,6 +77,7 @@ fn table() -> RoutingTable {
         revoked: [].into(),
         backends: vec![BackendRoute {
             legacy_of: None,
+            ca: None,
             address: "10.9.0.7:80".parse().unwrap(),
             prefixes: ["/legacy/", "/v1/orders/7"].map(str::to_owned).into(),
         }],

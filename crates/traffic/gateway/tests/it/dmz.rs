@@ -45,6 +45,7 @@ async fn start(instance: &Instance) -> Fixture {
         address: instance.address,
         prefixes: vec!["/archive/".to_owned()],
         legacy_of: None,
+        ca: None,
     });
     Fixture::start(table).await
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use dujiang_api::Code;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Bundle, Connector, Identity, Role, SigningRequest};
+use dujiang_routing::table::BackendRoute;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -235,4 +236,43 @@ async fn removed_host_is_rejected_on_open_connections() {
         peer.request(&get("/pay", "c")).await.code(),
         Some(Code::Forbidden)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn external_system_is_verified_with_its_own_cas() {
+    // It accepts only a gateway's certificate.
+    let system = Instance::ok().await;
+    let cases = [
+        ("/trusted/", authority().ca().certificate().to_owned(), 200),
+        (
+            "/other/",
+            TestCa::default().ca().certificate().to_owned(),
+            503,
+        ),
+        (
+            "/unreadable/",
+            "-----BEGIN CERTIFICATE-----".to_owned(),
+            503,
+        ),
+    ];
+
+    let mut table = table(1, &[]);
+    for (prefix, ca, _) in &cases {
+        table.backends.push(BackendRoute {
+            address: system.address,
+            prefixes: vec![(*prefix).to_owned()],
+            legacy_of: None,
+            ca: Some(ca.clone()),
+        });
+    }
+
+    let fixture = Fixture::start(table).await;
+    for (prefix, _, status) in cases {
+        let mut client = RawClient::connect(fixture.clients()).await;
+        assert_eq!(
+            client.request(&get(prefix, "c")).await.status,
+            status,
+            "{prefix}"
+        );
+    }
 }

@@ -452,6 +452,7 @@ async fn forwards_to_external_system_and_never_resends_writes() {
         address: listener.local_addr().unwrap(),
         prefixes: vec!["/legacy/".into()],
         legacy_of: None,
+        ca: None,
     });
     // Responds to the first request, and closes the pooled connection upon the second.
     let system = tokio::spawn(async move {

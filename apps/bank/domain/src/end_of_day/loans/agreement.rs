@@ -33,6 +33,21 @@ pub struct LoanAgreement {
     /// Revolving credit terms, which replace the schedule and rate in `terms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credit: Option<CreditTerms>,
+    /// For a loan that began in a legacy system. Its instalments are then contractual, and do not follow from `terms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover: Option<Takeover>,
+}
+
+/// What a loan has brought from a legacy system, in minor units.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Takeover {
+    /// The first day that the bank processes.
+    pub on: Date,
+    /// The unpaid penalty interest of earlier days.
+    pub penalty_minor: i64,
+    /// The loss allowance.
+    pub allowance_minor: i64,
 }
 
 /// Contract terms of revolving credit.

@@ -71,14 +71,17 @@ impl LoanState {
             return Err(ProcessingError::ProductMismatch);
         }
 
-        let first = self
+        // The penalty interest of the days before a takeover is given.
+        let takeover = agreement.takeover;
+        let first_due = self
             .dues
             .iter()
             .map(|due| due.payable)
             .fold(self.until, Date::min);
+        let first = takeover.map_or(first_due, |takeover| takeover.on);
         let mut state = Self {
             until: first,
-            penalty: Interest::ZERO,
+            penalty: Interest::from_minor(takeover.map_or(0, |takeover| takeover.penalty_minor)),
             penalty_paid_minor: 0,
             ..self.clone()
         };

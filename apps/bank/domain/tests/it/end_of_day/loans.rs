@@ -76,6 +76,7 @@ fn loan(grace_days: u16) -> LoanRow {
                 sequence: Sequence::KindFirst,
             },
             credit: None,
+            takeover: None,
         },
         repaid_from: Some(source()),
         state: LoanState::term_loan(DRAWN, &rows),

@@ -19,7 +19,7 @@ use crate::tasks::task::Task;
 const ACCOUNTS: usize = 64;
 /// Dormancy candidates, which the transition rechecks against the entries, and accounts of customers past
 /// their KYC grace period. If a slice boundary separates an account's two rows, the second is handled the
-/// next night.
+/// next night. A customer with a preloaded account waits for its cutover.
 const CANDIDATES: &str = "
     (SELECT account, NULL::text AS customer FROM deposit_state JOIN accounts USING (account)
         WHERE account > $1 AND account <= $2 AND last_activity_on <= $3::date - $4::integer AND state = 'active'
@@ -27,7 +27,8 @@ const CANDIDATES: &str = "
     UNION ALL
     (SELECT account, customer FROM kyc_expirations JOIN customers USING (customer) JOIN accounts USING (customer)
         WHERE account > $1 AND account <= $2 AND since <= $3::date + 1 - $5::integer
-            AND customers.state = 'active' AND accounts.state <> 'closed'
+            AND customers.state = 'active' AND accounts.state <> 'closed' AND NOT EXISTS (
+                SELECT FROM accounts AS own JOIN fenced_imports USING (import_id) WHERE own.customer = customers.customer OFFSET 0)
         ORDER BY account LIMIT $6)
     ORDER BY account LIMIT $6";
 

@@ -1,7 +1,8 @@
-//! Keeps identity documents unique across units. Each document's claim is stored in the unit that its digest hashes to.
+//! Keeps identity documents unique across units. Each document's claim is stored in the unit that its key hashes to.
 //!
 //! A claim is made just before the document is stored. If that transaction then fails, the claim stays with the same customer.
 
+use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::controls::journal::Digest;
 use dujiang_routing::slot_of;
@@ -18,14 +19,15 @@ pub(crate) const CLAIM_MESSAGE: &str = "identity-claim";
 /// Returns the existing owner on conflict.
 const CLAIM: &str = "
     INSERT INTO identity_claims (digest, customer) VALUES ($1, $2)
-    ON CONFLICT (digest) DO UPDATE SET customer = identity_claims.customer RETURNING customer";
+    ON CONFLICT (digest) DO UPDATE SET import_id = CASE WHEN identity_claims.customer <> $2 THEN identity_claims.import_id END RETURNING customer";
 
 /// A customer's claim to a document.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IdentityClaim {
-    /// SHA-256 of the document's canonical key, so that its number stays in the customer's unit.
+    /// SHA-256 of the document's canonical key, so that its number is stored only in the customer's unit.
     pub(crate) digest: String,
     pub(crate) customer: String,
+    slot: Slot,
 }
 
 /// Does not disclose the other customer's number.
@@ -41,11 +43,12 @@ impl IdentityClaim {
         Self {
             digest: Digest::from_bytes(Sha256::digest(identity).into()).to_string(),
             customer: customer.to_owned(),
+            slot: slot_of(identity.as_bytes()),
         }
     }
 
-    pub(crate) fn slot(&self) -> dujiang_api::Slot {
-        slot_of(self.digest.as_bytes())
+    pub(crate) fn slot(&self) -> Slot {
+        self.slot
     }
 
     /// Fails with `resource.already_exists` if another customer has the document.

@@ -99,6 +99,7 @@ impl TransactionBody for OpenCreditLine {
                 interest: interest.clone(),
                 minimum_payment: *minimum_payment,
             }),
+            takeover: None,
         };
 
         let account = origin

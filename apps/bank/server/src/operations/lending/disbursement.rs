@@ -159,6 +159,7 @@ impl DisburseLoan {
             penalty: terms.penalty,
             order: terms.order.clone(),
             credit: None,
+            takeover: None,
         })
     }
 }

@@ -197,6 +197,7 @@ fn time_deposit(held: &Value) -> TimeDeposit {
         notice_terms: at_notice.then_some((1, 1_000_000)),
         notices: Vec::new(),
         tax: (!at_notice).then(|| fixed("20%")),
+        takeover: None,
     }
 }
 
@@ -221,6 +222,7 @@ fn loan(principal_minor: i64) -> Loan {
         revolving: None,
         prepayments: Vec::new(),
         written_off: None,
+        takeover: None,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests that an import loses no freeze, opens no account twice, and goes live only as it was reconciled.
 
+mod credit_union;
+
 use std::fs::File;
 
 use dujiang_api::import::ImportState;

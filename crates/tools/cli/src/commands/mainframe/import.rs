@@ -259,7 +259,7 @@ impl Job {
                 .await
                 .map_err(failed)?;
             eprintln!(
-                "note: end-of-day processing waits until the import is live, or `dujiang mainframe discard {}`",
+                "note: the records accept no changes until the import is live; to remove them, run `dujiang mainframe discard {}`",
                 self.import.name
             );
         }

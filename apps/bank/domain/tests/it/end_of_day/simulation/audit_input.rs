@@ -264,6 +264,7 @@ fn time_deposit_account(world: &World, time: &TimeAccount) -> Account {
             notice_terms: at_notice,
             notices: time.notices.clone(),
             tax,
+            takeover: None,
         }),
     }
 }
@@ -303,6 +304,7 @@ fn loan_account(world: &World, loan: &world::Loan) -> Account {
         revolving: None,
         prepayments: loan.early.clone(),
         written_off: None,
+        takeover: None,
     };
 
     Account {

@@ -256,6 +256,7 @@ fn agreement(random: &mut Random) -> LoanAgreement {
             },
         },
         credit: None,
+        takeover: None,
     }
 }
 

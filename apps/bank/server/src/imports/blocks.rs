@@ -1,0 +1,187 @@
+//! Imports blocks of current accounts, such as legal freezes.
+
+use std::collections::HashMap;
+
+use dujiang_api::import::{BatchResult, Fields};
+use dujiang_bank_domain::Money;
+use dujiang_bank_domain::parties::state::{AccountState, Block};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+
+use super::error::RecordError;
+use super::record::{Parsed, Record, Records, accepted, column, decimal, fields};
+use crate::common::business_day::open_day;
+use crate::common::rows::currency_of;
+
+/// The state of a record that omits it.
+pub(super) const DEFAULT_STATE: &str = "active";
+
+const FIELDS: &[&str] = &[
+    "customer",
+    "account",
+    "reference",
+    "scope",
+    "reason",
+    "amount",
+    "currency",
+    "last_day",
+    "state",
+    "released",
+];
+
+const ACCOUNTS: &str = "
+    SELECT account, currency FROM accounts WHERE account = ANY($1) AND blocks & 3 = 0 ORDER BY account FOR NO KEY UPDATE";
+/// The reference is the block's note. No officer's ID has a space. A lifted block stays as it is, and is a break if it differs.
+const UPSERT: &str = "
+    INSERT INTO account_blocks (account, block, note, scope, reason, amount_minor, from_day, until_day, placed_by, lifted_by, lifted_at)
+    SELECT account, coalesce(same, next + row_number() OVER (PARTITION BY account) - 1), note, scope, reason, minor,
+        least($8::date, last_day), last_day, 'legacy system', CASE WHEN is_lifted THEN 'legacy system' END, CASE WHEN is_lifted THEN now() END
+    FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::bigint[], $6::date[], $7::boolean[])
+        AS new (account, note, scope, reason, minor, last_day, is_lifted),
+        LATERAL (
+            SELECT max(block) FILTER (WHERE note = new.note) AS same, next_number(max(block)) AS next FROM account_blocks WHERE account = new.account
+        ) AS stored
+    ON CONFLICT (account, block) DO UPDATE SET scope = excluded.scope, reason = excluded.reason, amount_minor = excluded.amount_minor,
+        from_day = excluded.from_day, until_day = excluded.until_day, lifted_by = excluded.lifted_by, lifted_at = excluded.lifted_at
+    WHERE account_blocks.lifted_at IS NULL";
+const STORED: &str = "
+    SELECT stored.* FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS keys (wanted, reference, place) LEFT JOIN LATERAL (
+        SELECT customer, legacy_number, currency, note, scope, reason, coalesce(amount_minor, 0) AS minor, until_day, lifted_at IS NOT NULL AS is_lifted
+        FROM account_blocks JOIN accounts USING (account) WHERE account = wanted AND note = reference AND placed_by = 'legacy system' LIMIT 1
+    ) AS stored ON true ORDER BY place";
+
+struct ImportedBlock<'a> {
+    account: String,
+    reference: &'a str,
+    scope: &'a str,
+    reason: &'a str,
+    /// `None` for the whole balance.
+    minor: Option<i64>,
+    currency: &'static str,
+    last_day: Option<Date>,
+    is_lifted: bool,
+}
+
+fn parse<'a>(import: &str, record: Record<'a>, today: Date) -> Parsed<ImportedBlock<'a>> {
+    record.allow(&[FIELDS])?;
+    let currency = record.currency()?;
+    let imported = ImportedBlock {
+        account: record.account(import, "account")?.to_string(),
+        reference: record.text("reference")?,
+        scope: record.text("scope")?,
+        reason: record.text("reason")?,
+        minor: Some(record.minor("amount")?).filter(|minor| *minor != 0),
+        currency: currency.code(),
+        last_day: record.optional_date("last_day")?,
+        is_lifted: match record.text_or("state", DEFAULT_STATE)? {
+            "active" => false,
+            "lifted" => true,
+            _ => return Err(RecordError::InvalidBlockState),
+        },
+    };
+
+    // It would count towards the control total without freezing anything.
+    let from = imported.last_day.map_or(today, |day| day.min(today));
+    if from < today && !imported.is_lifted {
+        return Err(RecordError::BlockExpired);
+    }
+
+    let block = Block {
+        id: 1,
+        scope: record.variant("scope", "debits, credits or all")?,
+        reason: record.variant("reason", "authority, bank or customer")?,
+        note: imported.reference.to_owned(),
+        amount: imported.minor.map(|minor| Money::new(minor, currency)),
+        from,
+        until: imported.last_day,
+    };
+    AccountState::opened()
+        .block(block)
+        .map_err(RecordError::rule)?;
+
+    Ok(imported)
+}
+
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
+    let today = open_day(tx).await?;
+    let rows = accepted(records.indexed(), result, |record| {
+        parse(records.import, record, today)
+    });
+    if records.dry_run {
+        return Ok(());
+    }
+
+    let mut currencies = HashMap::<String, String>::new();
+    for row in tx
+        .query(ACCOUNTS, &[&column(&rows, |block| &block.account)])
+        .await?
+    {
+        currencies.insert(row.try_get("account")?, row.try_get("currency")?);
+    }
+    let rows = accepted(rows, result, |block| match currencies.get(&block.account) {
+        Some(currency) if currency == block.currency => Ok(block),
+        _ => Err(RecordError::UnsuitableAccount),
+    });
+
+    tx.query(
+        UPSERT,
+        &[
+            &column(&rows, |block| &block.account),
+            &column(&rows, |block| block.reference),
+            &column(&rows, |block| block.scope),
+            &column(&rows, |block| block.reason),
+            &column(&rows, |block| block.minor),
+            &column(&rows, |block| block.last_day),
+            &column(&rows, |block| block.is_lifted),
+            &today,
+        ],
+    )
+    .await
+    .map(drop)
+}
+
+pub(super) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
+    let accounts = records.keys(|record| record.account(records.import, "account"));
+    let references = records.keys(|record| record.text("reference"));
+
+    let mut found = Vec::with_capacity(accounts.len());
+    for row in tx.query(STORED, &[&accounts, &references]).await? {
+        let Some(is_lifted) = row.try_get::<_, Option<bool>>("is_lifted")? else {
+            found.push(None);
+            continue;
+        };
+
+        let currency = currency_of(&row)?;
+        let minor: i64 = row.try_get("minor")?;
+        let last_day: Option<Date> = row.try_get("until_day")?;
+        let (state, released) = if is_lifted {
+            ("lifted", minor)
+        } else {
+            (DEFAULT_STATE, 0)
+        };
+        found.push(Some(fields([
+            ("customer", row.try_get("customer")?),
+            ("account", row.try_get("legacy_number")?),
+            ("reference", row.try_get("note")?),
+            ("scope", row.try_get("scope")?),
+            ("reason", row.try_get("reason")?),
+            ("amount", decimal(minor, currency)),
+            ("released", decimal(released, currency)),
+            ("currency", currency.to_string()),
+            (
+                "last_day",
+                last_day.map(|day| day.to_string()).unwrap_or_default(),
+            ),
+            ("state", state.to_owned()),
+        ])));
+    }
+
+    Ok(found)
+}

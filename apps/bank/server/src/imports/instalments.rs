@@ -1,0 +1,132 @@
+//! Imports the unpaid instalments of loans. They precede their loan's record, which turns them into its schedule.
+
+use std::collections::HashMap;
+
+use dujiang_api::import::{BatchResult, Fields};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+
+use super::error::RecordError;
+use super::record::{Records, accepted, column, decimal, fields};
+use crate::common::rows::currency_of;
+
+const UPSERT: &str = "
+    INSERT INTO imported_instalments (account, due, principal_minor, interest_minor)
+    SELECT DISTINCT ON (1, 2) * FROM unnest($1::text[], $2::date[], $3::bigint[], $4::bigint[])
+    ON CONFLICT (account, due) DO UPDATE SET principal_minor = excluded.principal_minor, interest_minor = excluded.interest_minor";
+const UNPAID: &str = "
+    SELECT account, due, principal_minor, interest_minor FROM imported_instalments
+    WHERE account = ANY($1) AND principal_minor + interest_minor > 0 ORDER BY account, due";
+/// Reads the schedule that end of day collects. Nothing is owed on a date that it lacks.
+const SCHEDULED: &str = "
+    SELECT customer, legacy_number, currency, day, principal, interest
+    FROM unnest($1::text[], $2::date[]) WITH ORDINALITY AS keys (wanted, day, place)
+        LEFT JOIN LATERAL (SELECT * FROM accounts WHERE account = wanted AND day IS NOT NULL OFFSET 0) AS loan ON true,
+        LATERAL (
+            SELECT coalesce(sum(principal_minor), 0)::bigint AS principal, coalesce(sum(interest_minor), 0)::bigint AS interest
+            FROM repayment_schedule WHERE account = wanted AND due = day
+        ) AS owed
+    ORDER BY place";
+
+/// What remains to be paid of an instalment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unpaid {
+    pub(super) due: Date,
+    pub(super) principal_minor: i64,
+    pub(super) interest_minor: i64,
+}
+
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
+    let rows = accepted(records.indexed(), result, |record| {
+        record.allow(&[&[
+            "customer",
+            "loan",
+            "due",
+            "principal",
+            "interest",
+            "currency",
+        ]])?;
+        record.text("principal")?;
+        record.text("interest")?;
+
+        let unpaid = Unpaid {
+            due: record.date("due")?,
+            principal_minor: record.minor("principal")?,
+            interest_minor: record.minor("interest")?,
+        };
+        if unpaid.principal_minor < 0 || unpaid.interest_minor < 0 {
+            return Err(RecordError::NegativeInstalment);
+        }
+
+        Ok((record.account(records.import, "loan")?.to_string(), unpaid))
+    });
+    if records.dry_run {
+        return Ok(());
+    }
+
+    tx.query(
+        UPSERT,
+        &[
+            &column(&rows, |(account, _)| account),
+            &column(&rows, |(_, unpaid)| unpaid.due),
+            &column(&rows, |(_, unpaid)| unpaid.principal_minor),
+            &column(&rows, |(_, unpaid)| unpaid.interest_minor),
+        ],
+    )
+    .await
+    .map(drop)
+}
+
+/// The loaded instalments of these loans, oldest first.
+pub(super) async fn read(
+    tx: &Transaction,
+    accounts: &[String],
+) -> Result<HashMap<String, Vec<Unpaid>>, Failure> {
+    let mut all = HashMap::<String, Vec<Unpaid>>::new();
+    for row in tx.query(UNPAID, &[&accounts]).await? {
+        all.entry(row.try_get("account")?)
+            .or_default()
+            .push(Unpaid {
+                due: row.try_get("due")?,
+                principal_minor: row.try_get("principal_minor")?,
+                interest_minor: row.try_get("interest_minor")?,
+            });
+    }
+
+    Ok(all)
+}
+
+pub(super) async fn lookup(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
+    let accounts = records.keys(|record| record.account(records.import, "loan"));
+    let days: Vec<Option<Date>> = records
+        .indexed()
+        .map(|(_, record)| record.date("due").ok())
+        .collect();
+
+    let mut found = Vec::with_capacity(accounts.len());
+    for row in tx.query(SCHEDULED, &[&accounts, &days]).await? {
+        let Some(number) = row.try_get::<_, Option<String>>("legacy_number")? else {
+            found.push(None);
+            continue;
+        };
+
+        let currency = currency_of(&row)?;
+        found.push(Some(fields([
+            ("customer", row.try_get("customer")?),
+            ("loan", number),
+            ("due", row.try_get::<_, Date>("day")?.to_string()),
+            ("principal", decimal(row.try_get("principal")?, currency)),
+            ("interest", decimal(row.try_get("interest")?, currency)),
+            ("currency", currency.to_string()),
+        ])));
+    }
+
+    Ok(found)
+}
