@@ -53,6 +53,7 @@ def throughput(results):
                 yield ratio(f"{title}{suffix}, against pgbench", rate / best(results["pgbench"][part])["per_second"], minimum)
     with if_measured:
         yield ratio("single transfers, aged ledger against young", median(results["aged"]["aged"]) / median(results["aged"]["young"]), 0.9)
+        yield row("single transfers, aged ledger against newly seeded", f"{median(results['aged']['aged']) / median(results['peak']['single']):.2f} ×")
     with if_measured:
         lost = 100 * (1 - median(results["archiving"]["with"]) / median(results["archiving"]["without"]))
         yield row("throughput lost to WAL archiving", f"{lost:.1f} %", "5 %", lost <= 5)

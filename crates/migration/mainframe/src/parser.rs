@@ -214,7 +214,7 @@ impl<'a> Words<'a> {
                 self.next()?.clone_into(&mut entry.picture);
             }
             "REDEFINES" if entry.redefines.is_none() => {
-                entry.redefines = Some(self.next()?.to_owned())
+                entry.redefines = Some(self.next()?.to_owned());
             }
             "OCCURS" if entry.occurs.is_none() => entry.occurs = Some(self.occurs()?),
             "VALUE" | "VALUES" => entry.ranges.push(self.literal_range()?),

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use dujiang_service::lock;
 
 const WINDOW: Duration = Duration::from_secs(1);
+/// A window ends with the next request. If that comes so late, the overload is over.
+const WINDOW_STALE: Duration = Duration::from_secs(3);
 const LATENCY_TARGET: Duration = Duration::from_millis(500);
 /// Windows with a standing queue, less the calm ones among them, before requests are rejected.
 const WINDOWS_BEFORE_LIMIT: u32 = 3;
@@ -84,7 +86,7 @@ impl State {
         let is_queueing =
             window.latency > LATENCY_TARGET * window.completed && window.peak_in_flight > capacity;
         self.saturated_windows = match self.saturated_windows {
-            _ if window.completed == 0 => 0,
+            _ if window.completed == 0 || elapsed > WINDOW_STALE => 0,
             count if window.has_rejected || is_queueing => (count + 1).min(WINDOWS_MAX),
             count => count.saturating_sub(1),
         };
@@ -168,6 +170,13 @@ mod tests {
             "{rejected} {}",
             queue.len()
         );
+    }
+
+    #[test]
+    fn forgets_an_overload_while_idle() {
+        let results = simulate(&[(10, 20, 10), (5, 0, 10), (1, 100, 100)]);
+        assert!(results[0].0 > 0);
+        assert_eq!(results[2], (0, 0));
     }
 
     #[test]
