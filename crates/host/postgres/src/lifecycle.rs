@@ -209,6 +209,13 @@ impl Replica {
         }
 
         self.kill_remaining().await?;
+
+        // A sealed primary is about to follow another timeline, and its replay would stop to delete them.
+        let was_sealed = matches!(*lock(&self.sealed), SealCache::Read(Some(_)));
+        if was_sealed {
+            self.set_aside_recycled_segments().await;
+        }
+
         let target = self.recovery_target().await?;
         let state = State {
             upstream: None,

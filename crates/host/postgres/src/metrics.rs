@@ -118,9 +118,11 @@ const QUERIES: &[Query] = &[
     },
     // The 50 tables with the most dead tuples.
     Query {
+        // A standby counts neither rows nor vacuums, so its series would only cost CPU time and space.
         sql: "SELECT t.relname, n_live_tup, n_dead_tup, relpages::bigint * 8192, seq_scan, \
             coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) \
-            FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
+            FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_is_in_recovery() \
+            ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
         labels: &["relname"],
         metrics: &[
             ("pg_stat_user_tables_n_live_tup", "Rows"),

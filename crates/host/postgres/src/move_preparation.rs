@@ -10,11 +10,15 @@ use crate::catalog::is_schema_intact;
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, literal};
+use crate::sql::{Session, flag, literal};
 use crate::state::Upstream;
 
 /// How long a standby admits the application if an instance does not finish warming up.
 const WARM_UP_MAX: Duration = Duration::from_secs(2);
+/// How long the target may take to work off a replay lag, for which the seal would otherwise wait.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// That much WAL is replayed within milliseconds.
+const IS_LAGGING: &str = "SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 256 * 1024";
 
 impl Replica {
     /// Opens the session that [`Self::follow`] needs on the next primary. It outlasts a restart of this replica's server.
@@ -31,11 +35,18 @@ impl Replica {
         Ok(())
     }
 
-    /// Warms up the agent's session on a following standby, and lets that many `instances` of the application open theirs.
+    /// Lets a following standby catch up, warms up the agent's session, and lets that many `instances` of the application open theirs.
     ///
     /// The fence rejects their transactions until gateways send the next epoch, by when its sync set is confirmed.
     pub async fn prepare_for_promotion(&self, instances: usize) -> Result<(), PostgresError> {
         let session = self.session().await?;
+        let deadline = Instant::now() + CATCH_UP_MAX;
+        while Instant::now() < deadline
+            && flag(&session.row("read the replay lag", IS_LAGGING).await?, 0)
+        {
+            sleep(POLL).await;
+        }
+
         is_schema_intact(&session).await?;
         if instances == 0 {
             return Ok(());

@@ -17,7 +17,7 @@ impl Replica {
         self.settings.dir.join("recycled-wal")
     }
 
-    /// Moves the files out of `pg_wal`. The standby must be detached, because a WAL receiver could be opening one.
+    /// Moves the files out of `pg_wal`. The server must be detached or stopped, because a WAL receiver could be opening one.
     pub(crate) async fn set_aside_recycled_segments(&self) {
         let pg_wal = self.pg_wal();
         let dir = self.recycled_dir();
