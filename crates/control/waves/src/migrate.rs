@@ -32,8 +32,8 @@ pub(crate) enum MigrateStep {
     Start,
     Preload,
     Verify,
-    Check,
     Refresh,
+    Check,
     CatchUp,
     Hold,
     FinalDelta,
@@ -71,8 +71,8 @@ impl Workflow for MigrateWorkflow {
         Step::new(MigrateStep::Start, "start"),
         Step::new(MigrateStep::Preload, "preload").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Verify, "verify").timeout_s(LOAD_TIMEOUT_S),
-        Step::new(MigrateStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
         Step::new(MigrateStep::Refresh, "refresh").timeout_s(LOAD_TIMEOUT_S),
+        Step::new(MigrateStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
         Step::new(MigrateStep::CatchUp, "catch-up").timeout_s(LOAD_TIMEOUT_S),
         Step::new(MigrateStep::Hold, "hold")
             .timeout_s(HELD_TIMEOUT_S)
