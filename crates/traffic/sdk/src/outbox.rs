@@ -1,5 +1,7 @@
 //! Writes messages to the transactional outbox.
 
+use std::collections::HashSet;
+
 use dujiang_api::Slot;
 use dujiang_outbox::Envelope;
 use serde::Serialize;
@@ -15,6 +17,7 @@ use crate::transaction::Transaction;
 const INSERT: &str = "
     INSERT INTO outbox.messages (id, destination, path, kind, body, headers)
     SELECT unnest($1::uuid[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), unnest($6::text[])::jsonb";
+const NO_HEADERS: &str = "{}";
 
 impl Transaction {
     /// Writes a message that is sent alone once this transaction is committed and durable.
@@ -70,7 +73,7 @@ impl Outbox {
         self.bodies.push(body);
         self.headers.push(match trace {
             Some(trace) => format!(r#"{{"{TRACEPARENT}": "{trace}"}}"#),
-            None => "{}".to_owned(),
+            None => NO_HEADERS.to_owned(),
         });
         Ok(())
     }
@@ -78,6 +81,7 @@ impl Outbox {
     /// Makes `tx` pass the messages to the relay once its commit is proven. It must not commit without [`Outbox::send`].
     pub fn attach(&mut self, tx: &Transaction) {
         let mut envelopes = Vec::with_capacity(self.ids.len());
+        let mut traced = HashSet::new();
         self.destinations.clear();
 
         for (index, to) in self.to.iter().enumerate() {
@@ -85,6 +89,15 @@ impl Outbox {
                 Some(slot) => tx.destinations.batched(slot),
                 None => unbatched(to),
             };
+
+            // A bulk request gets one span for each destination, not for each message.
+            let headers = &mut self.headers[index];
+            if headers.as_str() != NO_HEADERS
+                && !traced.insert((destination.clone(), headers.clone()))
+            {
+                NO_HEADERS.clone_into(headers);
+            }
+
             self.destinations.push(destination.clone());
             envelopes.push(Envelope {
                 id: self.ids[index],
