@@ -22,7 +22,8 @@ CREATE TABLE holds (
 ) WITH (fillfactor = 85);
 CREATE UNIQUE INDEX holds_by_capture ON holds (capture) WHERE capture IS NOT NULL;
 CREATE INDEX holds_open ON holds (account, hold) WHERE state = 'open';
-CREATE INDEX holds_to_expire ON holds (expires_at) WHERE state = 'open';
+-- Also the open holds. With the same predicate, a plan that is cached while both indexes are empty can scan the wrong one.
+CREATE INDEX holds_to_expire ON holds (expires_at) WHERE ended_at IS NULL;
 CREATE UNIQUE INDEX holds_by_placing ON holds (placing_event) WHERE placing_event IS NOT NULL;
 CREATE UNIQUE INDEX holds_by_ending ON holds (ending_event) WHERE ending_event IS NOT NULL;
 CREATE TRIGGER holds_no_delete BEFORE DELETE OR TRUNCATE ON holds
@@ -138,7 +139,7 @@ CREATE TABLE recalls (
     created_at timestamptz NOT NULL DEFAULT now(),
     CHECK ((state = 'rejected') = (reason IS NOT NULL))
 );
-CREATE INDEX recalls_by_posting ON recalls (posting, recall);
+CREATE INDEX recalls_by_posting ON recalls (posting);
 CREATE INDEX recalls_pending ON recalls (posting) WHERE state = 'pending';
 CREATE UNIQUE INDEX recalls_once ON recalls (posting) WHERE state <> 'rejected';
 

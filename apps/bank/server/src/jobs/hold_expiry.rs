@@ -15,7 +15,7 @@ const EXPIRING_MAX: i64 = 100;
 
 /// Skips holds that are being captured or released.
 const DUE: &str = "
-    SELECT hold, account FROM holds WHERE state = 'open' AND expires_at <= now()
+    SELECT hold, account FROM holds WHERE ended_at IS NULL AND expires_at <= now()
     ORDER BY expires_at LIMIT $1 FOR NO KEY UPDATE SKIP LOCKED";
 const EXPIRE: &str = "UPDATE holds SET state = 'expired' WHERE hold = ANY($1)";
 

@@ -25,8 +25,7 @@ const MARK_REVERSED: &str =
     "UPDATE postings SET state = 'reversed' WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[])))";
 const INSERT_RECALLS: &str = "
     INSERT INTO recalls (recall, posting, idempotency_key) SELECT * FROM unnest($1::uuid[], $2::uuid[], $3::text[])";
-const END_RECALLS: &str =
-    "UPDATE recalls SET state = 'done' WHERE recall = ANY(ARRAY(SELECT unnest($1::uuid[])))";
+const END_RECALLS: &str = "UPDATE recalls SET state = 'done' WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state = 'pending'";
 
 /// A request to reverse a posting of an account.
 #[derive(Debug, Clone)]
@@ -63,6 +62,7 @@ pub(super) struct ReversalRows {
     recalls: Vec<Uuid>,
     recall_transfers: Vec<Uuid>,
     recall_keys: Vec<String>,
+    /// The transfers whose pending recall is done.
     refunded: Vec<Uuid>,
 }
 
@@ -226,7 +226,7 @@ impl ReversalBook {
         let posting = request.refund(recall, &pending.key, transfer, credit);
 
         self.pending.remove(&request.transfer);
-        self.rows.refunded.push(recall);
+        self.rows.refunded.push(request.transfer);
         self.rows.mark_reversed(transfer);
         Some(posting)
     }

@@ -38,9 +38,9 @@ const CLAIM: &str = concat!(
     "WITH due AS (
         UPDATE payments_out SET attempts = attempts + 1,
             next_attempt = now() + interval '2 seconds' * 2 ^ least(attempts, 8)
-        WHERE posting IN (SELECT posting FROM ",
+        WHERE posting = ANY(ARRAY(SELECT posting FROM ",
     due!(),
-    " ORDER BY next_attempt LIMIT $1)
+    " ORDER BY next_attempt LIMIT $1))
         RETURNING posting, bank, creditor_account, creditor, end_to_end_id
     )
     SELECT due.*, account, customers.name, amount_minor, postings.currency, text, details

@@ -27,7 +27,7 @@ pub(crate) const RECALL_MESSAGE: &str = "recall";
 
 const INSERT: &str = "INSERT INTO recalls (recall, posting, idempotency_key) VALUES ($1, $2, $3)";
 const LATEST: &str = "
-    SELECT recall, state, reason FROM recalls WHERE posting = $1 ORDER BY recall DESC LIMIT 1";
+    SELECT recall, state, reason FROM (SELECT * FROM recalls WHERE posting = $1 OFFSET 0) AS recalls ORDER BY recall DESC LIMIT 1";
 const FIND: &str = "SELECT state, idempotency_key FROM recalls WHERE recall = $1";
 const END: &str = "UPDATE recalls SET state = $2, reason = $3 WHERE recall = $1";
 pub(crate) const HAS_OPEN_GAP: &str = "SELECT has_open_gap()";
