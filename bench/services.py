@@ -138,7 +138,7 @@ def wait_for_response(request, tls=None):
 
 def create_environment(platform):
     tenant, project, environment = ENVIRONMENT.split("/")
-    for kind, name, spec in [("Zone", "dev-test", {"approval": False}), ("Tenant", tenant, {}), ("Project", project, {}),
+    for kind, name, spec in [("Tenant", tenant, {}), ("Project", project, {}),
                              ("Environment", environment, {"zone": "dev-test", "quota": {"cpu": 8, "memory_mib": 4096}})]:
         document = {"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
         platform.run("apply", "-f", "-", "--scope", ENVIRONMENT, stdin=json.dumps(document))
@@ -202,7 +202,7 @@ def output(*command):
 def pgbouncer(platform, instance, dc, directory):
     """Runs PgBouncer in front of the application's primary, with the sidecar's credentials. Yields its URL."""
     words = pathlib.Path(f"/proc/{instance.sidecar}/cmdline").read_text().split("\0")
-    options = dict(zip(words, words[1:]))
+    options = dict(word.split("=", 1) for word in words if "=" in word)
     bindings = json.loads(pathlib.Path(options["--bindings"]).read_text())
     identity = shutil.copy(options["--identity"], directory)
     shutil.chown(identity, "postgres")

@@ -104,7 +104,7 @@ class Core:
                 self.post(account, minor, "NONE")
             self.pending[member_of(account)] -= 1
 
-    def extract(self, member, name, since):
+    def extract(self, member, name, since, day):
         if name not in self.extracts:
             (directory := self.directory / f"extract-{name}").mkdir()
             position = int(self.call("EXTRACT", member, since, directory)[0])
@@ -113,7 +113,7 @@ class Core:
                     if at > since and member_of(account) == member:
                         file.writelines(ebcdic((19, 128), (number, key)) for number in (account, card) if number != "-")
             (directory / "TRANSACTIONS").write_bytes(self.transactions[member])
-            self.extracts[name] = position
+            self.extracts[name] = {"position": position, "business_day": day}
         return self.extracts[name]
 
     def apply(self, dataset):
@@ -150,7 +150,7 @@ class Core:
 class Handler(BaseHTTPRequestHandler):
     protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
 
-    def route(self, core, body):
+    def route(self, core, body, day):
         key, request = self.headers.get("Idempotency-Key"), lambda: json.loads(body)
         path = self.path.strip("/").split("/")
         is_channel = hmac.compare_digest(self.headers.get("Authorization", ""), f"Bearer {core.gateways.token}")
@@ -177,7 +177,7 @@ class Handler(BaseHTTPRequestHandler):
                 (core.sealed.add if request()["state"] == "sealed" else core.sealed.discard)(member)
                 return {"pending": core.pending[member]}
             case "PUT", "migration", member, "extracts", name if member in MEMBERS:
-                return {"position": core.extract(member, name, int(request()["since"]))}
+                return core.extract(member, name, int(request()["since"]), day)
             case "GET", "migration", _, "extracts", name, dataset if name in core.extracts:
                 return (core.directory / f"extract-{name}" / dataset).read_bytes()
             case "POST", "migration", member, "changes" if member in core.sealed:
@@ -193,8 +193,10 @@ class Handler(BaseHTTPRequestHandler):
     def serve(self):
         body, status, media_type = self.rfile.read(int(self.headers.get("Content-Length", 0))), 200, "application/json"
         try:
+            # This core has no end of day, and follows the bank's calendar. A real one states its own day.
+            day = self.server.core.gateways.business_day() if self.command == "PUT" and "/extracts/" in self.path else None
             with self.server.core.lock:
-                response = self.route(self.server.core, body)
+                response = self.route(self.server.core, body, day)
         except (Rejection, KeyError, TypeError, ValueError, OSError) as error:
             status, code = (error.status, error.code) if isinstance(error, Rejection) else (400, "request.invalid")
             response = {"code": code, "type": f"/problems/{code}", "title": code, "status": status, "detail": f"the legacy system rejected {self.command} {self.path}"}

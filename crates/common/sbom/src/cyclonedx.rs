@@ -60,7 +60,7 @@ fn library(component: &Component) -> Value {
             value["properties"] = json!([{"name": ECOSYSTEM, "value": Ecosystem::Maven}]);
         }
         Some(ecosystem) => {
-            value["purl"] = json!(format!("pkg:{}/{coordinates}", ecosystem.as_str()))
+            value["purl"] = json!(format!("pkg:{}/{coordinates}", ecosystem.as_str()));
         }
         None => {}
     }

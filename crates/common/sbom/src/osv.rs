@@ -235,7 +235,7 @@ impl Index<'_> {
                     gap = Some(format!(
                         "the version of {} cannot be compared with {}",
                         component.name, advisory.id
-                    ))
+                    ));
                 }
             }
         }

@@ -148,7 +148,7 @@ pub(crate) fn of_yaml(path: &str, document: &Value) -> Value {
             Value::Null => {}
             Value::String(text) => properties.push(Property::new(name, text, None)),
             Value::Bool(_) | Value::Number(_) => {
-                properties.push(Property::new(name, &value.to_string(), None))
+                properties.push(Property::new(name, &value.to_string(), None));
             }
         }
     }

@@ -79,6 +79,7 @@ async fn reconcile(
     progress: WaveProgress,
     mut reporter: Reporter,
 ) -> Result<Outcome, Error> {
+    session.require_same_day(&name, 0).await?;
     let (extract, _dir) = session
         .legacy
         .extract(&name, 0, &session.spec.mapping)

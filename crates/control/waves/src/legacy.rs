@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use dujiang_migration::{Endpoints, Error, Extract, Mapping};
+use jiff::civil::Date;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;
@@ -29,6 +30,7 @@ struct StateResponse {
 #[derive(Deserialize)]
 struct ExtractResponse {
     position: u64,
+    business_day: Option<Date>,
 }
 
 impl Legacy {
@@ -46,6 +48,16 @@ impl Legacy {
             .pending)
     }
 
+    /// The business day of the extract that [`Self::extract`] returns.
+    pub(crate) async fn business_day(&self, name: &str, since: u64) -> Result<Option<Date>, Error> {
+        let path = format!("/migration/{}/extracts/{name}", self.selector);
+        let response: ExtractResponse = self
+            .adapter
+            .call(Method::PUT, &path, &json!({"since": since}))
+            .await?;
+        Ok(response.business_day)
+    }
+
     /// Downloads the changes after `since`, or everything for 0. The adapter makes the extract of a name only once.
     pub(crate) async fn extract(
         &self,
@@ -54,7 +66,7 @@ impl Legacy {
         mapping: &Mapping,
     ) -> Result<(Extract, TempDir), Error> {
         let path = format!("/migration/{}/extracts/{name}", self.selector);
-        let ExtractResponse { position } = self
+        let ExtractResponse { position, .. } = self
             .adapter
             .call(Method::PUT, &path, &json!({"since": since}))
             .await?;

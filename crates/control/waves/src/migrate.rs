@@ -269,7 +269,13 @@ async fn transfer(
 
     if step == MigrateStep::Refresh {
         let units = session.target.status().await?;
-        if !units.iter().any(|unit| unit.is_outdated) {
+        let preloaded = session
+            .legacy
+            .business_day(&format!("{import}-full"), 0)
+            .await?;
+        if units.iter().all(|unit| {
+            !unit.is_outdated && unit.business_day.is_none_or(|day| Some(day) == preloaded)
+        }) {
             return Ok(Outcome {
                 progress,
                 summary: "the preload is up to date".to_owned(),
@@ -286,13 +292,19 @@ async fn transfer(
         MigrateStep::CatchUp => "catch-up".to_owned(),
         _ => "final".to_owned(),
     };
+    let name = format!("{import}-{stage}");
+    if matches!(
+        step,
+        MigrateStep::Refresh | MigrateStep::CatchUp | MigrateStep::FinalDelta
+    ) {
+        session
+            .require_same_day(&name, progress.reconciled_through)
+            .await?;
+    }
+
     let (extract, _dir) = session
         .legacy
-        .extract(
-            &format!("{import}-{stage}"),
-            progress.reconciled_through,
-            &session.spec.mapping,
-        )
+        .extract(&name, progress.reconciled_through, &session.spec.mapping)
         .await?;
 
     if step == MigrateStep::Preload {

@@ -228,6 +228,24 @@ impl Session {
         })
     }
 
+    /// Fails unless every unit is on an extract's business day. Both systems would process the days between, or neither.
+    pub(crate) async fn require_same_day(&self, extract: &str, since: u64) -> Result<(), Error> {
+        let legacy = self.legacy.business_day(extract, since).await?;
+        let units = self.target.status().await?;
+        let other = units
+            .iter()
+            .filter_map(|unit| unit.business_day)
+            .find(|day| Some(*day) != legacy);
+
+        match other {
+            None => Ok(()),
+            Some(own) => Err(Error::DifferentDay {
+                legacy: legacy.map_or_else(|| "missing".to_owned(), |day| day.to_string()),
+                own: own.to_string(),
+            }),
+        }
+    }
+
     /// Reconciles an extract. An unexplained break makes the outcome a failure.
     pub(crate) async fn reconcile(
         &self,

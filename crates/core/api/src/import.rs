@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 
 /// Prefix of the import API. The next segment is a numeric routing key of six digits, which selects a unit.
@@ -136,6 +137,9 @@ pub struct ImportStatus {
     /// Whether its records have aged, so that it cannot be held until a new full extract is loaded and reconciled.
     #[serde(default)]
     pub is_outdated: bool,
+    /// The unit's open business day, if the application has one. A wave switches only with an extract of the same day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub business_day: Option<Date>,
     /// During a fallback, the number of its operations whose outcome is still open.
     pub pending: u64,
     /// During a fallback, the changes that an export cannot express.

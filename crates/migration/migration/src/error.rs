@@ -219,6 +219,10 @@ pub enum Error {
     InvalidTotal { text: String },
     #[error("the legacy system has no records for {selector}")]
     EmptyExtract { selector: String },
+    #[error(
+        "the extract's business_day is {legacy}, and the application's is {own}; repeat this when both systems are on the same day"
+    )]
+    DifferentDay { legacy: String, own: String },
     #[error("the extract {name} has the position {position}, which precedes {since}")]
     StaleExtract {
         name: String,

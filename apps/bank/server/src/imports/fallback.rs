@@ -32,6 +32,9 @@ const BLOCKERS: &str = "
         UNION ALL SELECT 'blocks were placed', account FROM account_blocks WHERE lifted_at IS NULL AND placed_by IS DISTINCT FROM 'legacy system'
         UNION ALL SELECT 'imported blocks were lifted', account FROM account_blocks
             WHERE lifted_at IS NOT NULL AND placed_by = 'legacy system' AND lifted_by IS DISTINCT FROM placed_by
+        UNION ALL SELECT 'customers were suspended', account FROM customers JOIN accounts USING (customer)
+            WHERE customers.state IN ('suspended', 'ended')
+                AND EXISTS (SELECT FROM journal WHERE kind = 'customer' AND object = customer AND action = 'customer_step')
         UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
         UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL

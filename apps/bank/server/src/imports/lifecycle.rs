@@ -6,6 +6,7 @@ use dujiang_api::import::{ImportState, ImportStatus, ImportVerdict, RecordBatch}
 use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::fallback;
+use crate::common::business_day::open_day;
 use crate::common::rows::enum_from_text;
 
 /// Waits for the transactions that have called `booking_day()`.
@@ -233,6 +234,7 @@ pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatu
         revision,
         is_reconciled,
         is_outdated,
+        business_day: Some(open_day(tx).await?),
         pending: 0,
         blockers: Vec::new(),
     };

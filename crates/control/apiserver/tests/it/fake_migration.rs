@@ -14,6 +14,7 @@ use bytes::Bytes;
 use dujiang_api::import::{ImportState, ImportStatus};
 use dujiang_service::http::{Limits, Server};
 use dujiang_service::lock;
+use jiff::civil::date;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -44,6 +45,8 @@ struct Import {
 pub(crate) struct Systems {
     is_sealed: bool,
     legacy_quantity: u64,
+    /// By how many business days the legacy system leads.
+    pub(crate) days_ahead: i8,
     /// The quantity in each extract, by name.
     extracts: BTreeMap<String, u64>,
     imports: BTreeMap<String, Import>,
@@ -101,6 +104,7 @@ impl Systems {
                 revision: 0,
                 is_reconciled: false,
                 is_outdated: true,
+                business_day: Some(date(2026, 1, 5)),
                 pending: 0,
                 blockers: Vec::new(),
             };
@@ -194,7 +198,10 @@ async fn respond(
         }
         ["migration", _, "extracts", name] => {
             let extract = systems.extracts.entry((*name).to_owned());
-            Some(json!({"position": extract.or_insert(systems.legacy_quantity)}))
+            let day = date(2026, 1, 5 + systems.days_ahead);
+            Some(
+                json!({"position": extract.or_insert(systems.legacy_quantity), "business_day": day}),
+            )
         }
         ["migration", _, "extracts", name, _] => {
             let record = format!("{KEY}{:08}", systems.extracts[*name]);

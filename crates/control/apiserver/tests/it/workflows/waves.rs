@@ -172,3 +172,26 @@ async fn cutover_is_archived_and_binds_a_rebuilt_platform() {
     let detail = problem(request.send().await.unwrap()).await.detail;
     assert!(detail.contains("undo the cutover"), "{detail}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn systems_on_different_business_days_are_not_switched() {
+    for kind in ["migrate-wave", "fall-back"] {
+        let case = Box::pin(setup(kind)).await;
+        let server = &case.server;
+        case.fake.systems().days_ahead = 1;
+
+        server.pass(TIME_STEP).await;
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": kind, "params": case.params}));
+        approve_as_another(server, request.send().await.unwrap()).await;
+        case.hosts.until_replicated(server).await;
+
+        let operations = server.get("/v1/operations").await.to_string();
+        assert!(
+            operations.contains("business_day is 2026-01-06"),
+            "{operations}"
+        );
+        assert_eq!(case.fake.systems().check(), kind == "fall-back");
+    }
+}
