@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::mem::take;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ const TOTAL_BYTES_MAX: usize = 64 << 20;
 const BACKLOG_MAX: usize = 10_000;
 /// It is also congested once deliveries have succeeded for this long without catching up.
 const STANDING_MAX: Duration = Duration::from_secs(2);
+/// How long messages may be forwarded after the database has last answered. A restore waits longer for requests in flight.
+const VALIDITY: Duration = Duration::from_secs(25);
 
 /// The messages of one request.
 #[derive(Debug)]
@@ -137,6 +140,7 @@ impl Queue {
 pub struct Queues {
     settings: Settings,
     by_destination: Mutex<BTreeMap<String, Queue>>,
+    deadline_s: AtomicU64,
     /// There may be something to send.
     pub(crate) queued: Notify,
     /// There may be something to record or to load.
@@ -144,11 +148,12 @@ pub struct Queues {
 }
 
 impl Queues {
-    /// Empty queues.
+    /// Empty queues for a session that has just been opened.
     pub fn new(settings: Settings) -> Self {
         Self {
             settings,
             by_destination: Mutex::default(),
+            deadline_s: AtomicU64::new(deadline_after(SystemTime::now())),
             queued: Notify::new(),
             changed: Notify::new(),
         }
@@ -177,6 +182,17 @@ impl Queues {
             }
         }
         self.queued.notify_one();
+    }
+
+    /// The Unix time until which a request may be forwarded. What a frozen relay or gateway still holds expires with it.
+    pub fn deadline_s(&self) -> u64 {
+        self.deadline_s.load(Ordering::Relaxed)
+    }
+
+    /// Extends the deadline, because the session has answered a statement that was sent after `asked_at`.
+    pub(crate) fn confirm(&self, asked_at: SystemTime) {
+        self.deadline_s
+            .store(deadline_after(asked_at), Ordering::Relaxed);
     }
 
     /// Makes the relay look for new rows.
@@ -334,6 +350,10 @@ impl Queues {
         self.queued.notify_one();
         has_new
     }
+}
+
+fn deadline_after(time: SystemTime) -> u64 {
+    (time.duration_since(UNIX_EPOCH).unwrap_or_default() + VALIDITY).as_secs()
 }
 
 fn free_bytes(queues: &BTreeMap<String, Queue>) -> usize {

@@ -4,7 +4,7 @@
 //! is therefore queued only by the transaction that has proven its commit, or after a proof that follows the read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -134,6 +134,7 @@ async fn record<B: Backend>(
 
     while !has_stopped.load(Ordering::Relaxed) {
         let now = Instant::now();
+        let asked_at = SystemTime::now();
         let is_due = now >= due_at
             || !last.is_complete
             || queues.needs_checkpoint()
@@ -166,6 +167,7 @@ async fn record<B: Backend>(
             }
         }
 
+        queues.confirm(asked_at);
         if has_loaded {
             busy_until = now + IDLE_INTERVAL;
             sleep_until(now + INTERVAL_MIN).await;

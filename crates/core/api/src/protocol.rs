@@ -33,6 +33,8 @@ pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
 pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
 /// Header of an outbox message with the sending unit and its epoch, as `UNIT/EPOCH`. Gateways refuse an epoch that has ended.
 pub const HEADER_SENDER: &str = "dujiang-sender";
+/// Header with the Unix time in seconds after which the sender's gateway must not forward an outbox message.
+pub const HEADER_DEADLINE: &str = "dujiang-deadline";
 /// Response header with which a sidecar marks its program's errors. A program may relay another service's "not executed"
 /// after it has written something itself, so gateways do not take such an error as proof. They remove the header.
 pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";

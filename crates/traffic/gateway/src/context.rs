@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::protocol::{HEADER_API_KEY, HEADER_CALLER, HEADER_SENDER, HEADER_SERVICE};
+use dujiang_api::protocol::{
+    HEADER_API_KEY, HEADER_CALLER, HEADER_DEADLINE, HEADER_SENDER, HEADER_SERVICE,
+};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;
@@ -154,6 +156,7 @@ impl RequestContext<'_> {
 
     /// Routes the request with the current table.
     pub(crate) fn route(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
+        self.check_deadline(request)?;
         if let Some(route) = self
             .route
             .as_ref()
@@ -234,6 +237,21 @@ impl RequestContext<'_> {
 
         self.route = Some(route.clone());
         Ok(route)
+    }
+
+    /// Refuses an outbox message that has outlived its relay's contact with the database, whatever the age of this gateway's
+    /// routes. Only the sender's own gateway checks it, because the clocks of other hosts may differ.
+    fn check_deadline(&self, request: &ValidRequest<'_>) -> Result<(), Problem> {
+        if self.client.application.get().is_some()
+            && let Some(Ok(deadline_s)) = request.text(HEADER_DEADLINE).map(str::parse::<u64>)
+            && UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() > deadline_s
+        {
+            return Err(problem::unavailable(
+                "The message's deadline has passed. If that persists, compare the clocks of the instance and its gateway.",
+            ));
+        }
+
+        Ok(())
     }
 
     /// Refuses an outbox message from an epoch that has ended. If its commit has survived, the unit's next relay repeats it.

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue};
 use tracing::Instrument as _;
 
 use crate::bearer::{CallerName, Claims, token_of};
-use crate::delivery::{DeliveryError, get_alias, post};
+use crate::delivery::{DeliveryError, Origin, get_alias, post};
 use crate::failure::Failure;
 use crate::idempotency::{self, DedupTable, Reply, RequestKey, StoredResponse};
 use crate::message::{Message, MessageOutcome, check_destination};
@@ -309,7 +309,7 @@ impl UnitContext {
         await_other_unit(post(
             self.gateway()?,
             &self.units,
-            &self.sender(),
+            self.origin(None),
             message.id,
             &message.to,
             body,
@@ -325,9 +325,11 @@ impl UnitContext {
         await_other_unit(get_alias(self.gateway()?, &self.units, alias)).await
     }
 
-    /// The value of the sender's header in a delivery.
-    pub(crate) fn sender(&self) -> String {
-        format!("{}/{}", self.unit.name(), self.epoch)
+    pub(crate) fn origin(&self, deadline_s: Option<u64>) -> Origin {
+        Origin {
+            sender: format!("{}/{}", self.unit.name(), self.epoch),
+            deadline_s,
+        }
     }
 
     fn gateway(&self) -> Result<&reqwest::Client, Failure> {

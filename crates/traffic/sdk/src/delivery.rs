@@ -1,7 +1,7 @@
 //! Sends signed messages and alias lookups to their unit through the local gateway.
 
 use dujiang_api::import::{ALIASES_PATH, AliasTarget};
-use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_SENDER};
+use dujiang_api::protocol::{HEADER_DEADLINE, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
@@ -25,26 +25,39 @@ pub(crate) enum DeliveryError {
     Body(#[from] serde_json::Error),
 }
 
+/// What lets gateways and the receiver refuse a delivery from a discarded history.
+pub(crate) struct Origin {
+    /// `UNIT/EPOCH`.
+    pub(crate) sender: String,
+    /// Unix time; only a relay has one.
+    pub(crate) deadline_s: Option<u64>,
+}
+
 /// Sends a body to the owner of the routing key `to`.
 pub(crate) async fn post<T: DeserializeOwned>(
     http: &reqwest::Client,
     units: &Units,
-    sender: &str,
+    origin: Origin,
     id: Uuid,
     to: &str,
     body: String,
     parent: Option<Trace>,
 ) -> Result<T, DeliveryError> {
-    let signature = units.secret().sign(&signed_bytes(sender, body.as_bytes()));
+    let signature = units
+        .secret()
+        .sign(&signed_bytes(&origin.sender, body.as_bytes()));
     let url = format!("{}/v1/messages/{to}", units.mesh().trim_end_matches('/'));
     let request = http.post(url).header(CONTENT_TYPE, "application/json");
     let mut request = request.header(HEADER_IDEMPOTENCY_KEY, id.to_string());
+    if let Some(deadline_s) = origin.deadline_s {
+        request = request.header(HEADER_DEADLINE, deadline_s);
+    }
     if let Some(parent) = parent {
         request = request.header(TRACEPARENT, parent.to_string());
     }
 
     let response = request
-        .header(HEADER_SENDER, sender)
+        .header(HEADER_SENDER, origin.sender)
         .header(HEADER_SIGNATURE, signature)
         .body(body)
         .send()

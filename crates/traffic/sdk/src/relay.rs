@@ -82,18 +82,19 @@ pub(crate) fn run<'a, A: Application>(
 ) -> BoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
         let pid = scalar(session, BoundStatement::new("SELECT pg_backend_pid()", &[])).await?;
+        let queues = Arc::new(Queues::new(SETTINGS));
         let backend = UnitRelay {
             app,
             context,
             http,
             session,
+            queues: &queues,
             token: RelayToken { pid },
             labels: UnitLabels {
                 unit: context.unit.name().to_string(),
             },
         };
 
-        let queues = Arc::new(Queues::new(SETTINGS));
         context
             .unit
             .destinations
@@ -117,6 +118,7 @@ struct UnitRelay<'a, A> {
     context: &'a UnitContext,
     http: &'a reqwest::Client,
     session: &'a Session,
+    queues: &'a Queues,
     token: RelayToken,
     labels: UnitLabels,
 }
@@ -244,11 +246,11 @@ impl<A: Application> UnitRelay<'_, A> {
         let attempts = usize::try_from(envelopes[0].attempts).unwrap_or_default();
         let routed = &envelopes[attempts % envelopes.len()];
         let parent = spans.first().map(|(span, _)| span.context);
-        let sender = self.context.sender();
+        let origin = self.context.origin(Some(self.queues.deadline_s()));
         let response = post(
             self.http,
             &self.context.units,
-            &sender,
+            origin,
             routed.id,
             &routed.path,
             body?,

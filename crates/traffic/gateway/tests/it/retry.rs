@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_PROGRAM_ERROR, HEADER_SENDER};
+use dujiang_api::protocol::{
+    HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_PROGRAM_ERROR, HEADER_SENDER,
+};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::RoutingTable;
 use tokio::sync::Semaphore;
@@ -353,13 +355,19 @@ async fn message_needs_a_route_that_deduplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn message_needs_the_current_epoch_of_its_sender() {
+async fn message_needs_a_current_epoch_and_deadline() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mesh = fixture.gateway().addresses().mesh;
 
-    for (sender, status) in [("unit-2/0", 503), ("unit-9/1", 503), ("unit-2/1", 200)] {
-        let header = format!("\r\n{HEADER_SENDER}: {sender}\r\n\r\n");
+    for (sender, deadline, status) in [
+        ("unit-2/0", u64::MAX, 503),
+        ("unit-9/1", u64::MAX, 503),
+        ("unit-2/1", 1, 503),
+        ("unit-2/1", u64::MAX, 200),
+    ] {
+        let header =
+            format!("\r\n{HEADER_SENDER}: {sender}\r\n{HEADER_DEADLINE}: {deadline}\r\n\r\n");
         let message = post("/pay", "c1", Some("k"), "x").replace("\r\n\r\n", &header);
         let mut client = RawClient::connect_mesh_as("dc/a/application/shop", mesh).await;
         assert_eq!(client.request(&message).await.status, status, "{sender}");

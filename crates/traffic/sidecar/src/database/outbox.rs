@@ -9,7 +9,8 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{
-    HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER, HEADER_UNIT,
+    HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER,
+    HEADER_UNIT,
 };
 use dujiang_api::workload::JobSpec;
 use dujiang_api::{Problem, UnitId};
@@ -175,6 +176,7 @@ impl Shared<'_> {
             context: self.context,
             upstream: self.upstream,
             primary,
+            queues: &queues,
             session: Mutex::new(open_own_session(self.context, primary).await?),
         };
 
@@ -186,7 +188,7 @@ impl Shared<'_> {
         };
         tokio::select! {
             result = dujiang_outbox::relay(&backend, &queues, Box::pin(self.stopped())) => result,
-            result = backend.schedule_jobs(&queues), if takes_jobs => result,
+            result = backend.schedule_jobs(), if takes_jobs => result,
             () = waking => Ok(()),
         }
     }
@@ -197,6 +199,7 @@ struct UnitRelay<'a> {
     context: &'a Context,
     upstream: Option<&'a Upstream>,
     primary: &'a Primary,
+    queues: &'a Queues,
     session: Mutex<ServerSession>,
 }
 
@@ -253,7 +256,7 @@ impl UnitRelay<'_> {
     }
 
     /// Returns only with an error.
-    async fn schedule_jobs(&self, queues: &Queues) -> Result<(), Fatal> {
+    async fn schedule_jobs(&self) -> Result<(), Fatal> {
         let mut scheduled = BTreeMap::<String, Timestamp>::new();
         loop {
             for job in self.context.bindings()?.jobs {
@@ -264,7 +267,7 @@ impl UnitRelay<'_> {
                 {
                     let last = self.schedule(&job, now).await?;
                     scheduled.insert(job.path, last);
-                    queues.wake();
+                    self.queues.wake();
                 }
             }
             sleep(SCHEDULE_INTERVAL).await;
@@ -326,6 +329,7 @@ impl UnitRelay<'_> {
         let request = request
             .headers(headers)
             .header(HEADER_AT_LEAST_ONCE, "1")
+            .header(HEADER_DEADLINE, self.queues.deadline_s())
             .header(HEADER_SENDER, format!("{unit}/{epoch}"))
             .body(body);
         let response = request.send().await.map_err(|error| Attempt::Failed {
