@@ -9,6 +9,7 @@ import argparse
 import contextlib
 import json
 import pathlib
+import shutil
 import statistics
 import sys
 import time
@@ -57,6 +58,7 @@ def arguments():
     parser.add_argument("--scale", type=int, default=20, help="of pgbench: 100,000 accounts each")
     parser.add_argument("--clients", default="8,16,32,64", help="of pgbench; the best counts")
     parser.add_argument("--profile", action="store_true", help="write a `perf` report of each workload to RESULTS")
+    parser.add_argument("--logs", action="store_true", help="copy the logs of the platform to RESULTS")
     parser.add_argument("--results", type=pathlib.Path, default=pathlib.Path(__file__).resolve().with_name("results"))
 
     args = parser.parse_args()
@@ -78,6 +80,9 @@ def main():
             with ShippedBank(args.units) as run.bank:
                 network.place_all(run.bank.directories())
                 run.measure(name for name in OURS if name in selected)
+                if args.logs:
+                    for log in [run.bank.data / "log", *run.bank.data.glob("dc/*/log")]:
+                        shutil.copytree(log, args.results / "logs" / log.parent.name, dirs_exist_ok=True)
         run.measure(name for name in BASELINES if name in selected)
 
     print(summary.page(run.results))

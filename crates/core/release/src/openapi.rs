@@ -157,6 +157,7 @@ mod tests {
         let text = match path {
             "types/a.yaml" => "A: {$ref: '#/B'}\nB: {$ref: '../b.json#/a%20b'}",
             "b.json" => r#"{"a b": {"type": "string"}, "cycle": {"$ref": "types/a.yaml"}}"#,
+            "missing.yaml" => return None,
             _ => panic!("{path} was read"),
         };
         Some(text.to_owned())
@@ -179,8 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_no_url_or_absolute_path() {
-        let text = "a: {$ref: /etc/passwd}\nb: {$ref: 'https://example.com/a'}\nc: {$ref: '#/a'}";
+    fn leaves_out_urls_absolute_paths_and_missing_files() {
+        let text =
+            "a: {$ref: /etc/passwd}\nb: {$ref: 'https://example.com/a'}\nc: {$ref: missing.yaml}";
         assert_eq!(bundle(text, &read), text);
     }
 }
