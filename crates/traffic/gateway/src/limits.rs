@@ -95,13 +95,13 @@ pub const REPORT_GAP: Duration = Duration::from_millis(2);
 /// Timeout of a report.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Routine access log entries per thread (100/s); indexing one costs more than proxying the request.
+/// Routine access log entries per thread (20/s); indexing one costs more than proxying the request.
 /// Slow, retried and sampled requests are always logged, as are failures other than 429.
-pub const ROUTINE_LOG_RATE: Rate = Rate::new(100, Duration::from_millis(10));
+pub const ROUTINE_LOG_RATE: Rate = Rate::new(100, Duration::from_millis(50));
 /// Latency from which a request is logged as slow.
 pub const SLOW: Duration = Duration::from_secs(1);
-/// New traces sampled per thread (10/s).
-pub const SAMPLE_RATE: Rate = Rate::new(10, Duration::from_millis(100));
+/// New traces sampled per thread (2/s).
+pub const SAMPLE_RATE: Rate = Rate::new(10, Duration::from_millis(500));
 /// Queued access log entries per thread. Further entries are dropped and counted, so requests never wait for
 /// the disk.
 pub const ACCESS_LOG_QUEUE: usize = 8_192;
