@@ -79,10 +79,17 @@ impl<'a> AccountResolver<'a> {
         self,
         numbers: BTreeSet<&str>,
     ) -> Result<ResolvedAccounts, Failure> {
-        let numbers = Vec::from_iter(numbers);
         let mut resolved = HashMap::with_capacity(numbers.len());
+        let mut others = Vec::new();
+        for number in numbers {
+            if let Ok(AccountReference::Own(account)) = self.parse(number) {
+                resolved.insert(number.to_owned(), Ok(account));
+            } else {
+                others.push(number);
+            }
+        }
 
-        for chunk in numbers.chunks(LOOKUPS_MAX) {
+        for chunk in others.chunks(LOOKUPS_MAX) {
             let results = join_all(chunk.iter().map(|number| self.resolve(number))).await;
             for (&number, result) in chunk.iter().zip(results) {
                 let account = match result {
