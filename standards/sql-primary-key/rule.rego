@@ -6,6 +6,12 @@ keyed_later contains statement.table if {
 	"primary_key_constraint" in statement.clauses
 }
 
+# A partition gets the key of its parent.
+keyed_later contains statement.objects[1] if {
+	some statement in input.statements
+	"attach_partition" in statement.actions
+}
+
 violations contains {"message": sprintf("the table %s has no primary key", [statement.table]), "line": statement.line} if {
 	some statement in input.statements
 	statement.kind in {"create_table", "create_table_as", "select_into"}

@@ -44,6 +44,7 @@ pub(super) struct Statement {
     line: usize,
     pub(super) kind: String,
     table: String,
+    objects: Vec<String>,
     actions: Vec<String>,
     pub(super) clauses: BTreeSet<String>,
     pub(super) keywords: BTreeSet<String>,
@@ -83,6 +84,7 @@ impl Statement {
                 .next()
                 .map_or("", ObjectName::short)
                 .to_owned(),
+            objects: targets.iter().map(|name| name.short().to_owned()).collect(),
             actions: if kind.starts_with("alter_") {
                 node.children().filter_map(|child| action(&child)).collect()
             } else {
@@ -158,7 +160,7 @@ fn action(node: &SyntaxNode) -> Option<String> {
     match kind.as_str() {
         "alter_column" => Some(last),
         "detach_partition" if last.starts_with("detach_") => Some(last),
-        "aggregate" | "if_exists" | "table_relation_name" => None,
+        "aggregate" | "for_roles" | "if_exists" | "in_schemas" | "table_relation_name" => None,
         name if name.ends_with("_ref") || name.ends_with("_sig") => None,
         _ => Some(kind),
     }

@@ -347,7 +347,10 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
     for (change, expected) in [
         ("DELETE FROM public.remarks", "row is missing"),
         ("DROP TABLE public.open_alarms", "dropped"),
-        ("SELECT lo_creat(-1)", "large objects"),
+        (
+            "SELECT lo_create(7); ALTER LARGE OBJECT 7 OWNER TO app",
+            "large objects",
+        ),
         ("TRUNCATE public.closed_alarms", "truncated"),
     ] {
         run(&admin, &[change]).await;

@@ -1,0 +1,2 @@
+CREATE TABLE old_notes (id bigint NOT NULL);
+ALTER TABLE notes ATTACH PARTITION old_notes DEFAULT;
