@@ -33,8 +33,11 @@ def labels(corpus):
 
             asserted = "\n".join(line for line in test.splitlines() if not NEGATED.search(line))
             changes = {name: levels[name] != "INFO" for name in re.findall(r"checker\.(\w+)", asserted) if name in levels}
+            base, revision = (files[name] for name in compared[0])
+            if changes and base == revision:
+                continue  # A helper has edited one of them.
             if changes or re.search(r"require\.Empty\(t, \w+[,)]", test):
-                pairs.setdefault(tuple(files[name] for name in compared[0]), {}).update(changes)
+                pairs.setdefault((base, revision), {}).update(changes)
     return pairs
 
 

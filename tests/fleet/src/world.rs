@@ -272,7 +272,7 @@ pub struct Database {
     /// Its commits, oldest first.
     pub(crate) wal: Vec<Snapshot>,
     /// The time up to which the repository has them.
-    pub(crate) archived_until: Option<Timestamp>,
+    pub archived_until: Option<Timestamp>,
     /// The data of its copies, by name.
     pub(crate) restored: BTreeMap<String, Snapshot>,
 }

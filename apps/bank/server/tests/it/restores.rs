@@ -438,9 +438,15 @@ async fn lost_numbers_are_not_issued_again() {
         world
             .put("/v1/members/0002", "member", json!({"name": "Renamed"}))
             .await;
+        let block =
+            json!({"scope": "debits", "reason": "bank", "note": "order", "until": "2026-03-01"});
+        world
+            .post(&format!("/v1/accounts/{account}/blocks"), "block", block)
+            .await;
 
         let numbers = "
             SELECT 'journal ' || max(number) FROM journal
+            UNION ALL SELECT 'block ' || max(block) FROM account_blocks
             UNION ALL SELECT 'version ' || max(version) FROM product_versions
             UNION ALL SELECT 'revision ' || max(revision) FROM members";
         column(world, numbers).await

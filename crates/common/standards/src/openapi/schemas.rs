@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::constraints::{is_annotation, is_implied};
 use super::document::{Document, DocumentError, entries, items};
 use super::equality::Equality;
-use super::variant::{Case, Variant, variants};
+use super::variant::{Case, Variant, schema_name, variants};
 
 /// Keywords with a schema for parts of a value: the value's type, and the suffix of the parts' path.
 const SUBSCHEMAS: [(&str, &str, &str); 2] = [
@@ -171,15 +171,25 @@ impl<'a> Schemas<'a> {
         case: Case<'a>,
         candidates: &[Variant<'a>],
     ) -> Result<Option<Problems>, DocumentError> {
-        let mut results = Vec::new();
-        for accepted in candidates {
-            // A contradiction that both schemas have is no change.
-            let has_type = accepted.has_type(case.kind)
-                || sent.all("type") == accepted.all("type") && !sent.has_type(case.kind);
-            if !has_type || !accepted.lists(case) {
-                continue;
-            }
+        let mut applicable: Vec<&Variant<'a>> = candidates
+            .iter()
+            .filter(|accepted| {
+                // A contradiction that both schemas have is no change.
+                let has_type = accepted.has_type(case.kind)
+                    || sent.all("type") == accepted.all("type") && !sent.has_type(case.kind);
+                has_type && accepted.lists(case)
+            })
+            .collect();
 
+        // A looser alternative must not hide a change of the one that a client knows by name.
+        let names = sent.named_alternatives();
+        let is_namesake = |accepted: &&Variant<'a>| accepted.named_alternatives() == names;
+        if case.kind == "object" && !names.is_empty() && applicable.iter().any(is_namesake) {
+            applicable.retain(is_namesake);
+        }
+
+        let mut results = Vec::new();
+        for accepted in applicable {
             let problems = self.compare_case(sent, case, accepted)?;
             let became_exclusive = accepted.has("oneOf") && !sent.has("oneOf");
             if problems.is_empty() && !became_exclusive {
@@ -335,6 +345,15 @@ impl<'a> Schemas<'a> {
                 problems.insert(" has another discriminator property".to_owned());
             }
 
+            let verb = self.sender.select("can no longer", "can now");
+            if let Some(name) = sent.named_alternatives().first().copied()
+                && !entries(&own["mapping"]).any(|(_, target)| schema_name(target) == Some(name))
+                && other["mapping"].get(name).is_none()
+                && !accepted.named_alternatives().contains(&name)
+            {
+                problems.insert(format!(" {verb} have the discriminator value {name}"));
+            }
+
             for (tag, target) in entries(&own["mapping"]) {
                 // Without an entry, a tag is the name of its schema.
                 let implicit = Value::from(tag.as_str());
@@ -346,7 +365,6 @@ impl<'a> Schemas<'a> {
                 if let Some((left, right)) = subtypes {
                     problems.extend(self.compare("", &[left], &[right])?);
                 } else if target != counterpart {
-                    let verb = self.sender.select("can no longer", "can now");
                     problems.insert(format!(" {verb} have the discriminator value {tag}"));
                 }
             }

@@ -26,6 +26,10 @@ const WIDENED: &str = "
 - [{oneOf: [{type: string}]}, {oneOf: [{type: boolean}, {type: string}]}]
 - [{not: {const: 1}}, {}]
 - [{futureKeyword: 1}, {}]
+- - {discriminator: {}, oneOf: [{$ref: '#/x-schema/$defs/a'}], $defs: {a: {type: object}}}
+  - {discriminator: {}, oneOf: [{$ref: '#/x-schema/$defs/a'}, {$ref: '#/x-schema/$defs/b'}], $defs: {a: {type: object}, b: {type: object}}}
+- - {anyOf: [{type: object}, {$ref: '#/x-schema/$defs/a'}], $defs: {a: {properties: {b: {enum: [1]}}}}}
+  - {anyOf: [{type: object}, {$ref: '#/x-schema/$defs/a'}], $defs: {a: {properties: {b: {enum: [1, 2]}}}}}
 - - {properties: {next: {$ref: '#/x-schema'}, a: {type: integer}}}
   - {properties: {next: {$ref: '#/x-schema'}, a: {type: number}}}
 ";

@@ -71,6 +71,11 @@ pub(super) fn variants<'a>(
     Ok(complete)
 }
 
+/// The last segment of a reference.
+pub(super) fn schema_name(reference: &Value) -> Option<&str> {
+    reference.as_str()?.rsplit('/').next()
+}
+
 impl<'a> Variant<'a> {
     /// Each occurrence of a keyword.
     pub(super) fn all(&self, keyword: &str) -> Vec<&'a Value> {
@@ -87,6 +92,18 @@ impl<'a> Variant<'a> {
 
     pub(super) fn is_set(&self, flag: &str) -> bool {
         self.0.iter().any(|part| part[flag] == true)
+    }
+
+    /// The names of the schemas that it has chosen from an `anyOf` or a `oneOf`, innermost first.
+    pub(super) fn named_alternatives(&self) -> Vec<&'a str> {
+        self.0
+            .iter()
+            .rev()
+            .copied()
+            .flat_map(|part| items(&part["anyOf"]).chain(items(&part["oneOf"])))
+            .filter(|alternative| self.0.iter().any(|part| std::ptr::eq(*part, *alternative)))
+            .filter_map(|alternative| schema_name(&alternative["$ref"]))
+            .collect()
     }
 
     pub(super) fn required(&self) -> BTreeSet<&'a str> {
