@@ -188,7 +188,7 @@ impl Session {
             .map_err(ApiError::internal)?
             .https_only(false)
             .connect_timeout(CONNECT_TIMEOUT);
-        let adapter = adapter(app, source.address, &backend)?;
+        let adapter = adapter(app, source.address.into(), &backend)?;
         let cache = app.cache();
         let mut hosts = app.hosts_nearest_first();
         hosts.sort_by_key(|host| {

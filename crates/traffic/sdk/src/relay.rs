@@ -188,6 +188,13 @@ impl<A: Application> Backend for UnitRelay<'_, A> {
 
     fn deliver_batch<'a>(&'a self, envelopes: &'a [Envelope]) -> BoxFuture<'a, Vec<Attempt>> {
         Box::pin(async move {
+            // The inbox may have its outcome, which a batch would only defer to a second request.
+            if let [envelope] = envelopes
+                && envelope.attempts > 0
+            {
+                return vec![self.deliver(envelope).await];
+            }
+
             let body =
                 serde_json::to_string(&envelopes.iter().map(Encoded::of).collect::<Vec<_>>());
             let applied = match self.send::<Vec<bool>>(envelopes, body).await {

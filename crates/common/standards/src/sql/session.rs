@@ -138,11 +138,11 @@ impl Session {
         let resets_all = matches!(words[..], ["discard" | "reset", "all", ..]);
         match words[..] {
             ["set", "local", "lock_timeout", _, value, ..] => {
-                self.has_local_lock_timeout = Some(is_positive(value))
+                self.has_local_lock_timeout = Some(is_positive(value));
             }
             ["set", "lock_timeout", _, value, ..]
             | ["set", "session", "lock_timeout", _, value, ..] => {
-                self.set_lock_timeout(is_positive(value))
+                self.set_lock_timeout(is_positive(value));
             }
             _ if resets_all || sql.contains("lock_timeout") => self.set_lock_timeout(false),
             _ => {}
