@@ -1,6 +1,6 @@
 package standard
 
-violations contains {"message": sprintf("%s allows anonymous requests", [operation.name]), "path": operation.path} if {
+violations contains {"message": sprintf("%s allows anonymous requests, or names an undefined security scheme", [operation.name]), "path": operation.path} if {
 	some operation in input.operations
 	operation.is_secured == false
 }

@@ -2,3 +2,6 @@ openapi: 3.1.0
 paths:
   /v1/accounts:
     get: { security: [{ token: [] }, {}] }
+components:
+  securitySchemes:
+    token: { type: http, scheme: bearer }

@@ -111,7 +111,23 @@ pub fn subjects_of_files(
             &options,
         ))
     };
-    files.iter().filter_map(subjects).flatten().collect()
+    let mut all: Vec<Subject> = files.iter().filter_map(subjects).flatten().collect();
+
+    // Deleting the document removes all of its operations.
+    let has_openapi = files
+        .keys()
+        .any(|path| FileKind::of(path) == Some(FileKind::OpenApi));
+    if options.previous_openapi.is_some() && !has_openapi {
+        all.extend(subjects_of_file(
+            FileKind::OpenApi,
+            "openapi.yaml",
+            "openapi: 3.1.0",
+            files,
+            &options,
+        ));
+    }
+
+    all
 }
 
 pub(crate) fn subjects_of_file(

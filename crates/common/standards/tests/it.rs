@@ -65,6 +65,18 @@ fn shipped_standards_pass_their_examples() {
 }
 
 #[test]
+fn deleting_an_openapi_document_removes_its_operations() {
+    let options = SourceOptions {
+        previous_openapi: Some("openapi: 3.1.0\npaths: {/v1/a: {get: {}}}".to_owned()),
+        ..SourceOptions::default()
+    };
+    let subjects = subjects_of_files(&Files::new(), &options);
+
+    let report = shipped().check_project(&subjects, Timestamp::UNIX_EPOCH);
+    assert_eq!(report.findings[0].message, "GET /v1/a was removed");
+}
+
+#[test]
 fn templates_examples_and_applications_comply() {
     for dir in ["crates/tools/cli/templates", "examples", "apps"] {
         let mut files = read_project(

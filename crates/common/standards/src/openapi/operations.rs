@@ -159,14 +159,17 @@ fn describe<'a>(
     }
 
     let security = operation.security;
+    let schemes = &document.root["components"]["securitySchemes"];
+    let authenticates =
+        |requirement: &Value| entries(requirement).any(|(name, _)| schemes[name].is_object());
+
     Ok(OperationFacts {
         name: operation.name(),
         method: operation.method,
         url: operation.url.to_owned(),
         base_paths: operation.base_paths.clone(),
         path: operation.path(),
-        is_secured: items(security).next().is_some()
-            && items(security).all(|requirement| entries(requirement).next().is_some()),
+        is_secured: items(security).next().is_some() && items(security).all(authenticates),
         is_deprecated: operation.value["deprecated"] == true,
         required: request.required,
         request: request.types,

@@ -54,22 +54,19 @@ impl<'a> Requirements<'a> {
 }
 
 impl Credential<'_> {
-    /// The name of a scheme matters only if it has no definition.
+    /// Schemes with equal definitions can stand for different issuers, so the name counts too.
     fn satisfies(&self, wanted: &Self) -> bool {
         let is_same_scheme = ["type", "scheme", "in", "name", "openIdConnectUrl"]
             .into_iter()
             .all(|field| self.scheme[field] == wanted.scheme[field]);
         let keeps_flows = standard_entries(&self.scheme["flows"]).all(|(name, flow)| {
-            ["authorizationUrl", "tokenUrl"]
+            ["authorizationUrl", "tokenUrl", "refreshUrl"]
                 .into_iter()
-                .all(|url| flow[url] == wanted.scheme["flows"][name][url])
+                .all(|url| flow[url].is_null() || flow[url] == wanted.scheme["flows"][name][url])
         });
         let has_scopes =
             items(wanted.scopes).all(|scope| items(self.scopes).any(|held| held == scope));
 
-        is_same_scheme
-            && keeps_flows
-            && has_scopes
-            && (self.scheme.is_object() || self.name == wanted.name)
+        is_same_scheme && keeps_flows && has_scopes && self.name == wanted.name
     }
 }

@@ -86,7 +86,9 @@ fn rows(table: &str) -> Vec<Value> {
 }
 
 fn with_operation(operation: &Value) -> Value {
-    json!({"openapi": "3.1.0", "paths": {"/a": {"post": operation}}})
+    let bearer = json!({"type": "http", "scheme": "bearer"});
+    let components = json!({"securitySchemes": {"key": bearer, "token": bearer}});
+    json!({"openapi": "3.1.0", "components": components, "paths": {"/a": {"post": operation}}})
 }
 
 /// An operation that receives and returns the schema.
