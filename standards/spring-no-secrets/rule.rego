@@ -8,7 +8,7 @@ violations contains {"message": sprintf("%s holds a secret", [property.path]), "
 	not regex.match(`^(true|false|classpath:.*|file:.*|[{]cipher[}].*|ENC[(].*|@.*@)?$`, property.value)
 }
 
-violations contains {"message": sprintf("%s has a password in a URL", [property.path]), "path": property.path, "line": property.line} if {
+violations contains {"message": sprintf("%s contains a password", [property.path]), "path": property.path, "line": property.line} if {
 	some property in input.properties
-	regex.match(`://[^/:@]*:[^/@]+@|[?&;]password=[^&;]`, property.value)
+	regex.match(`://[^/:@]*:[^/@]+@|(^|[?&;, ])(password|pwd|(client)?secret)=["']?[^&;,"' ]`, lower(property.value))
 }

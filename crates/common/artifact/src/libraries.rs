@@ -15,8 +15,6 @@ use crate::files::{check_inside, read_text};
 
 /// npm's "hidden lockfile", which describes what is installed.
 const NPM_INVENTORY: &str = ".package-lock.json";
-/// An archive is read into memory.
-const ARCHIVE_BYTES_MAX: u64 = 256 << 20;
 const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
 
 /// The libraries of the project in `dir`, whose own files in the package are `packaged`.
@@ -38,7 +36,7 @@ pub(crate) fn inventory(
         let path = dir.join(name);
         if path
             .metadata()
-            .is_ok_and(|metadata| metadata.len() > ARCHIVE_BYTES_MAX)
+            .is_ok_and(|metadata| metadata.len() > jar::BYTES_MAX)
         {
             inventory
                 .gaps

@@ -5,6 +5,8 @@ use crate::license;
 use crate::xml::Element;
 use crate::zip::{self, Entry};
 
+/// The largest archive that callers should read into memory.
+pub const BYTES_MAX: u64 = 256 << 20;
 /// Bytes that are extracted from one archive and all within it.
 const EXTRACTED_BYTES_MAX: usize = 512 << 20;
 /// A JAR in a WAR in an EAR.

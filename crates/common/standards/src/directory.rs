@@ -7,8 +7,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_release::openapi::bundle;
-use dujiang_sbom::ReadError;
 use dujiang_sbom::osv::Database;
+use dujiang_sbom::{Inventory, ReadError, cyclonedx, jar};
 
 use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
@@ -77,6 +77,10 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                     (!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path),
                 );
             } else if is_selected(&relative) {
+                if jar::is_archive(&name) {
+                    files.insert(relative, sbom_of_archive(&path, &name));
+                    continue;
+                }
                 if !path.is_file() {
                     return Err(DirectoryError::NotRegular { path });
                 }
@@ -98,6 +102,22 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
     }
 
     Ok(files)
+}
+
+/// An archive that cannot be read is a gap, as it is in a release.
+fn sbom_of_archive(path: &Path, name: &str) -> String {
+    let metadata = path
+        .metadata()
+        .ok()
+        .filter(|metadata| metadata.is_file() && metadata.len() <= jar::BYTES_MAX);
+    let archive = metadata
+        .and_then(|_| fs::read(path).ok())
+        .ok_or(ReadError::Format("a readable file of at most 256 MiB"));
+
+    let inventory = archive
+        .and_then(|archive| jar::read(name, &archive))
+        .unwrap_or_else(|error| Inventory::incomplete(Vec::new(), &error.to_string()));
+    cyclonedx::write(&inventory, &[])
 }
 
 /// Properties and manifests are often in GBK or Latin-1, but what rules read of them is ASCII.

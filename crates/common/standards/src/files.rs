@@ -9,7 +9,7 @@ use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Registry, Scope};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use dujiang_sbom::manifests::{self, Manifest};
-use dujiang_sbom::{ReadError, cyclonedx};
+use dujiang_sbom::{ReadError, cyclonedx, jar};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -42,6 +42,8 @@ pub(crate) enum FileKind {
     Sbom,
     /// The dependencies of a package manager.
     Manifest,
+    /// A Java archive, whose text is its SBOM.
+    Archive,
     /// A migration in Flyway's layout.
     Flyway,
     Spring,
@@ -63,6 +65,9 @@ impl FileKind {
         let dir = parts.next();
         match name.rsplit_once('.')? {
             _ if name == PROJECT_FILE => Some(Self::Project),
+            _ if is_source && jar::is_archive(name) && dir != Some("wrapper") => {
+                Some(Self::Archive)
+            }
             // Flyway runs `U` migrations only to undo others.
             (_, "sql" | "java" | "kt") if is_within("/db/migration/") || is_versioned(name) => {
                 (is_source && !name.starts_with('U')).then_some(Self::Flyway)
@@ -75,6 +80,14 @@ impl FileKind {
             _ => None,
         }
     }
+}
+
+/// Whether a file is a manifest or a Java archive, for which the SBOM of a release stands.
+pub fn is_dependency_source(path: &str) -> bool {
+    matches!(
+        FileKind::of(path),
+        Some(FileKind::Manifest | FileKind::Archive)
+    )
 }
 
 /// Whether a name is like `V1_2__add_fees.sql`.
@@ -164,7 +177,7 @@ pub(crate) fn subjects_of_file(
                 ..Subject::openapi(name, &current, previous.as_ref())
             }]
         }),
-        FileKind::Sbom => sbom(name, &source(false)),
+        FileKind::Sbom | FileKind::Archive => sbom(name, &source(false)),
         FileKind::Manifest => match manifests::read(files, path) {
             Some(Ok(inventory)) => Ok(dependencies::subjects(name, inventory)),
             Some(Err(error)) => Err(unreadable(&error)),

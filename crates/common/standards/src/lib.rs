@@ -29,10 +29,9 @@ pub use dependencies::{DEPENDENCY_KINDS, match_advisories};
 pub use directory::{
     DirectoryError, Files, built_in, read_advisories, read_openapi, read_project, read_standards,
 };
-pub use dujiang_sbom::manifests::Manifest;
 pub use dujiang_sbom::osv::Database as Advisories;
 pub use examples::test_examples;
-pub use files::{SourceOptions, subjects_of_files};
+pub use files::{SourceOptions, is_dependency_source, subjects_of_files};
 pub use job::{Content, Input, Job};
 pub use kinds::{
     Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec,

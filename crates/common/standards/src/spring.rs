@@ -63,7 +63,13 @@ fn facts(path: &str, properties: &[Property]) -> Value {
     let profile = declared
         .map(|property| property.value.as_str())
         .or(profile_of(path));
-    json!({"profile": profile.unwrap_or_default(), "properties": properties})
+
+    let gaps: Vec<String> = properties
+        .iter()
+        .filter(|property| property.name.starts_with("spring.config.import"))
+        .map(|property| format!("what {} names is not read", property.path))
+        .collect();
+    json!({"profile": profile.unwrap_or_default(), "properties": properties, "is_partial": !gaps.is_empty(), "gaps": gaps})
 }
 
 /// The facts of each document, as `java.util.Properties` reads it.
@@ -145,7 +151,7 @@ pub(crate) fn of_yaml(path: &str, document: &Value) -> Value {
                     .enumerate()
                     .map(|(index, item)| (format!("{name}[{index}]"), item)),
             ),
-            Value::Null => {}
+            Value::Null => properties.push(Property::new(name, "", None)),
             Value::String(text) => properties.push(Property::new(name, text, None)),
             Value::Bool(_) | Value::Number(_) => {
                 properties.push(Property::new(name, &value.to_string(), None));

@@ -15,7 +15,7 @@ use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary};
 use dujiang_service::files;
 use dujiang_standards::{
-    Enforcement, Manifest, Rulebook, SourceOptions, read_project, subjects_of_files,
+    Enforcement, Rulebook, SourceOptions, is_dependency_source, read_project, subjects_of_files,
 };
 use jiff::Timestamp;
 use nix::sys::resource::{Resource, setrlimit};
@@ -394,7 +394,7 @@ impl Run<'_> {
         let metadata = Metadata::collect(&self.project_dir, project, outputs)?;
         let mut files = read_project(&self.project_dir).map_err(RunError::Sources)?;
         // The SBOM has what the build has made of them.
-        files.retain(|path, _| Manifest::of(path).is_none());
+        files.retain(|path, _| !is_dependency_source(path));
         files.extend([metadata.sbom()?]);
 
         let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())?;
@@ -412,7 +412,10 @@ impl Run<'_> {
 
         // The control server has the advisories, and applies them when it creates the release.
         subjects.retain(|subject| subject.kind != "Vulnerabilities");
-        let report = rulebook.check_project(&subjects, Timestamp::now());
+        let mut report = rulebook.check_project(&subjects, Timestamp::now());
+        report
+            .without_input
+            .retain(|id| rulebook.standards[id].scope != "Vulnerabilities");
         for gap in &report.gaps {
             self.log.line(&format!("not examined: {gap}"));
         }

@@ -73,7 +73,7 @@ fn literals(line: &str) -> Vec<(&str, &str)> {
 }
 
 pub(super) fn read_script(text: &str) -> Inventory {
-    read_declarations(text, &["//", "/*", "*", "test", "classpath", "exclude"])
+    read_declarations(text, &["//", "test", "classpath", "exclude"])
 }
 
 pub(super) fn read_catalog(text: &str) -> Inventory {
@@ -84,7 +84,15 @@ pub(super) fn read_catalog(text: &str) -> Inventory {
 fn read_declarations(text: &str, skipped: &[&str]) -> Inventory {
     let mut variables = BTreeMap::new();
     let mut components = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    let mut is_in_comment = false;
+    for (number, mut line) in (1..).zip(text.lines()) {
+        // Elsewhere in a line, `/*` is more likely part of a file pattern.
+        if is_in_comment || line.trim_start().starts_with("/*") {
+            let rest = line.split_once("*/").map(|(_, rest)| rest);
+            is_in_comment = rest.is_none();
+            line = rest.unwrap_or_default();
+        }
+
         if skipped
             .iter()
             .any(|prefix| line.trim_start().starts_with(prefix))

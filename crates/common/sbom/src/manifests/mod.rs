@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub use npm::read_lock as read_npm_lock;
 pub use pip::read_metadata as read_python_metadata;
 
-use crate::inventory::{Ecosystem, Inventory, ReadError};
+use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 
 /// A kind of file that declares dependencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,27 +79,14 @@ fn enclosing<'a>(files: &'a BTreeMap<String, String>, path: &str, name: &str) ->
         .collect()
 }
 
-/// Reads one of a project's `files`, which are texts by path. `None` unless it is a manifest for which no lock file stands.
+/// Reads one of a project's `files`, which are texts by path. Beside a lock file, a manifest yields only what that lacks.
+/// `None` if it lacks nothing, and for other files.
 pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inventory, ReadError>> {
     let manifest = Manifest::of(path)?;
     let text = files.get(path)?.trim_start_matches('\u{feff}');
-    let dir = path.trim_end_matches(|character| character != '/');
-    let has_sibling = |names: &[&str]| {
-        names
-            .iter()
-            .any(|name| files.contains_key(&format!("{dir}{name}")))
-    };
     let unread = |gap: &str| Ok(Inventory::incomplete(Vec::new(), gap));
 
-    let is_locked = match manifest {
-        Manifest::GradleScript => has_sibling(&["gradle.lockfile"]),
-        Manifest::NpmPackage => has_sibling(&["package-lock.json", "npm-shrinkwrap.json"]),
-        Manifest::PythonProject => has_sibling(&["poetry.lock", "uv.lock"]),
-        Manifest::CargoPackage => toml::is_locked(text, &enclosing(files, path, "Cargo.lock")),
-        _ => false,
-    };
-
-    (!is_locked).then(|| match manifest {
+    let declared = match manifest {
         Manifest::Pom => maven::read(&enclosing(files, path, "pom.xml")),
         Manifest::GradleScript => Ok(gradle::read_script(text)),
         Manifest::GradleCatalog => Ok(gradle::read_catalog(text)),
@@ -107,16 +94,63 @@ pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inven
         Manifest::NpmPackage => npm::read_package(text),
         Manifest::NpmLock => npm::read_lock(text),
         Manifest::Requirements => Ok(pip::read_requirements(text)),
-        Manifest::PythonProject => {
-            unread("its dependencies are not read; commit poetry.lock or uv.lock")
-        }
+        Manifest::PythonProject => Ok(Inventory::incomplete(
+            toml::read_names(Ecosystem::Pypi, text),
+            "only a lock file has all dependencies; commit poetry.lock or uv.lock",
+        )),
         Manifest::PythonLock => toml::read_lock(Ecosystem::Pypi, text),
-        Manifest::CargoPackage => {
-            unread("its dependencies are not read; check the directory that has Cargo.lock")
-        }
+        Manifest::CargoPackage => Ok(Inventory::incomplete(
+            toml::read_names(Ecosystem::Cargo, text),
+            "only a lock file has all dependencies; check the directory that has Cargo.lock",
+        )),
         Manifest::CargoLock => toml::read_lock(Ecosystem::Cargo, text),
         Manifest::Unsupported => unread("this package manager is not supported; supply an SBOM"),
-    })
+    };
+
+    match (declared, locked(files, path, manifest)) {
+        (Ok(Inventory { mut components, .. }), Some(lock)) => {
+            components.retain(|wanted| !lock.iter().any(|entry| satisfies(entry, wanted)));
+            let gap = format!(
+                "the lock file does not match the dependency {}; update it",
+                components.first()?.name
+            );
+            Some(Ok(Inventory::incomplete(components, &gap)))
+        }
+        (declared, _) => Some(declared),
+    }
+}
+
+/// The entries of the lock file that belongs to a manifest.
+fn locked(
+    files: &BTreeMap<String, String>,
+    path: &str,
+    manifest: Manifest,
+) -> Option<Vec<Component>> {
+    let names: &[&str] = match manifest {
+        Manifest::GradleScript => &["gradle.lockfile"],
+        Manifest::NpmPackage => &["npm-shrinkwrap.json", "package-lock.json"],
+        Manifest::PythonProject if path.ends_with("pyproject.toml") => &["poetry.lock", "uv.lock"],
+        Manifest::CargoPackage => {
+            return toml::locked_crates(files.get(path)?, &enclosing(files, path, "Cargo.lock"));
+        }
+        _ => return None,
+    };
+
+    let dir = path.trim_end_matches(|character| character != '/');
+    let lock = names
+        .iter()
+        .find_map(|name| read(files, &format!("{dir}{name}")))?;
+    Some(lock.ok()?.components)
+}
+
+fn satisfies(entry: &Component, wanted: &Component) -> bool {
+    let name = |component: &Component| Some(component.ecosystem?.normalize(&component.name));
+
+    // Gradle uses the locked version, whichever the script names. `npm install` does the opposite.
+    let may_differ = wanted.version.is_none() || wanted.ecosystem == Some(Ecosystem::Maven);
+    entry.name.len() == wanted.name.len()
+        && name(entry) == name(wanted)
+        && (may_differ || entry.version == wanted.version)
 }
 
 #[cfg(test)]
@@ -137,7 +171,7 @@ mod tests {
             ("web/pom.xml", MODULE, "a@2.0 b@?", false),
             (
                 "build.gradle",
-                "def v = '2'\napi \"g:a:$v\"\napi group: 'g', name: 'b', version: '1.+'\n// api 'g:c:1'",
+                "def v = '2'\napi \"g:a:$v\"\napi group: 'g', name: 'b', version: '1.+'\n// api 'g:c:1'\n/*\napi 'g:d:1'\n*/",
                 "a@2 b@?",
                 false,
             ),
@@ -202,6 +236,47 @@ mod tests {
 
             assert_eq!(found.join(" "), expected, "{path}");
             assert_eq!(inventory.gaps.is_empty(), is_complete, "{path}");
+        }
+    }
+
+    #[test]
+    fn outdated_lock_file_hides_nothing() {
+        let packages = "[[package]]\nname = \"old\"\nversion = \"1\"";
+        for (path, text, lock_path, lock) in [
+            (
+                "build.gradle",
+                "api 'g:NAME:1'",
+                "gradle.lockfile",
+                "g:old:2=api",
+            ),
+            (
+                "package.json",
+                r#"{"dependencies": {"NAME": "^1"}}"#,
+                "package-lock.json",
+                r#"{"packages": {"node_modules/old": {}}}"#,
+            ),
+            (
+                "Cargo.toml",
+                "[dependencies]\nNAME.workspace = true",
+                "Cargo.lock",
+                packages,
+            ),
+            (
+                "pyproject.toml",
+                "[project]\ndependencies = [\n\"NAME[x]>=1\",\n]\nname = \"own\"",
+                "uv.lock",
+                packages,
+            ),
+        ] {
+            for (name, expected) in [("old", None), ("new", Some(1))] {
+                let files = [
+                    (path.to_owned(), text.replace("NAME", name)),
+                    (lock_path.to_owned(), lock.to_owned()),
+                ];
+                let missing =
+                    read(&files.into(), path).map(|found| found.unwrap().components.len());
+                assert_eq!(missing, expected, "{path}");
+            }
         }
     }
 
