@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::code_page::CodePage;
-use crate::error::CodecError;
+use crate::error::{CodecError, RuleError};
 use crate::field::{FieldType, TextEncoding};
 use crate::layout::{Area, Item, Layout};
 use crate::nulls;
@@ -176,14 +176,18 @@ impl Codec {
             .find(|item| !item.is_filler())
             .map(|item| item.name().to_owned());
 
-        let parse = |text: &String| {
-            Selection::parse(text, &root, &code_page).map_err(|cause| invalid(text, cause))
-        };
-        let selections = options
-            .selections
-            .iter()
-            .map(parse)
-            .collect::<Result<_, _>>()?;
+        let mut selections: Vec<Selection> = Vec::new();
+        for text in &options.selections {
+            let selection =
+                Selection::parse(text, &root, &code_page).map_err(|cause| invalid(text, cause))?;
+            if selections
+                .iter()
+                .any(|earlier| earlier.contradicts(&selection))
+            {
+                return Err(invalid(text, RuleError::Contradicted));
+            }
+            selections.push(selection);
+        }
 
         let last_id = items.len();
         let has_variants = items
@@ -291,7 +295,7 @@ impl Codec {
             Err(FieldError::new(
                 field,
                 start,
-                "no selection covers its value",
+                "no selection covers its value; in --select, X'C100' stands for bytes",
             ))
         })
     }

@@ -73,6 +73,8 @@ pub(crate) enum EntryError {
     AmbiguousPoint { picture: String },
     #[error("SIGN needs a PICTURE with S, and USAGE DISPLAY")]
     MisplacedSign,
+    #[error("its USAGE contradicts that of its group")]
+    ConflictingUsage,
     #[error("expected a level number, not {word}")]
     InvalidLevel { word: String },
     #[error("{name} is not a data name")]
@@ -93,6 +95,8 @@ pub(crate) enum EntryError {
 pub enum RuleError {
     #[error("expected ITEM=spaces, ITEM=low-values or ITEM=high-values")]
     NullSyntax,
+    #[error("an earlier rule selects another item for the same values")]
+    Contradicted,
     #[error("only an unsigned integer with USAGE DISPLAY can be padded")]
     NotUnsignedInteger,
     #[error("the copybook has several {name}; qualify it, as in GROUP.{name}")]

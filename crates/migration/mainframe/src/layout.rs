@@ -145,6 +145,18 @@ pub struct LayoutRow {
     pub number: Option<NumberFormat>,
 }
 
+/// The alignment of an elementary item with `SYNC`.
+fn boundary(field: &FieldType, size: usize) -> usize {
+    match field {
+        FieldType::Number(Number {
+            representation: Representation::Binary { .. },
+            ..
+        }) => size.min(4),
+        FieldType::Float(_) => size,
+        _ => 1,
+    }
+}
+
 struct Builder {
     entries: Peekable<IntoIter<Entry>>,
     count: usize,
@@ -236,6 +248,14 @@ impl Builder {
             is_blank_when_zero: entry.is_blank_when_zero,
             decimal_point: inherited.decimal_point,
         };
+        if inherited.usage != Usage::Display && description.usage != inherited.usage {
+            return Err(entry.start.error(format!(
+                "{}: {}",
+                entry.name,
+                EntryError::ConflictingUsage
+            )));
+        }
+
         let mut tables = group.tables.clone();
         tables.extend(entry.occurs.is_some().then_some(self.count));
         let follows_variable_table = self.has_variable_table;
@@ -282,14 +302,9 @@ impl Builder {
             };
             let (field, size) = resolved
                 .map_err(|cause| item.entry.start.error(format!("{}: {cause}", item.name())))?;
-            item.alignment = match &field {
-                FieldType::Number(Number {
-                    representation: Representation::Binary { .. },
-                    ..
-                }) if item.entry.is_synchronized => size.min(4),
-                FieldType::Float(_) if item.entry.is_synchronized => size,
-                _ => 1,
-            };
+            if item.entry.is_synchronized {
+                item.alignment = boundary(&field, size);
+            }
 
             if matches!(field, FieldType::Number(Number { scale: 0, .. }))
                 && item.entry.occurs.is_none()

@@ -147,6 +147,20 @@ impl Selection {
         })
     }
 
+    /// Whether it takes every record that `later` would read as another variant.
+    pub(crate) fn contradicts(&self, later: &Self) -> bool {
+        let covers = |(first, last): &(Key, Key)| {
+            self.ranges
+                .iter()
+                .any(|(low, high)| low <= first && last <= high)
+        };
+
+        self.area == later.area
+            && self.variant != later.variant
+            && self.discriminator.id == later.discriminator.id
+            && later.ranges.iter().all(covers)
+    }
+
     /// Whether the discriminator's bytes select the variant.
     pub(crate) fn matches(&self, bytes: &[u8]) -> bool {
         let value = numeric(&self.discriminator).and_then(|number| number.read(bytes).ok());

@@ -94,6 +94,7 @@ fn errors_name_the_line_and_the_cause() {
             "PIC is not a literal",
         ),
         ("01 A PIC 9 VALUE COMP-3.", "not a literal"),
+        ("01 A COMP-3. 05 B PIC 9 COMP.", "contradicts"),
         ("01 A PIC 9 USAGE.", "incomplete"),
         ("01 A PIC 9 COMP COMP-3.", "COMP-3 is not"),
         ("01 A PIC 9 OCCURS 2 COMP-6.", "COMP-6 is not"),

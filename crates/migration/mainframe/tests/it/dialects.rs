@@ -59,6 +59,7 @@ fn discriminator_stays_in_its_own_occurrence() {
 fn ambiguous_name_must_be_qualified() {
     let copybook = "01 R. 05 G. 10 K PIC X. 05 H. 10 K PIC X. 05 A PIC X. 05 B REDEFINES A PIC 9.";
     assert!(refusal(copybook, 37, &selecting(&["K=1:B"])).contains("GROUP.K"));
+    assert!(refusal(copybook, 37, &selecting(&["H.K=1:B", "H.K=1:A"])).contains("an earlier rule"));
 
     let dataset = Dataset::with(copybook, 37, &selecting(&["H.K=1:B"]));
     assert_eq!(dataset.round_trip(&hex("F0F1F7"))[0]["B"], 7);

@@ -52,6 +52,13 @@ async fn setup(kind: &str) -> WaveCase {
     server.put("/v1/applications/shop", &shop).await;
     let hosts = fake_hosts::with_unit(&server).await;
 
+    // Without a lineage in the repository, a cutover has no barrier to wait for.
+    hosts
+        .until(&server, "recorded", &|_| {
+            server.files.join("_lineage").exists()
+        })
+        .await;
+
     let adapter = fake.listen("127.0.0.2").await;
     let system = json!({"address": adapter.ip(), "health_port": adapter.port(), "backend": {"port": adapter.port(), "legacy_of": "shop"}});
     server

@@ -101,7 +101,7 @@ pub(super) struct Dataset {
     /// 037, 500, 1047, 1140, or Chinese 935 or 1388
     #[arg(long, value_name = "CCSID", default_value = "037")]
     code_page: u16,
-    /// Selects an item of REDEFINES, as FIELD=VALUE:ITEM or CONDITION:ITEM; can be repeated
+    /// Selects an item of REDEFINES, as FIELD=VALUE:ITEM, FIELD=X'HEX':ITEM or CONDITION:ITEM; can be repeated
     #[arg(long, value_name = "RULE")]
     select: Vec<String>,
     /// Whether the fields after a table with DEPENDING ON move up, or the table keeps its full size
