@@ -1,5 +1,14 @@
 package standard
 
+inexact_types := {"double", "float", "float4", "float8", "money", "real"}
+
+inexact_domains contains statement.table if {
+	some statement in input.statements
+	statement.kind == "create_domain"
+	some column in statement.columns
+	split(column.type, " ")[0] in inexact_types
+}
+
 is_amount(name) if {
 	some word in ["amount", "balance", "interest", "money", "price", "principal", "salary", "total", "金额", "余额", "本金", "利息", "利率"]
 	contains(name, word)
@@ -15,6 +24,6 @@ is_amount(name) if {
 violations contains {"message": sprintf("the column %s has the type %s", [column.name, column.type]), "line": column.line} if {
 	some statement in input.statements
 	some column in statement.columns
-	split(column.type, " ")[0] in {"double", "float", "float4", "float8", "money", "real"}
+	split(column.type, " ")[0] in (inexact_types | inexact_domains)
 	is_amount(column.name)
 }

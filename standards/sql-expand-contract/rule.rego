@@ -51,7 +51,7 @@ violations contains {"message": "a query in the statement can delete rows that t
 	clause in statement.clauses
 }
 
-violations contains {"message": "the statement runs a block or a routine, whose effects are unknown", "line": statement.line, "not_examined": true} if {
+violations contains {"message": "the statement runs code or changes a system catalog, so its effects are unknown", "line": statement.line, "not_examined": true} if {
 	some statement in input.statements
 	input.is_contract == false
 	statement.is_opaque

@@ -6,6 +6,6 @@ violations contains {"message": sprintf("the required column %s has no default",
 	statement.is_new_table == false
 	some column in statement.columns
 	"not_null_constraint" in column.clauses
-	not "default_constraint" in column.clauses
+	column.has_default == false
 	not "generated_constraint" in column.clauses
 }

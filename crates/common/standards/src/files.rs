@@ -74,6 +74,8 @@ impl FileKind {
             }
             _ if is_source && spring::profile_of(path).is_some() => Some(Self::Spring),
             (_, "sql" | "SQL") if dir == Some("migrations") => Some(Self::Migration),
+            // Diesel and Prisma have a directory for each migration.
+            (stem, "sql") if is_within("/migrations/") && stem != "down" => Some(Self::Migration),
             ("openapi", "json" | "yaml" | "yml") => Some(Self::OpenApi),
             _ if name.ends_with(".cdx.json") => Some(Self::Sbom),
             (_, "yaml" | "yml") => Some(Self::Yaml),

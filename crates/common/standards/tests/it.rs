@@ -188,8 +188,11 @@ fn only_known_statements_are_expand_steps() {
         "CREATE VIEW v AS TABLE accounts; DELETE FROM v",
         "WITH gone AS (DELETE FROM a) SELECT 1",
         "SELECT drop_everything()",
+        "SELECT setval('numbers', 1)",
+        "COPY a FROM PROGRAM 'true'",
+        "UPDATE pg_attribute SET attisdropped = true",
     ] {
-        let findings = check(&rulebook, "migrations/1.sql", sql).concat();
+        let findings = check(&rulebook, "migrations/1/up.sql", sql).concat();
         assert!(
             findings.contains("[sql-expand-contract]"),
             "{sql}: {findings}"

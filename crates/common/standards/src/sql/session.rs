@@ -8,6 +8,9 @@ use squawk_syntax::SyntaxNode;
 use super::statement::Statement;
 use super::syntax::{ObjectName, text};
 
+/// A longer wait is an outage too.
+const LOCK_TIMEOUT_MS_MAX: f64 = 60_000.0;
+
 /// The circumstances in which a statement runs; see `docs/reference/standards.md`.
 #[derive(Serialize)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts for rules")]
@@ -133,16 +136,13 @@ impl Session {
 
         let sql = text(node);
         let words: Vec<&str> = sql.split(' ').collect();
-        let is_positive =
-            |value: &str| value.contains(|character: char| ('1'..='9').contains(&character));
         let resets_all = matches!(words[..], ["discard" | "reset", "all", ..]);
         match words[..] {
-            ["set", "local", "lock_timeout", _, value, ..] => {
-                self.has_local_lock_timeout = Some(is_positive(value));
+            ["set", "local", "lock_timeout", ..] => {
+                self.has_local_lock_timeout = Some(is_effective_timeout(&sql));
             }
-            ["set", "lock_timeout", _, value, ..]
-            | ["set", "session", "lock_timeout", _, value, ..] => {
-                self.set_lock_timeout(is_positive(value));
+            ["set", "lock_timeout", ..] | ["set", "session", "lock_timeout", ..] => {
+                self.set_lock_timeout(is_effective_timeout(&sql));
             }
             _ if resets_all || sql.contains("lock_timeout") => self.set_lock_timeout(false),
             _ => {}
@@ -154,8 +154,8 @@ impl Session {
         }
     }
 
-    fn set_lock_timeout(&mut self, is_positive: bool) {
-        self.has_lock_timeout = is_positive;
+    fn set_lock_timeout(&mut self, is_effective: bool) {
+        self.has_lock_timeout = is_effective;
         self.has_local_lock_timeout = None;
     }
 
@@ -178,4 +178,22 @@ impl Session {
         }
         self.in_transaction |= kind == "begin";
     }
+}
+
+/// Whether a `SET` statement's duration is short, and not rounded to zero (PostgreSQL manual, "Parameter Names and Values").
+fn is_effective_timeout(statement: &str) -> bool {
+    let value = statement
+        .trim_start_matches(|character: char| !character.is_ascii_digit())
+        .trim_end_matches(['\'', ';', ' ']);
+    let number = value.trim_end_matches(char::is_alphabetic);
+    let unit_ms = match &value[number.len()..] {
+        "" | "ms" => 1.0,
+        "s" => 1000.0,
+        "min" => 60_000.0,
+        _ => return false,
+    };
+    number
+        .trim()
+        .parse::<f64>()
+        .is_ok_and(|count| (1.0..=LOCK_TIMEOUT_MS_MAX).contains(&(count * unit_ms)))
 }

@@ -14,7 +14,7 @@ const KNOWN_FUNCTIONS: &str = "abs age array_agg array_append array_length array
     format gen_random_uuid generate_series greatest json_agg json_build_object jsonb_agg jsonb_array_elements jsonb_build_array \
     jsonb_build_object jsonb_each jsonb_object_agg jsonb_set lag lead least left length lower lpad ltrim make_date make_interval max md5 \
     min nextval now nullif pg_get_serial_sequence random rank regexp_replace repeat replace right round row_number rpad rtrim set_config \
-    setval sha256 split_part string_agg string_to_array substr sum to_char to_date to_json to_jsonb to_timestamp to_tsvector trunc unnest upper";
+    sha256 split_part string_agg string_to_array substr sum to_char to_date to_json to_jsonb to_timestamp to_tsvector trunc unnest upper";
 
 /// The actions of `ALTER TABLE` that take at most a `SHARE UPDATE EXCLUSIVE` lock (PostgreSQL manual, "ALTER TABLE").
 const NONBLOCKING_ACTIONS: [&str; 8] = [
@@ -35,6 +35,8 @@ struct Column {
     name: String,
     #[serde(rename = "type")]
     type_name: String,
+    /// Other than NULL.
+    has_default: bool,
     clauses: BTreeSet<String>,
 }
 
@@ -97,7 +99,8 @@ impl Statement {
                 .filter_map(|child| column(&child, script))
                 .collect(),
             lints: script.lints(node),
-            is_opaque: is_opaque(node, &kind),
+            is_opaque: is_opaque(node, &kind)
+                || targets.iter().any(|name| name.path.starts_with("pg_")),
             referenced: referring
                 .flat_map(|child| names(&child, Usage::Reference))
                 .collect(),
@@ -182,7 +185,18 @@ fn column(node: &SyntaxNode, script: &Script) -> Option<Column> {
         .children()
         .find(|child| kind_of(child).ends_with("_type"))?;
 
+    let default = node
+        .children()
+        .find(|child| child.kind() == SyntaxKind::DEFAULT_CONSTRAINT);
+    let default = default.and_then(|constraint| constraint.last_child());
+
     Some(Column {
+        has_default: default.is_some_and(|value| {
+            text(&value)
+                .split(' ')
+                .find(|word| !matches!(*word, "(" | "cast"))
+                != Some("null")
+        }),
         line: script.line(&definition),
         name: text(&name).to_lowercase(),
         type_name: text(&data_type).trim_start_matches("public.").to_owned(),
@@ -194,6 +208,7 @@ fn column(node: &SyntaxNode, script: &Script) -> Option<Column> {
 fn is_opaque(node: &SyntaxNode, kind: &str) -> bool {
     match kind {
         "call" | "do" | "execute" | "explain" => true,
+        "copy" if clauses(node).contains("copy_program") => true,
         "create_materialized_view" | "create_table_as"
             if text(node)
                 .trim_end_matches([';', ' '])

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::end_of_day::lending::term_loan_product;
 use crate::end_of_day::{await_closed, cut_off, launch_product};
+use crate::officers::{self, approve, staff};
 use crate::support::{ApiResponse, World, amount, fresh_key, tokens};
 
 const CURRENT: &str = "620001";
@@ -23,7 +24,7 @@ fn records() -> Vec<(&'static str, Value)> {
                 ("number", number),
                 ("product", product),
                 ("balance", balance),
-                ("member", "0002"),
+                ("member", "0001"),
                 ("branch", "0001"),
                 ("currency", "CNY"),
             ] {
@@ -213,7 +214,10 @@ async fn keeps_restrictions_and_arrears_across_an_end_of_day() {
         "SELECT posting::text FROM postings WHERE kind = 'repayment'",
     )
     .await;
-    let reversed = post(&loan, &format!("postings/{repayment}/reversal"), json!({})).await;
+    staff(&world).await;
+    let path = format!("/v1/accounts/{loan}/postings/{repayment}/reversal");
+    let order = officers::post(&world, "wang", &path, json!({})).await;
+    let reversed = approve(&world, "sun", &order).await;
     assert_eq!(reversed.status, 201, "{reversed:?}");
     close(&world, 8).await;
     assert_eq!(world.balance(&current).await, 350_000 - 100_460);

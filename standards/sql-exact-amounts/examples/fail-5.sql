@@ -1,0 +1,2 @@
+CREATE DOMAIN yuan AS float8;
+CREATE TABLE orders (amount yuan);
