@@ -1,6 +1,6 @@
 //! Predicts from a client's SQL which requests end a transaction, so that their proof can be pipelined behind them.
 //!
-//! A prediction only saves a round trip. Whether a response needs a proof follows from the server's messages alone.
+//! A prediction only saves a round trip. Whether the session's own commits need a proof follows from the server's messages.
 
 use std::collections::HashMap;
 
@@ -17,6 +17,8 @@ const NAME_BYTES_MAX: usize = 63;
 enum Statement {
     Read,
     Write,
+    /// A write in a `WITH` clause, which the command tag does not show.
+    NestedWrite,
     Begin,
     Commit,
     Rollback,
@@ -57,10 +59,25 @@ impl Statement {
         match known {
             // AND CHAIN and TO SAVEPOINT leave a transaction open.
             Some((_, Self::Commit | Self::Rollback)) if !rest.is_empty() => Self::Unknown,
+            Some(("WITH", _)) if has_nested_write(sql) => Self::NestedWrite,
             Some((_, statement)) if !rest.contains(&b';') => *statement,
+            _ if has_nested_write(sql) => Self::NestedWrite,
             _ => Self::Unknown,
         }
     }
+}
+
+/// Whether one of the words occurs, even in a literal or between underscores.
+fn mentions(sql: &[u8], words: &[&str]) -> bool {
+    sql.split(|byte| !byte.is_ascii_alphabetic()).any(|found| {
+        words
+            .iter()
+            .any(|word| found.eq_ignore_ascii_case(word.as_bytes()))
+    })
+}
+
+fn has_nested_write(sql: &[u8]) -> bool {
+    mentions(sql, &["WITH"]) && mentions(sql, &["INSERT", "UPDATE", "DELETE", "MERGE"])
 }
 
 /// The kind of transaction that a request is expected to end.
@@ -78,6 +95,12 @@ pub(super) struct Forecast {
     in_block: Option<bool>,
     /// `None` if the current request has run nothing that could commit.
     ending: Option<Ending>,
+    /// Whether the client has asked for results of the current request before its end.
+    is_flushed: bool,
+    /// Set by a [`Statement::NestedWrite`], and cleared by the reader.
+    pub(super) has_nested_write: bool,
+    /// Whether the session may have made `DEFERRABLE` its default.
+    pub(super) may_defer: bool,
 }
 
 impl Forecast {
@@ -94,7 +117,8 @@ impl Forecast {
         match message.kind() {
             frontend::PARSE => {
                 let name = field();
-                self.prepare(name, Statement::of(field()));
+                let statement = self.classify(field());
+                self.prepare(name, statement);
             }
             frontend::BIND => {
                 let _portal = field();
@@ -106,14 +130,26 @@ impl Forecast {
                     self.prepared.remove(name);
                 }
             }
-            frontend::QUERY => self.run(Statement::of(field())),
+            frontend::QUERY => {
+                let statement = self.classify(field());
+                self.run(statement);
+            }
+            frontend::FLUSH => self.is_flushed = self.ending.is_some(),
             _ => {}
         }
 
         if !matches!(message.kind(), frontend::QUERY | frontend::SYNC) {
             return None;
         }
+        self.is_flushed = false;
         self.ending.take().filter(|_| self.in_block == Some(false))
+    }
+
+    fn classify(&mut self, sql: &[u8]) -> Statement {
+        self.may_defer |= mentions(sql, &["DEFERRABLE"])
+            && mentions(sql, &["TRANSACTION"])
+            && mentions(sql, &["CHARACTERISTICS", "DEFAULT"]);
+        Statement::of(sql)
     }
 
     fn prepare(&mut self, name: &[u8], statement: Statement) {
@@ -126,15 +162,18 @@ impl Forecast {
     }
 
     fn run(&mut self, statement: Statement) {
+        self.has_nested_write |= statement == Statement::NestedWrite;
         self.in_block = match statement {
+            // Flushed results must not wait for this statement, as they would for a pipelined check.
+            _ if self.is_flushed => None,
             Statement::Read | Statement::Write => self.in_block,
             Statement::Begin => self.in_block.and(Some(true)),
             Statement::Commit | Statement::Rollback => self.in_block.and(Some(false)),
-            Statement::Unknown => None,
+            Statement::NestedWrite | Statement::Unknown => None,
         };
         self.ending = self.ending.max(match statement {
             Statement::Read => Some(Ending::Read),
-            Statement::Write | Statement::Commit => Some(Ending::Write),
+            Statement::Write | Statement::NestedWrite | Statement::Commit => Some(Ending::Write),
             Statement::Begin | Statement::Rollback | Statement::Unknown => None,
         });
     }

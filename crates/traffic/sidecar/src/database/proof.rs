@@ -23,10 +23,13 @@ pub(super) struct CommitTracking {
     pub(super) after_commit: u32,
     /// The counter of the last proven commit; 0 for none.
     pub(super) proven: u64,
+    /// Whether transactions may be `DEFERRABLE` by default, so that a check could wait for those of other sessions.
+    pub(super) may_defer: bool,
 }
 
 /// The state of the proof in one server session. It performs no I/O.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Proof {
     pub(super) tracker: Tracker,
     tracking: CommitTracking,
@@ -39,6 +42,12 @@ pub(super) struct Proof {
     counter: Option<u64>,
     /// Whether the last check found a commit.
     has_committed: bool,
+    /// Whether a statement has run whose tag does not tell if it has changed rows.
+    has_opaque_write: bool,
+    /// Whether the session has run anything since a check last confirmed its counter.
+    is_unchecked: bool,
+    /// Whether it had when the current transaction began, so that a new counter may be due to an earlier one.
+    began_unchecked: bool,
     needs_barrier: bool,
 }
 
@@ -66,14 +75,22 @@ impl Proof {
         forecast: &mut Forecast,
         requests: &mut BytesMut,
     ) {
+        if self.tracker.is_idle() {
+            self.has_opaque_write = false;
+            self.began_unchecked = self.is_unchecked;
+        }
         if self.tracker.is_quiet() {
             forecast.correct(!self.tracker.is_idle());
         }
         self.tracker.on_request(message.kind());
         requests.extend_from_slice(&message.0);
 
-        if let Some(ending) = forecast.on_request(message)
-            && self.tracker.is_reliable()
+        let ending = forecast.on_request(message);
+        self.has_opaque_write |= std::mem::take(&mut forecast.has_nested_write);
+        self.tracking.may_defer |= forecast.may_defer;
+
+        if let Some(ending) = ending
+            && self.can_check()
         {
             // A SELECT can write too, and is then likely to do so again.
             let is_write = ending == Ending::Write || self.has_committed;
@@ -105,6 +122,12 @@ impl Proof {
                 self.finish(check, message.body(), sendable);
             }
         } else {
+            self.is_unchecked = true;
+            self.has_opaque_write |=
+                kind == backend::COMMAND_COMPLETE && matches!(message.body(), b"DO\0" | b"CALL\0");
+            // In a pipeline, the next transaction begins without a check in between.
+            self.began_unchecked |= is_ready && self.tracker.has_queued_requests();
+
             let is_empty_write = self.tracker.is_empty_write();
             let implies_commit = self.tracker.on_response(kind, message.body());
             // ON CONFLICT DO NOTHING reports success because of another session's commit, which must be proven too.
@@ -124,6 +147,10 @@ impl Proof {
             && self.tracker.running_check().is_none();
     }
 
+    fn can_check(&self) -> bool {
+        self.tracker.is_reliable() && !self.tracking.may_defer
+    }
+
     fn finish(&mut self, check: Check, status: &[u8], sendable: &mut BytesMut) {
         let Some(counter) = self.counter.take().filter(|_| status == STATUS_IDLE) else {
             self.needs_barrier = self.is_holding();
@@ -134,7 +161,12 @@ impl Proof {
         if check == Check::Replication {
             self.tracking.proven = counter;
         }
-        if counter == self.tracking.proven && !self.needs_barrier {
+        self.is_unchecked = counter != self.tracking.proven;
+
+        // A write without a commit of its own has changed no row.
+        let may_be_empty = self.has_opaque_write && (!self.has_committed || self.began_unchecked);
+        self.needs_barrier |= may_be_empty && self.is_holding();
+        if !self.is_unchecked && !self.needs_barrier {
             self.release(sendable);
         }
     }
@@ -150,7 +182,7 @@ impl Proof {
             return false;
         }
 
-        if self.tracker.is_idle() && self.tracker.is_reliable() {
+        if self.tracker.is_idle() && self.can_check() {
             self.send(Check::Replication, requests);
         }
         self.tracker.is_check_due()
@@ -265,6 +297,7 @@ mod tests {
             (">PCOPY,B,E,S|<G|>c,S|<CCOPY 1,ZI|<V1,ZI", "PBES|G|cS|F|CZ"),
             (">PSELECT,B,E,H|<CSELECT 1|>S|<ZI|<V0,ZI", "PBEH|C|SF||Z"),
             (">QSELECT,QSELECT|<CSELECT 1,ZI,V0,ZI,CSELECT 1", "QFQF|CZ"),
+            (">QCALL p()|<CCALL,ZI,V1,ZI", "QF|CZ"),
             (">F|<V0,ZI|<V1,ZI", "F|F|VZ"),
         ] {
             assert_eq!(play(script), expected, "{script}");
@@ -276,6 +309,17 @@ mod tests {
         for (script, expected) in [
             (">QINSERT|<CINSERT 0 1,ZI|<E,ZI", "QF||!CZ"),
             (">QINSERT|<CINSERT 0 0,ZI,V0,ZI", "QF|!CZ"),
+            (">QWITH a AS (INSERT)|<CSELECT 1,ZI|<V0,ZI", "Q|F|!CZ"),
+            (">QDO|<CDO,ZI|<V0,ZI", "Q|F|!CZ"),
+            (
+                ">QROLLBACK|<CROLLBACK,ZI|>QCALL|<CCALL,ZI,V1,ZI",
+                "Q|CZ|QF|!CZ",
+            ),
+            (
+                ">QSET default_transaction_deferrable = on|<CSET,ZI",
+                "Q|!CZ",
+            ),
+            (">PSELECT,B,E,H,B,E,S|<CSELECT 1", "PBEHBES|!C"),
             (">QCOMMIT AND CHAIN|<CCOMMIT,ZT", "Q|!CZ"),
             (">PCOMMIT,B,E,H|<CCOMMIT", "PBEH|!C"),
             (">QSELECT f(),QSELECT|<CSELECT 1,ZI,V1,ZI", "QFQF|!CZ"),

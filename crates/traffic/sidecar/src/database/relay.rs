@@ -51,6 +51,7 @@ pub(super) async fn relay(
     let mut proof = Proof::new(server.tracking);
     let mut requests = BytesMut::new();
     let mut needs_flush = false;
+    let mut has_terminated = false;
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
@@ -87,7 +88,8 @@ pub(super) async fn relay(
             let Some(message) = Message::take(&mut client.received)? else {
                 break;
             };
-            if message.kind() == frontend::TERMINATE && proof.tracker.is_quiet() {
+            has_terminated |= message.kind() == frontend::TERMINATE;
+            if has_terminated && proof.tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
 
@@ -119,6 +121,9 @@ pub(super) async fn relay(
             }
             result = write_some(&mut to_server, &mut requests), if needs_flush => needs_flush = result.map_err(server_failed)?,
             result = fill(&mut from_server, &mut server.buffer), if client.sendable.len() < BUFFERED_BYTES_MAX => {
+                if result.is_err() && has_terminated && !proof.is_holding() && client.sendable.is_empty() {
+                    return Ok(End::Disconnected);
+                }
                 result.map_err(server_failed)?;
             }
             result = fill(&mut from_client, &mut client.received), if requests.len() < BUFFERED_BYTES_MAX && !is_held => {

@@ -117,6 +117,7 @@ impl ServerSession {
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SELECT dujiang.enter({}, '{}');
              SELECT 'dujiang.commit_counter'::pg_catalog.regproc::pg_catalog.oid,
                 'dujiang.after_commit'::pg_catalog.regproc::pg_catalog.oid, coalesce(dujiang.track_commits(), '0/0'),
+                pg_catalog.current_setting('default_transaction_deferrable'),
                 EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
                 WHERE application_name = '{DRAIN_SESSION_NAME}' AND usesysid = pg_catalog.to_regrole('{AGENT_DATABASE_ROLE}')); COMMIT",
             primary.epoch,
@@ -124,7 +125,8 @@ impl ServerSession {
         );
 
         let rows = self.query(sql).await?;
-        let Some([commit_counter, after_commit, counter, is_late]) = rows.last().map(Vec::as_slice)
+        let Some([commit_counter, after_commit, counter, deferrable, is_late]) =
+            rows.last().map(Vec::as_slice)
         else {
             return Err(invalid("the fence returned no row").into());
         };
@@ -134,6 +136,7 @@ impl ServerSession {
             commit_counter: parse(commit_counter)?,
             after_commit: parse(after_commit)?,
             proven: parse::<Lsn>(counter)?.0,
+            may_defer: deferrable == "on",
         };
         Ok(())
     }
