@@ -304,7 +304,8 @@ impl Instances {
                 .iter()
                 .map(|file| format!("--certificate={file}")),
         );
-        self.spec(GATEWAY, args, admin, Priority::Serving)
+        // It must reject requests promptly while the databases saturate the CPUs.
+        self.spec(GATEWAY, args, admin, Priority::Critical)
     }
 
     fn spec(&self, name: &str, args: Vec<String>, ready: SocketAddr, priority: Priority) -> Spec {
