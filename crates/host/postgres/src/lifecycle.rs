@@ -211,8 +211,7 @@ impl Replica {
         self.kill_remaining().await?;
 
         // A sealed primary is about to follow another timeline, and its replay would stop to delete them.
-        let was_sealed = matches!(*lock(&self.sealed), SealCache::Read(Some(_)));
-        if was_sealed {
+        if self.sealed_timeline().is_some() {
             self.set_aside_recycled_segments().await;
         }
 
@@ -237,7 +236,11 @@ impl Replica {
         let installation = self.settings.installation.clone();
         self.run_blocking(move |_| prepare_data(&data, &installation))
             .await?;
-        self.remove_partial_segments().await?;
+
+        // A sealed primary has written its newest timeline itself.
+        if self.sealed_timeline().is_none() {
+            self.remove_partial_segments().await?;
+        }
 
         self.start_prepared().await
     }

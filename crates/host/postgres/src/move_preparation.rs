@@ -47,6 +47,7 @@ impl Replica {
             sleep(POLL).await;
         }
 
+        self.verify_wal().await?;
         is_schema_intact(&session).await?;
         if instances == 0 {
             return Ok(());

@@ -10,12 +10,12 @@
 use std::path::PathBuf;
 
 use dujiang_api::Lsn;
-use dujiang_service::{files, lock};
+use dujiang_service::files;
 
 use crate::error::{PostgresError, file_error};
 use crate::lifecycle::RESTART_TIMEOUT;
 use crate::partial_segments::{CHECK_TIMEOUT, TimelineStart, timeline_starts};
-use crate::replica::{Replica, SealCache};
+use crate::replica::Replica;
 use crate::wal;
 
 /// The error of `pg_waldump` when no record exists.
@@ -33,7 +33,7 @@ impl Replica {
         let Some(newest) = starts.first() else {
             return Ok(None);
         };
-        if self.was_sealed_on(newest.timeline) || self.has_wal_of(newest).await? {
+        if self.sealed_timeline() == Some(newest.timeline) || self.has_wal_of(newest).await? {
             return Ok(None);
         }
 
@@ -56,13 +56,6 @@ impl Replica {
         // A target needs a history file, except for timeline 1.
         let has_history = reached == 1 || starts.iter().any(|start| start.timeline == reached);
         Ok(has_history.then_some(reached))
-    }
-
-    /// Whether the stopped server is known to have its shutdown checkpoint on `timeline`.
-    fn was_sealed_on(&self, timeline: u32) -> bool {
-        // Replacing the data clears the epoch, but not the cache.
-        self.state().primary_epoch.is_some()
-            && matches!(*lock(&self.sealed), SealCache::Read(Some(sealed)) if sealed.timeline == timeline)
     }
 
     /// True if the running server may have selected a timeline that has no local WAL.

@@ -50,6 +50,8 @@ pub struct Replica {
     pub(crate) session: tokio::sync::Mutex<Option<Arc<Session>>>,
     /// A session on the target of a planned move, until the replica follows an upstream or is detached.
     pub(crate) next_upstream: Mutex<Option<(Upstream, Session)>>,
+    /// The guard's token and the newest timeline at the time when a move's preparation found no WAL to repair.
+    pub(crate) verified_wal: Mutex<Option<(String, u32)>>,
     /// For the write probe, which may block on I/O.
     pub(crate) probe: tokio::sync::Mutex<Option<Session>>,
     /// For the periodic configuration check.
@@ -85,6 +87,7 @@ impl Replica {
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
             next_upstream: Mutex::default(),
+            verified_wal: Mutex::default(),
             probe: tokio::sync::Mutex::new(None),
             checker: tokio::sync::Mutex::new(None),
             fenced_set: tokio::sync::Mutex::new(None),
@@ -160,6 +163,16 @@ impl Replica {
                 "the blocking task failed: {error}"
             )))
         })
+    }
+
+    /// The timeline of a stopped primary that is known to have shut down cleanly.
+    pub(crate) fn sealed_timeline(&self) -> Option<u32> {
+        // Replacing the data clears the epoch, but not the cache.
+        self.state().primary_epoch?;
+        match *lock(&self.sealed) {
+            SealCache::Read(sealed) => Some(sealed?.timeline),
+            SealCache::Unread => None,
+        }
     }
 
     pub(crate) fn pgdata(&self) -> PathBuf {

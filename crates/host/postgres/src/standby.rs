@@ -17,6 +17,7 @@ use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
 use crate::exchange;
 use crate::lifecycle::poll_pause;
+use crate::partial_segments::timeline_starts;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
 use crate::sql::{Endpoint, Session, field, literal};
@@ -288,16 +289,57 @@ impl Replica {
     pub async fn detach(&self) -> Result<(), PostgresError> {
         *lock(&self.next_upstream) = None;
         self.stop_receivers().await?;
-        let reason = if !self.partial_segments().await?.is_empty() {
-            "the newest WAL segment is partial"
-        } else if self.needs_recovery_target().await? {
-            "a newer timeline has a history file but no WAL"
-        } else {
+
+        // Only another timeline can bring either defect to a running server.
+        let verified = lock(&self.verified_wal).take();
+        if verified.is_some() && verified == self.run_and_timeline().await? {
+            return Ok(());
+        }
+
+        let Some(reason) = self.wal_defect().await? else {
             return Ok(());
         };
         tracing::warn!(unit = %self.settings.unit, reason, "restarting the standby");
 
         self.stop_now().await
+    }
+
+    /// Runs the checks of [`Self::detach`] in advance.
+    pub(crate) async fn verify_wal(&self) -> Result<(), PostgresError> {
+        let before = self.run_and_timeline().await?;
+        let is_intact = self.wal_defect().await?.is_none();
+
+        // A segment that was created during the first pass could be partial. After it, the timeline's WAL exists.
+        if is_intact
+            && self.state().target_timeline.is_none()
+            && self.partial_segments().await?.is_empty()
+        {
+            *lock(&self.verified_wal) = before;
+        }
+        Ok(())
+    }
+
+    async fn wal_defect(&self) -> Result<Option<&'static str>, PostgresError> {
+        Ok(if !self.partial_segments().await?.is_empty() {
+            Some("the newest WAL segment is partial")
+        } else if self.needs_recovery_target().await? {
+            Some("a newer timeline has a history file but no WAL")
+        } else {
+            None
+        })
+    }
+
+    /// The running guard's token, and the newest timeline that has a history file.
+    async fn run_and_timeline(&self) -> Result<Option<(String, u32)>, PostgresError> {
+        let pg_wal = self.pg_wal();
+        let starts = self
+            .run_blocking(move |_| {
+                timeline_starts(&pg_wal).map_err(file_error("list the timelines in", &pg_wal))
+            })
+            .await?;
+
+        let token = self.current_run().map(|run| run.token);
+        Ok(token.zip(starts.first().map(|start| start.timeline)))
     }
 
     async fn stop_receivers(&self) -> Result<(), PostgresError> {

@@ -6,7 +6,7 @@ use dujiang_api::Lsn;
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
-use dujiang_unit::agent::Process;
+use dujiang_unit::agent::{Action, Process};
 use tokio::time::Instant;
 
 use super::member_names;
@@ -254,7 +254,7 @@ impl ReplicaTask {
         if self.observing.is_none() && self.may_observe() {
             wake = wake.min(self.observe_at);
         }
-        if self.probing.is_none() && self.is_primary() {
+        if self.may_probe() {
             wake = wake.min(self.probe_at);
         }
         if self.may_enforce() {
@@ -303,6 +303,15 @@ impl ReplicaTask {
             && !matches!(self.local.process, Process::Stopped { .. })
     }
 
+    /// A shutdown would wait for the probe's new connection. The last probe outlasts the time limit of a seal.
+    fn may_probe(&self) -> bool {
+        let is_sealing = self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.action == Action::Seal);
+        self.probing.is_none() && self.is_primary() && !is_sealing
+    }
+
     pub(super) fn is_primary(&self) -> bool {
         matches!(self.local.process, Process::Primary { .. })
     }
@@ -325,7 +334,7 @@ impl ReplicaTask {
             self.observing = Some(tokio::spawn(async move { replica.inspect().await }));
         }
 
-        if self.probing.is_none() && self.is_primary() && now >= self.probe_at {
+        if self.may_probe() && now >= self.probe_at {
             self.probe_at = now + self.renew_interval();
             let replica = self.replica.clone();
             self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
