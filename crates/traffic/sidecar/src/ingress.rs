@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::extract::{Query, Request, State};
-use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -24,12 +24,11 @@ use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
 use dujiang_service::http::{Disconnect, Limits, Server, Stream, problem_response};
 use dujiang_service::metrics;
-use dujiang_service::sandbox::{Connector, Network};
+use dujiang_service::sandbox::Network;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
-use hyper_util::client::legacy::{Client, ResponseFuture};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -40,6 +39,7 @@ use crate::direct::callee::Callee;
 use crate::direct::message::refusal;
 use crate::health::{Check, Health, Monitored};
 use crate::metrics::Metrics;
+use crate::program_client::{ProgramClient, SendError};
 
 const LIMITS: Limits = Limits {
     connections: 4_096,
@@ -50,8 +50,6 @@ const LIMITS: Limits = Limits {
     // The application's grace period replaces it.
     drain_timeout: Duration::ZERO,
 };
-/// Short, because an idle connection can occupy one of the program's workers.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 const SCRAPE_TIMEOUT: Duration = Duration::from_millis(900);
 const METRICS_BYTES_MAX: usize = 1 << 20;
 const RESERVED_METRICS: [&str; 6] = ["dujiang_", "etcd_", "node_", "pg_", "process_", "ALERTS"];
@@ -66,9 +64,7 @@ pub(crate) struct Upstream(Arc<Inner>);
 
 struct Inner {
     context: Arc<Context>,
-    /// Opens a connection for each request.
-    client: Client<Connector, Body>,
-    pooled_client: Client<Connector, Body>,
+    client: Arc<ProgramClient>,
     callee: Callee,
     health: Health,
     is_in_pod: bool,
@@ -146,13 +142,7 @@ impl Upstream {
         template: &InstanceTemplate,
         is_in_pod: bool,
     ) -> Self {
-        let client = Client::builder(TokioExecutor::new())
-            .pool_max_idle_per_host(0)
-            .build(network.connector());
-        let pooled_client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-            .build(network.connector());
+        let client = ProgramClient::new(network.clone(), port);
         let probe = template.probe.clone();
         let metrics_path = template.metrics.clone();
         let metrics = Metrics::new(is_in_pod);
@@ -162,7 +152,6 @@ impl Upstream {
             context,
             network,
             client,
-            pooled_client,
             health: Health::default(),
             is_in_pod,
             port,
@@ -179,12 +168,7 @@ impl Upstream {
 
     /// The program's own metrics in the Prometheus text format, except those that could pass for the platform's.
     async fn program_metrics(&self) -> Option<String> {
-        let response = self
-            .0
-            .client
-            .get(self.uri(self.0.metrics_path.as_deref()?)?)
-            .await
-            .ok()?;
+        let response = self.0.client.get(self.0.metrics_path.as_deref()?).await?;
         let body = Some(response)
             .filter(|response| response.status().is_success())?
             .into_body();
@@ -206,12 +190,6 @@ impl Upstream {
                 .flat_map(|line| [line, "\n"])
                 .collect(),
         )
-    }
-
-    fn uri(&self, path: &str) -> Option<Uri> {
-        format!("http://127.0.0.1:{}{path}", self.0.port)
-            .parse()
-            .ok()
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
@@ -251,19 +229,6 @@ impl Upstream {
         }
     }
 
-    /// The program may close an idle connection at any moment, so only a request that gateways can resend uses one.
-    fn request(&self, mut request: Request) -> ResponseFuture {
-        if matches!(*request.method(), Method::GET | Method::HEAD) && request.body().is_end_stream()
-        {
-            return self.0.pooled_client.request(request);
-        }
-
-        request
-            .headers_mut()
-            .insert(header::CONNECTION, HeaderValue::from_static("close"));
-        self.0.client.request(request)
-    }
-
     /// Records a response, and each part of its body, as a sign of life.
     fn observe(&self, body: Incoming) -> Body {
         let inner = self.0.clone();
@@ -280,13 +245,15 @@ impl Upstream {
         let uri = request
             .uri()
             .path_and_query()
-            .and_then(|path| self.uri(path.as_str()));
+            .filter(|path| path.as_str().starts_with('/'))
+            .cloned()
+            .map(Uri::from);
         *request.uri_mut() = uri.ok_or_else(|| {
             Problem::new(Code::RequestInvalid, "the request target must be a path")
         })?;
 
         let result = match unit_of(request.headers()) {
-            None => self.request(request).await,
+            None => self.0.client.clone().send(request).await,
             Some((unit, epoch)) => {
                 let mut routes = self.0.context.routes.subscribe();
                 let is_known = routes
@@ -298,7 +265,7 @@ impl Upstream {
 
                 // The program goes on working when the gateway hangs up, so a task of its own waits for it.
                 let guard = self.0.context.track(unit, epoch);
-                let response = self.request(request);
+                let response = self.0.client.clone().send(request);
                 let (mut sender, receiver) = oneshot::channel();
                 tokio::spawn(async move {
                     let abandoned = async {
@@ -320,12 +287,11 @@ impl Upstream {
         result
             .map(|response| response.map(|body| self.observe(body)))
             .map_err(|error| {
-                tracing::warn!(error = chain(&error), "the application did not respond");
-                let code = if error.is_connect() {
-                    Code::UnitUnavailable
-                } else {
-                    Code::OutcomeUnknown
+                let (code, cause) = match error {
+                    SendError::Connect(error) => (Code::UnitUnavailable, chain(&error)),
+                    SendError::Exchange(error) => (Code::OutcomeUnknown, chain(&error)),
                 };
+                tracing::warn!(error = cause, "the application did not respond");
                 Problem::new(code, "the application did not respond")
             })
     }
@@ -399,10 +365,10 @@ impl Upstream {
 impl Monitored for Upstream {
     fn check(&self) -> Check<'_> {
         Box::pin(async move {
-            let Some(uri) = self.0.probe.as_deref().and_then(|path| self.uri(path)) else {
+            let Some(path) = self.0.probe.as_deref() else {
                 return self.ping().await;
             };
-            let Ok(response) = self.0.client.get(uri).await else {
+            let Some(response) = self.0.client.get(path).await else {
                 return false;
             };
 

@@ -20,6 +20,7 @@ mod health;
 mod ingress;
 mod metrics;
 mod program;
+mod program_client;
 mod sandbox;
 
 use std::io;

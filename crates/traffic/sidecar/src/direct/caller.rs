@@ -170,7 +170,7 @@ impl Caller {
         may_resend: bool,
     ) -> Result<Option<Response<Incoming>>, Problem> {
         let connection = match self.pool.take(address, route) {
-            None => self.pool.connect(address, route).await,
+            None => self.pool.connect(address, route).boxed().await,
             idle => idle,
         };
         let Some(mut connection) = connection else {

@@ -1,0 +1,147 @@
+//! Sends requests to the program. It is on the path of every request, and does less than a general HTTP client.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::extract::Request;
+use axum::http::{HeaderValue, Method, Response, header};
+use dujiang_service::lock;
+use dujiang_service::sandbox::Network;
+use futures_util::FutureExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use tokio::time::{Instant, sleep};
+
+/// Short, because an idle connection can occupy one of the program's workers.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
+pub(crate) enum SendError {
+    /// Nothing was sent.
+    Connect(io::Error),
+    /// The program may have received the request.
+    Exchange(hyper::Error),
+}
+
+pub(crate) struct ProgramClient {
+    network: Network,
+    port: u16,
+    pool: Mutex<Pool>,
+}
+
+#[derive(Default)]
+struct Pool {
+    /// Each with the start of its last response. Dropping one lets that response finish.
+    connections: Vec<(SendRequest<Body>, Instant)>,
+    /// Whether a task is closing the idle ones.
+    is_swept: bool,
+}
+
+impl ProgramClient {
+    pub(crate) fn new(network: Network, port: u16) -> Arc<Self> {
+        Arc::new(Self {
+            network,
+            port,
+            pool: Mutex::default(),
+        })
+    }
+
+    /// Requests a path on a connection of its own.
+    pub(crate) async fn get(&self, path: &str) -> Option<Response<Incoming>> {
+        let mut request = Request::get(path).body(Body::empty()).ok()?;
+        self.add_host(&mut request);
+
+        let mut sender = self.connect().await.ok()?;
+        sender.send_request(request).await.ok()
+    }
+
+    /// The program may close an idle connection at any moment, so only a request that gateways can resend uses one.
+    pub(crate) async fn send(
+        self: Arc<Self>,
+        mut request: Request,
+    ) -> Result<Response<Incoming>, SendError> {
+        let is_pooled = matches!(*request.method(), Method::GET | Method::HEAD)
+            && request.body().is_end_stream();
+        self.add_host(&mut request);
+
+        if !is_pooled {
+            request
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
+        } else if let Some(mut sender) = self.take_idle() {
+            match sender.try_send_request(request).await {
+                Ok(response) => {
+                    self.release(sender);
+                    return Ok(response);
+                }
+                Err(mut error) => match error.take_message() {
+                    Some(unsent) => request = unsent,
+                    None => return Err(SendError::Exchange(error.into_error())),
+                },
+            }
+        }
+
+        let mut sender = self.connect().boxed().await.map_err(SendError::Connect)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(SendError::Exchange)?;
+        if is_pooled {
+            self.release(sender);
+        }
+        Ok(response)
+    }
+
+    fn add_host(&self, request: &mut Request) {
+        if !request.headers().contains_key(header::HOST)
+            && let Ok(host) = HeaderValue::try_from(format!("127.0.0.1:{}", self.port))
+        {
+            request.headers_mut().insert(header::HOST, host);
+        }
+    }
+
+    async fn connect(&self) -> io::Result<SendRequest<Body>> {
+        let stream = TokioIo::new(self.network.connect(self.port).await?);
+        let (sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    fn take_idle(&self) -> Option<SendRequest<Body>> {
+        let mut pool = lock(&self.pool);
+        let index = pool
+            .connections
+            .iter()
+            .rposition(|(sender, _)| sender.is_ready())?;
+        Some(pool.connections.remove(index).0)
+    }
+
+    fn release(self: &Arc<Self>, sender: SendRequest<Body>) {
+        if sender.is_closed() {
+            return;
+        }
+
+        let mut pool = lock(&self.pool);
+        pool.connections.push((sender, Instant::now()));
+        if !std::mem::replace(&mut pool.is_swept, true) {
+            tokio::spawn(self.clone().sweep());
+        }
+    }
+
+    /// Closes idle connections until none is left.
+    async fn sweep(self: Arc<Self>) {
+        loop {
+            sleep(IDLE_TIMEOUT / 2).await;
+
+            let mut pool = lock(&self.pool);
+            pool.connections
+                .retain(|(_, used_at)| used_at.elapsed() < IDLE_TIMEOUT);
+            if pool.connections.is_empty() {
+                pool.is_swept = false;
+                return;
+            }
+        }
+    }
+}
