@@ -197,10 +197,32 @@ impl DumpReader {
         }
     }
 
+    /// Appends the complete rows that are in the buffer, which saves an asynchronous read for each.
+    fn take_buffered_rows(&mut self, chunk: &mut Vec<u8>) -> io::Result<()> {
+        let buffer = self.input.buffer();
+        let mut rest = buffer;
+        let mut length = 0;
+        while self.is_at_line_start && !matches!(rest, [b'\\', b'.', ..]) {
+            let row_bytes = std::io::BufRead::skip_until(&mut rest, b'\n')?;
+            // The last row may be incomplete.
+            if rest.is_empty() {
+                break;
+            }
+            length += row_bytes;
+            self.line += 1;
+        }
+
+        chunk.extend_from_slice(&buffer[..length]);
+        self.input.consume(length);
+        Ok(())
+    }
+
     /// The next part of the rows that follow the last statement; `None` after them.
     pub(super) async fn data(&mut self) -> Result<Option<Vec<u8>>, DumpError> {
         let mut chunk = Vec::new();
         while self.is_in_data && chunk.len() < CHUNK_BYTES {
+            self.take_buffered_rows(&mut chunk)?;
+
             let start = chunk.len();
             let is_whole_line = self.is_at_line_start;
             if !self.read_line(&mut chunk, CHUNK_BYTES).await? {
@@ -259,6 +281,26 @@ mod tests {
         for length in 0..dump.len() {
             assert!(split(&dump[..length]).await.is_err(), "{length}");
         }
+    }
+
+    #[tokio::test]
+    async fn returns_and_counts_rows_across_buffers() {
+        let rows = "1\tweir\n".repeat(100_000);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(
+            file.path(),
+            format!("COPY t (a) FROM stdin;\n{rows}\\.\n{TRAILER}"),
+        )
+        .unwrap();
+
+        let mut reader = DumpReader::open(file.path()).await.unwrap();
+        reader.statement().await.unwrap();
+        let mut read: Vec<u8> = Vec::new();
+        while let Some(chunk) = reader.data().await.unwrap() {
+            read.extend(chunk);
+        }
+        assert_eq!(read, rows.as_bytes());
+        assert_eq!(reader.line, 100_002);
     }
 
     #[tokio::test]
