@@ -196,14 +196,16 @@ CREATE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_sl
     RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
     -- The old unit of a split keeps outdated postings of the other's accounts.
     WITH own AS NOT MATERIALIZED (SELECT * FROM postings WHERE account_slot(account) <@ own_slots)
-    SELECT 'transfer_out', peer_posting::text, to_jsonb(own) || jsonb_build_object('posting', peer_posting, 'peer_posting', NULL,
-        'account', details -> 'debtor_account', 'to_account', account,
+    SELECT 'transfer_out', peer_posting::text, jsonb_build_object(
+        'state', state, 'amount_minor', amount_minor, 'currency', currency, 'text', text, 'value_day', value_day, 'created_at', own.created_at,
+        'posting', peer_posting, 'account', details -> 'debtor_account', 'to_account', account,
         'idempotency_key', details -> 'request_key', 'details', details - '{debtor,debtor_account,request_key}'::text[])
     FROM own WHERE kind = 'transfer_in' AND created_at >= since AND payee_slot(details ->> 'debtor_account') <@ slots
     UNION ALL
     -- A transfer can arrive long after it was sent. Those that are pending are delivered again, and rejected ones had no effect.
-    SELECT 'transfer_in', posting::text, to_jsonb(own) || jsonb_build_object('posting', NULL, 'peer_posting', posting,
-        'account', to_account, 'to_account', NULL, 'idempotency_key', NULL,
+    SELECT 'transfer_in', posting::text, jsonb_build_object(
+        'state', state, 'amount_minor', amount_minor, 'currency', currency, 'text', text, 'value_day', value_day, 'created_at', own.created_at,
+        'peer_posting', posting, 'account', to_account,
         'details', (coalesce(history.body::jsonb -> 'details', details, '{}') - 'creditor') || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key))
     FROM own LEFT JOIN outbox.history ON id = posting
     WHERE own.kind = 'transfer_out' AND is_pending IS NOT TRUE AND reason IS NULL AND outcome ->> 'outcome' IS DISTINCT FROM 'external'
@@ -254,14 +256,17 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
             'deposit_accrual', 'interest', 'interest_tax', 'shortfall', 'fee_due', 'collection', 'loan_accrual', 'penalty_accrual',
             'provision', 'member_settlement', 'correction')
     )
-    SELECT 'posting', posting::text, to_jsonb(recent) || jsonb_build_object('state', posting_state(state, posting),
-        'counter', counter.account, 'counter_minor', counter.amount_minor, 'counter_gl', counter.gl,
-        'return_reason', CASE WHEN kind = 'payment_return' THEN (SELECT reason FROM postings WHERE posting = recent.reverses) END)
+    SELECT 'posting', posting::text, to_jsonb(recent) || CASE
+        WHEN state = 'sent' THEN jsonb_build_object('state', CASE WHEN posting IN (SELECT id FROM outbox.pending) THEN 'in_transit' ELSE 'completed' END)
+        WHEN counter.account IS NULL AND kind <> 'payment_return' THEN '{}'
+        ELSE jsonb_build_object('counter', counter.account, 'counter_minor', counter.amount_minor, 'counter_gl', counter.gl,
+            'return_reason', CASE WHEN kind = 'payment_return' THEN (SELECT reason FROM postings WHERE posting = recent.reverses) END) END
     FROM recent LEFT JOIN LATERAL (
         SELECT account, amount_minor, coalesce(gl, default_gl,
             (SELECT member || '/' || branch || '/100101' FROM accounts WHERE account = recent.account)) AS gl
         FROM entries_between(first_entry, last_entry) AS leg
-        WHERE recent.kind NOT IN ('transfer', 'transfer_out') AND leg.posting = recent.posting AND account IN ('cash', 'bank') LIMIT 1
+        WHERE recent.kind NOT IN ('transfer', 'transfer_out') AND (recent.kind <> 'transfer_in' OR recent.account = 'bank')
+            AND leg.posting = recent.posting AND account IN ('cash', 'bank') LIMIT 1
     ) AS counter ON true
     UNION ALL
     -- A split leaves the legacy system's side of a transfer in the old unit.
@@ -419,16 +424,25 @@ BEGIN
     DELETE FROM discarded_postings AS arrived USING postings AS sent
     WHERE arrived.account = 'bank' AND sent.posting = arrived.peer_posting AND posting_state(sent.state, sent.posting) <> 'in_transit';
     CREATE INDEX ON discarded_postings (reverses);
-    ANALYZE discarded_postings;
+    ANALYZE discarded_postings (posting, kind, account, peer_posting, reverses);
+
+    -- Most transfers of the overlap need nothing.
+    CREATE TEMPORARY TABLE open_facts ON COMMIT DROP AS
+    SELECT kind, key, body FROM restore_facts AS fact WHERE CASE kind
+        WHEN 'transfer_in' THEN NOT EXISTS (SELECT FROM postings WHERE peer_posting = key::uuid OFFSET 0)
+        WHEN 'transfer_out' THEN key::uuid IN (SELECT id FROM outbox.pending)
+            OR NOT EXISTS (SELECT FROM postings WHERE posting = key::uuid AND state <> 'in_transit' OFFSET 0)
+        ELSE kind IN ('recall_refund', 'recall_debit') END;
+    ANALYZE open_facts (kind, key);
 
     INSERT INTO replays
     SELECT fact.kind, key::uuid, coalesce(own.body, fact.body)
-    FROM restore_facts AS fact LEFT JOIN discarded_postings AS own ON own.posting::text = key AND fact.kind = 'transfer_out'
+    FROM open_facts AS fact LEFT JOIN discarded_postings AS own ON own.posting::text = key AND fact.kind = 'transfer_out'
     WHERE fact.kind IN ('transfer_out', 'recall_refund', 'recall_debit');
 
     INSERT INTO replays
     SELECT fact.kind, fact.key::uuid, coalesce(own.body, fact.body || jsonb_build_object('posting', gen_random_uuid(), 'account', payee))
-    FROM restore_facts AS fact LEFT JOIN discarded_postings AS own ON own.peer_posting::text = fact.key,
+    FROM open_facts AS fact LEFT JOIN discarded_postings AS own ON own.peer_posting::text = fact.key,
         coalesce(own.account,
             CASE WHEN payee_slot(fact.body ->> 'account') IS NOT NULL THEN fact.body ->> 'account' END,
             (SELECT account FROM migrated_numbers WHERE number = fact.body ->> 'account'),
@@ -740,7 +754,6 @@ BEGIN
         PERFORM require_reconcilable(request);
         PERFORM merge_shared_data();
         PERFORM plan_replays(slots, (request ->> 'live_slots')::int4multirange);
-        -- Most transfers of the overlap need nothing.
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_out' AND posting = key AND posting_state(state, posting) <> 'in_transit';
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_in' AND peer_posting = key;
         PERFORM run_replays(operation, slots);

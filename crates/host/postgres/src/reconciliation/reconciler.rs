@@ -30,8 +30,7 @@ const CREATE_FACTS: &str = "
     DROP TABLE IF EXISTS pg_temp.restore_facts;
     CREATE TEMPORARY TABLE restore_facts (
         unit text, role text, is_own boolean, kind text COLLATE \"C\", key text COLLATE \"C\", body jsonb)";
-const INDEX_FACTS: &str =
-    "CREATE INDEX ON pg_temp.restore_facts (kind, key); ANALYZE pg_temp.restore_facts";
+const INDEX_FACTS: &str = "CREATE INDEX ON pg_temp.restore_facts (kind, key); ANALYZE pg_temp.restore_facts (role, is_own, kind, key)";
 /// SQL expression: the session's [`Request`].
 const REQUEST: &str = "current_setting('dujiang.restore')::jsonb";
 
@@ -200,7 +199,8 @@ impl Reconciler<'_> {
         // A policy that would hide rows raises an error, so that no check passes on what it has not seen.
         let sql = format!(
             "SET ROLE {}; SET search_path = public; SET client_min_messages = error; SET idle_in_transaction_session_timeout = 0;
-             SET row_security = off; SET default_transaction_read_only = {}; SET dujiang.restore = {}",
+             SET work_mem = '32MB'; SET temp_buffers = '64MB'; SET row_security = off;
+             SET default_transaction_read_only = {}; SET dujiang.restore = {}",
             identifier(self.role),
             peer.is_some(),
             literal(&request)
