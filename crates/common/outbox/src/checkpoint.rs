@@ -42,6 +42,16 @@ pub(crate) struct Request {
     pub(crate) is_last: bool,
 }
 
+impl Request {
+    /// The number of open and delivered messages that it reports.
+    pub(crate) fn messages(&self) -> usize {
+        self.queues
+            .values()
+            .map(|report| report.open.len() + report.delivered.len())
+            .sum()
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(crate) struct QueueReport {
     /// Waiting or in flight.

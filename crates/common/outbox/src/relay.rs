@@ -19,6 +19,10 @@ use crate::queues::Queues;
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Between checkpoints that load messages, and between the first ones after a quiet period.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Every checkpoint examines all messages that the relay holds, so they are rarer while it holds many.
+const INTERVAL_PER_MESSAGE: Duration = Duration::from_micros(500);
+/// Two such intervals stay well below `outbox.late_after()`.
+const INTERVAL_MAX: Duration = Duration::from_millis(600);
 /// How far checkpoints may run ahead of one per `BUSY_INTERVAL`.
 const BURST: Duration = Duration::from_secs(2);
 /// Between reads of the sequence, which find the messages of other processes. `NOTIFY` would serialize their commits.
@@ -141,6 +145,7 @@ async fn record<B: Backend>(
             || in_time(backend.last_position()).await? != last.issued;
 
         let mut has_loaded = false;
+        let mut interval = INTERVAL_MIN;
         if is_due {
             let prunes = now >= prune_at;
             let request = Request {
@@ -160,6 +165,11 @@ async fn record<B: Backend>(
                 prune_at = now + PRUNE_INTERVAL;
             }
 
+            if !last.queues.iter().any(|queue| queue.has_more) {
+                let messages = u32::try_from(request.messages()).unwrap_or(u32::MAX);
+                interval = (INTERVAL_PER_MESSAGE * messages).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            }
+
             let loaded = queues.reconcile(request, &mut last);
             if !loaded.is_empty() {
                 in_time(backend.replicate()).await?;
@@ -170,14 +180,14 @@ async fn record<B: Backend>(
         queues.confirm(asked_at);
         if has_loaded {
             busy_until = now + IDLE_INTERVAL;
-            sleep_until(now + INTERVAL_MIN).await;
+            sleep_until(now + interval).await;
             continue;
         }
 
         // A token bucket, in the form of the generic cell rate algorithm (ITU-T I.371).
         paced_until = paced_until.max(now) + BUSY_INTERVAL;
         let pause = (paced_until - now).saturating_sub(BURST);
-        sleep_until(now + pause.max(INTERVAL_MIN)).await;
+        sleep_until(now + pause.max(interval)).await;
 
         let is_busy = now < busy_until || queues.needs_checkpoint();
         let poll_at = now

@@ -16,6 +16,11 @@ CREATE TABLE outbox.messages (
     body text NOT NULL DEFAULT '' CONSTRAINT body_at_most_16_mib CHECK (octet_length(body) <= 16777216),
     headers jsonb NOT NULL DEFAULT '{"content-type": "application/json"}' CHECK (jsonb_typeof(headers) = 'object')
 );
+-- It grows quickly and is read by key, so a tenth of the default sample suffices.
+ALTER TABLE outbox.messages
+    ALTER position SET STATISTICS 10, ALTER created_at SET STATISTICS 10, ALTER id SET STATISTICS 10,
+    ALTER destination SET STATISTICS 10, ALTER kind SET STATISTICS 10,
+    ALTER path SET STATISTICS 0, ALTER body SET STATISTICS 0, ALTER headers SET STATISTICS 0;
 CREATE INDEX messages_by_destination ON outbox.messages (destination, position);
 CREATE INDEX messages_by_age ON outbox.messages USING brin (created_at);
 
