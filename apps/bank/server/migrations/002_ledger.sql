@@ -41,8 +41,6 @@ CREATE TABLE postings (
         CHECK (kind = 'fee' OR (kind IN ('reversal', 'transit_return', 'payment_return')) = (reverses IS NOT NULL)),
     CONSTRAINT only_outgoing_in_transit CHECK (state NOT IN ('in_transit', 'sent') OR kind IN ('transfer_out', 'payment_out'))
 ) WITH (fillfactor = 95, autovacuum_vacuum_insert_scale_factor = 0, autovacuum_vacuum_insert_threshold = 1000000);
--- No plan depends on these columns, which are the most expensive to analyze.
-ALTER TABLE postings ALTER text SET STATISTICS 0, ALTER details SET STATISTICS 0, ALTER idempotency_key SET STATISTICS 0;
 
 -- 120 bits of a key's SHA-256. Keys arrive in random order, so their whole index competes for memory, and digests make it
 -- less than half as large. Find a posting with `key_digest(idempotency_key) = key_digest(...)`.
@@ -288,6 +286,30 @@ END
 $$;
 CREATE TRIGGER entries_apply AFTER INSERT ON entries
     REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION apply_entries();
+
+-- A busy unit analyzes these tables as often as every minute, and the largest target of a table sets the size of its sample.
+-- They are read by key, so coarse statistics suffice.
+ALTER TABLE postings
+    ALTER posting SET STATISTICS 10, ALTER kind SET STATISTICS 10, ALTER state SET STATISTICS 10, ALTER account SET STATISTICS 10,
+    ALTER peer_posting SET STATISTICS 10, ALTER reverses SET STATISTICS 10, ALTER reason SET STATISTICS 10,
+    ALTER booking_day SET STATISTICS 10, ALTER first_entry SET STATISTICS 10, ALTER last_entry SET STATISTICS 10,
+    ALTER created_at SET STATISTICS 10,
+    ALTER to_account SET STATISTICS 0, ALTER amount_minor SET STATISTICS 0, ALTER currency SET STATISTICS 0,
+    ALTER text SET STATISTICS 0, ALTER idempotency_key SET STATISTICS 0, ALTER details SET STATISTICS 0,
+    ALTER value_day SET STATISTICS 0;
+ALTER TABLE postings_by_key ALTER key_digest SET STATISTICS 0;
+ALTER TABLE entries
+    ALTER entry SET STATISTICS 10, ALTER posting SET STATISTICS 10, ALTER booking_day SET STATISTICS 10,
+    ALTER account SET STATISTICS 10, ALTER currency SET STATISTICS 10, ALTER value_day SET STATISTICS 10, ALTER gl SET STATISTICS 10,
+    ALTER default_gl SET STATISTICS 10,
+    ALTER amount_minor SET STATISTICS 0, ALTER balance_after SET STATISTICS 0;
+ALTER TABLE accounts
+    ALTER account SET STATISTICS 10, ALTER customer SET STATISTICS 10, ALTER currency SET STATISTICS 10,
+    ALTER limit_minor SET STATISTICS 10, ALTER balance_minor SET STATISTICS 10, ALTER member SET STATISTICS 10,
+    ALTER branch SET STATISTICS 10, ALTER product SET STATISTICS 10, ALTER product_version SET STATISTICS 10,
+    ALTER state SET STATISTICS 10, ALTER blocks SET STATISTICS 10, ALTER opened_on SET STATISTICS 10, ALTER cohort SET STATISTICS 10,
+    ALTER opening_event SET STATISTICS 10, ALTER import_id SET STATISTICS 10, ALTER legacy_number SET STATISTICS 10,
+    ALTER held_minor SET STATISTICS 0, ALTER created_at SET STATISTICS 0, ALTER imported_interest_minor SET STATISTICS 0;
 
 -- Lets the agent estimate transactions at risk as max(entry) / 2; most postings have two entries.
 CREATE TABLE dujiang_transaction_counter (relation name PRIMARY KEY, column_name name NOT NULL, increment bigint NOT NULL);
