@@ -7,12 +7,13 @@ use dujiang_api::unit::Phase;
 use dujiang_postgres::{Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Action, Process};
+use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::member_names;
 use super::state::{
     FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel,
 };
+use super::{clone_order, member_names};
 use crate::actions::{self, ActionOutcome};
 
 /// First retry delay; doubles with each failure of the same action.
@@ -78,6 +79,15 @@ impl ReplicaTask {
         self.failed = failed;
 
         let Some(action) = step.action else { return };
+        if matches!(action, Action::Clone { .. })
+            && self.unit().is_some_and(|unit| {
+                clone_order::must_wait(&unit, &self.handle.dc, Timestamp::now())
+            })
+        {
+            "another standby clones the restored data first".clone_into(&mut self.reason);
+            return;
+        }
+
         match &self.failed {
             Some(failed) if Instant::now() < failed.retry_at => {
                 self.reason = format!("{}: {}", step.reason, failed.reason);

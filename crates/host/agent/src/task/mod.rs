@@ -1,5 +1,6 @@
 //! One task per replica, which observes PostgreSQL, runs the agent state machine and executes its actions.
 
+mod clone_order;
 mod decide;
 mod event_loop;
 mod member_names;
