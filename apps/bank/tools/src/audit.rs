@@ -121,8 +121,26 @@ async fn audit(
     let output = command.output().await?;
     Ok((
         serde_json::from_slice(&output.stdout).unwrap_or_default(),
-        String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        errors_in(&String::from_utf8_lossy(&output.stderr)),
     ))
+}
+
+/// The warnings and errors in the auditor's log, as one line of plain text.
+fn errors_in(log: &str) -> String {
+    #[derive(Deserialize)]
+    struct LogLine {
+        level: String,
+        message: String,
+        error: Option<String>,
+    }
+
+    let describe = |text: &str| match serde_json::from_str::<LogLine>(text) {
+        Ok(line) if line.level == "INFO" => None,
+        Ok(line) => Some(line.error.unwrap_or(line.message)),
+        Err(_) => Some(text.to_owned()),
+    };
+    let errors: Vec<String> = log.trim().lines().filter_map(describe).collect();
+    errors.join("; ")
 }
 
 /// Writes the files with which the auditor connects to the replicas in `dc`, and returns each with its option.
