@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::{RECONCILED, UnitSpec};
 use dujiang_install::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
 use dujiang_install::supervisor::{Options, STOPPING, Started, Supervisor};
 use dujiang_install::{DataDir, Failure, Reporter as _, RunState, VERSION, first_user, readiness};
@@ -177,11 +177,24 @@ async fn summarize(
 
     let mut serving = manifest.applications.clone();
     let units = client.resources::<UnitSpec>().list(None).await;
+    let unit_count = units.as_ref().map_or(manifest.units.len(), Vec::len);
     for unit in units.unwrap_or_default() {
+        let conditions = &unit.status.conditions;
+        let obstacle = if unit.status.awaits_restore {
+            "serves nothing until it is restored"
+        } else if conditions
+            .iter()
+            .any(|condition| condition.kind == RECONCILED)
+        {
+            "gets no smoke test, because it may refuse writes until the discrepancies of a restore are corrected"
+        } else {
+            continue;
+        };
+
         let application = &unit.spec.application;
-        if unit.status.awaits_restore && serving.remove(application).is_some() {
+        if serving.remove(application).is_some() {
             output.send(&Message::Note(format!(
-                "{application} serves nothing until it is restored; see `dujiang status`"
+                "{application} {obstacle}; see `dujiang status`"
             )));
         }
     }
@@ -197,7 +210,7 @@ async fn summarize(
     Summary {
         platform: manifest.platform.to_string(),
         data_centers: manifest.data_centers.len(),
-        units: manifest.units.len(),
+        units: unit_count,
         control: client.endpoints().join(" "),
         console: manifest.console_urls(),
         first_user: first_user.ok().flatten(),
