@@ -13,7 +13,7 @@ datasets:
 lookups:
   chart:
     values: { "1001": "100102", "1132": "113201", "1303": "130302", "2011": "201101", "2012": "201102", "2231": "223101", "2232": "223102" }
-  kyc-state: { values: { "0": pending, "1": active } }  # this core does not restrict unverified customers; otherwise, suspended
+  kyc-state: { values: { "0": suspended, "1": active } }
   card-holder: { dataset: MASTER, when: { "${ACCOUNT-TYPE}": C }, key: "${CARD-NUMBER}", value: "${CUSTOMER-ID}/${ACCOUNT-NUMBER}" }
 
 # Each item is summed over its whole dataset, without the rules below, and compared with what the bank holds.

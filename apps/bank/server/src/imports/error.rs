@@ -79,7 +79,9 @@ pub(crate) enum RecordError {
     InvalidBlockState,
     #[error("last_day: has passed; correct it, or state that the block is lifted")]
     BlockExpired,
-    #[error("state: must be pending, active, suspended or ended")]
+    #[error(
+        "state: must be active, suspended or ended; import an unverified customer as suspended"
+    )]
     InvalidKycState,
     #[error("kind: must be person with a birth_date, or company without one")]
     InvalidPartyKind,

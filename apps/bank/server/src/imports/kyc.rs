@@ -106,7 +106,8 @@ fn parse<'a>(record: Record<'a>, name: &str, today: Date) -> Parsed<ImportedKyc<
         valid_from: record.date("valid_from")?,
         valid_until: record.optional_date("valid_until")?,
     };
-    if !matches!(kyc.state, "pending" | "active" | "suspended" | "ended") {
+    // `pending` does not restrict existing accounts, so it would lift a legacy restriction.
+    if !matches!(kyc.state, "active" | "suspended" | "ended") {
         return Err(RecordError::InvalidKycState);
     }
 

@@ -253,6 +253,7 @@ async fn rejects_inconsistent_records_and_discards_the_rest() {
         ("block", "last_day", "2026-01-04", "has passed"),
         ("block", "account", DEPOSIT, "current account"),
         ("document", "customer", "li", "another customer"),
+        ("kyc", "state", "pending", "as suspended"),
         ("kyc", "kind", "company", "company without one"),
     ] {
         let (_, mut record) = records()
