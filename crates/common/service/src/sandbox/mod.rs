@@ -16,6 +16,6 @@ mod spec;
 
 pub use disk::Eviction;
 pub use launcher::{Sandbox, Support};
-pub use network::{Connector, Network};
+pub use network::Network;
 pub use policy::{read_isolation, read_policy};
 pub use spec::{APP_DIR, EPHEMERAL_STORAGE_MIB, Limits, Mount, NetworkMode, Spec};

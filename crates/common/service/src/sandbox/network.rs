@@ -7,13 +7,9 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
-use std::pin::Pin;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use hyper::Uri;
-use hyper_util::rt::TokioIo;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -130,30 +126,5 @@ impl Network {
         let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
         stream.set_nodelay(true)?;
         Ok(stream)
-    }
-
-    /// [`Self::connect`] for hyper's client.
-    pub fn connector(&self) -> Connector {
-        Connector(self.clone())
-    }
-}
-
-/// Connects to a URI's port on the program's 127.0.0.1, whatever its host.
-#[derive(Debug, Clone)]
-pub struct Connector(Network);
-
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let network = self.0.clone();
-        let port = uri.port_u16().unwrap_or_default();
-        Box::pin(async move { network.connect(port).await.map(TokioIo::new) })
     }
 }
