@@ -36,6 +36,8 @@ pub struct SidecarRoutes {
     pub assignments: UnitAssignments,
     /// `None` if it neither makes nor receives direct calls.
     pub direct: Option<DirectTable>,
+    /// The applications whose open direct calls may go on, even if new ones must take the gateway.
+    pub callers: Vec<String>,
 }
 
 /// What one application's sidecars on one host need for direct calls.
@@ -72,7 +74,13 @@ impl CompiledApplication {
 impl CompiledTable {
     /// Everything that the sidecars of the application `id` learn.
     pub fn sidecar_routes(&self, id: &str) -> SidecarRoutes {
+        let own = self.application(id).map(|index| &self.applications[index]);
+        let callers = own
+            .into_iter()
+            .flat_map(CompiledApplication::direct_callers);
+
         SidecarRoutes {
+            callers: callers.map(str::to_owned).collect(),
             assignments: self.assignments(id),
             direct: self.direct_table(id),
         }

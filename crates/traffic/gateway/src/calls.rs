@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dujiang_api::AppId;
 use dujiang_api::rate_limit::{Rate, RateLimiter};
+use dujiang_routing::CompiledTable;
+use dujiang_routing::authorization::{Caller, authorize};
+use dujiang_routing::table::Grant;
 use dujiang_service::lock;
 
 use crate::stats::Shard;
@@ -19,6 +23,29 @@ const RETRY_BURST: u32 = 50;
 
 /// The values of the labels `caller`, `service` and `api`.
 pub(crate) type EdgeLabels = [String; 3];
+
+/// What has permitted a response that may never end.
+pub(crate) struct StreamGrant {
+    pub(crate) application: AppId,
+    pub(crate) grant: Grant,
+    pub(crate) path: String,
+}
+
+impl StreamGrant {
+    /// Whether `table` would deny the same request.
+    pub(crate) fn is_revoked(&self, table: &CompiledTable) -> bool {
+        let caller = match &self.grant.key_sha256 {
+            Some(digest) => Caller::Key(digest),
+            None => Caller::Application(&self.grant.caller),
+        };
+
+        table
+            .application(self.application.as_str())
+            .is_none_or(|index| {
+                authorize(&table.applications[index].grants, caller, &self.path).is_err()
+            })
+    }
+}
 
 /// An edge of the service map, shared by all threads.
 #[derive(Debug)]

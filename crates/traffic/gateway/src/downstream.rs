@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
+use crate::calls::StreamGrant;
 use crate::options::Limits;
 use crate::problem;
 use crate::upstream::Connection;
@@ -65,6 +66,8 @@ pub(crate) struct ClientState {
     pub(crate) tunnel: RefCell<Option<Connection>>,
     /// Replaces the stall timeout for the current response.
     pub(crate) stall_max: Cell<Option<Duration>>,
+    /// Ends the current response when it is revoked.
+    pub(crate) grant: RefCell<Option<Box<StreamGrant>>>,
     gateway: Cell<bool>,
     dmz_gateway: Cell<bool>,
     phase: Cell<Phase>,
@@ -88,6 +91,7 @@ impl ClientState {
             application_uid: OnceCell::new(),
             tunnel: RefCell::default(),
             stall_max: Cell::default(),
+            grant: RefCell::default(),
             gateway: Cell::new(false),
             dmz_gateway: Cell::new(false),
             // A new connection gets the header timeout, not the longer idle timeout.
@@ -138,6 +142,7 @@ impl ClientState {
 
     pub(crate) fn on_request(&self) {
         self.stall_max.set(None);
+        self.grant.replace(None);
         self.enter(Phase::Serving);
     }
 

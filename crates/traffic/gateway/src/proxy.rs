@@ -17,6 +17,7 @@ use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 
 use crate::access_log::Entry;
+use crate::calls::StreamGrant;
 use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
 use crate::downstream::ClientState;
 use crate::forward::AttemptResult;
@@ -118,6 +119,18 @@ impl RequestContext<'_> {
                 Err(error) => self.bad_payload(error),
             }
         };
+
+        if let Some((application, (grant, _))) = route.application().zip(route.grant())
+            && (request.is_grpc()
+                || response.status() == StatusCode::SWITCHING_PROTOCOLS
+                || response.body().size_hint().exact().is_none())
+        {
+            self.client.grant.replace(Some(Box::new(StreamGrant {
+                application: application.id.clone(),
+                grant: grant.clone(),
+                path: request.parts.uri.path().to_owned(),
+            })));
+        }
 
         if let Some(sunset) = route
             .grant()

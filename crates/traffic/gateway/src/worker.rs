@@ -377,13 +377,24 @@ impl Worker {
         self.clients.borrow().len() < 2 * self.connections_max
     }
 
-    /// Enforces connection timeouts; called every tick.
+    /// Enforces connection timeouts, and ends the streams of revoked grants; called every tick.
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
         self.clock.0.set(now);
 
         let clients = self.clients.borrow();
+        let view = self.view();
         for client in clients.values() {
+            if let Some(view) = &view
+                && !client.is_idle()
+                && client
+                    .grant
+                    .borrow()
+                    .as_ref()
+                    .is_some_and(|grant| grant.is_revoked(&view.compiled))
+            {
+                client.close();
+            }
             if client.expire(now, &self.limits) {
                 self.counts.expired.add(1);
             }

@@ -41,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) authority: HeaderValue,
     /// `None` while the gateway is down, because a grant could then be revoked, or a unit held, unnoticed.
     pub(crate) direct: watch::Sender<Option<Arc<DirectRouter>>>,
+    /// The applications that may call this one directly, as last known.
+    pub(crate) callers: watch::Sender<Vec<String>>,
     pub(crate) routes: watch::Sender<Routes>,
     pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
     /// Notified after a commit of the program has been proven.
@@ -73,6 +75,7 @@ impl Context {
             client: client.map_err(io::Error::other)?,
             authority: HeaderValue::try_from(mesh.to_string()).map_err(io::Error::other)?,
             direct: watch::Sender::default(),
+            callers: watch::Sender::default(),
             routes: watch::Sender::default(),
             cache_route: watch::Sender::default(),
             commits: Notify::new(),
@@ -110,7 +113,9 @@ impl Context {
                 Ok(SidecarRoutes {
                     assignments,
                     direct,
+                    callers,
                 }) => {
+                    self.callers.send_replace(callers);
                     let UnitAssignments {
                         version: new,
                         units,

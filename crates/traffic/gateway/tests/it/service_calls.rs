@@ -14,7 +14,9 @@ use dujiang_routing::table::{ApplicationRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_service::ports::free_port;
 use dujiang_sidecar::{Launch, Options};
+use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -174,8 +176,8 @@ impl Services {
         request.send().await.unwrap()
     }
 
-    /// Returns the headers that the callee has seen.
-    async fn grpc(&self, extra_header: &str) -> HeaderMap {
+    /// Opens a stream that never ends, and checks its first message. The response has the headers that the callee has seen.
+    async fn grpc(&self, extra_header: &str) -> Response<Incoming> {
         let stream = TokioIo::new(TcpStream::connect(&self.address).await.unwrap());
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
@@ -183,22 +185,17 @@ impl Services {
                 .unwrap();
         spawn_local(connection);
 
+        let messages = stream::iter([Ok::<_, Infallible>("order")]).chain(stream::pending());
         let request = Request::post(format!("http://{}/shop.Orders/Add", self.authority))
             .header("content-type", "application/grpc")
             .header(extra_header, "1")
-            .body(Body::from("order"));
-        let (head, body) = sender
-            .send_request(request.unwrap())
-            .await
-            .unwrap()
-            .into_parts();
-        assert_eq!(
-            axum::body::to_bytes(Body::new(body), 1_024).await.unwrap(),
-            "order"
-        );
-        assert_eq!(head.headers["dujiang-caller"], "front");
+            .body(Body::from_stream(messages));
+        let mut response = sender.send_request(request.unwrap()).await.unwrap();
+        let first = response.body_mut().frame().await.unwrap().unwrap();
+        assert_eq!(first.into_data().unwrap(), "order");
+        assert_eq!(response.headers()["dujiang-caller"], "front");
 
-        head.headers
+        response
     }
 
     /// Bypasses the caller's sidecar, and claims to be `front`.
@@ -292,8 +289,12 @@ async fn direct_calls_keep_the_rules_of_the_gateway() {
             .metric_reaches("dujiang_gateway_calls_total", calls)
             .await;
 
-        while !is_direct(&services.grpc("x-other").await) {}
-        assert!(!is_direct(&services.grpc("idempotency-key").await));
+        let mut direct = services.grpc("x-other").await;
+        while !is_direct(direct.headers()) {
+            direct = services.grpc("x-other").await;
+        }
+        let indirect = services.grpc("idempotency-key").await;
+        assert!(!is_direct(indirect.headers()));
         services.check_authorization().await;
         while !is_direct(services.post("/").await.headers()) {}
         services.check_cutover().await;
@@ -301,6 +302,9 @@ async fn direct_calls_keep_the_rules_of_the_gateway() {
         let mut revoked = table(4, services.instance);
         shop(&mut revoked).grants.clear();
         services.fixture.publish(revoked).await;
+        for open in [direct, indirect] {
+            assert!(open.into_body().collect().await.is_err());
+        }
         while services.post("/").await.status() != 403 {}
         while services.forge("front", services.instance).await.status() != 503 {}
     });

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
@@ -22,6 +22,8 @@ use dujiang_routing::counts::CallCounts;
 use dujiang_routing::direct::{CallerIdentity, DrainRequest, HEADER_DIRECT};
 use dujiang_service::http::{ClientAddr, problem_response};
 use dujiang_service::lock;
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -197,6 +199,20 @@ fn is_reserved(name: &str) -> bool {
         || is_proxy_header(name)
 }
 
+/// Fails the body once `event` resolves, so that it cannot look complete.
+fn abort_on(event: BoxFuture<'static, ()>, body: Body) -> Body {
+    let mut data = body.into_data_stream().take_until(event);
+
+    Body::from_stream(futures_util::stream::poll_fn(move |cx| {
+        data.poll_next_unpin(cx).map(|next| {
+            next.or_else(|| {
+                data.take_result()
+                    .map(|()| Err(axum::Error::new("the grant was revoked")))
+            })
+        })
+    }))
+}
+
 impl Call<'_> {
     /// Turns the program's response, or the reason why there is none, into the caller's. `None` refuses the call.
     pub(crate) fn finish(self, result: Result<Response, Problem>) -> Option<Response> {
@@ -216,7 +232,20 @@ impl Call<'_> {
         });
         *response.version_mut() = Version::HTTP_11;
         self.record(response.status());
-        Some(response)
+
+        if response.body().size_hint().exact().is_some() {
+            return Some(response);
+        }
+        Some(response.map(|body| abort_on(self.revoked(), body)))
+    }
+
+    /// Resolves when the caller has lost its grant.
+    fn revoked(&self) -> BoxFuture<'static, ()> {
+        let mut callers = self.callee.context.callers.subscribe();
+        let caller = self.caller.clone();
+        Box::pin(async move {
+            drop(callers.wait_for(|callers| !callers.contains(&caller)).await);
+        })
     }
 
     /// Switches the caller's connection to HTTP/2, and relays its call to the program. A move does not wait for it.
@@ -225,9 +254,11 @@ impl Call<'_> {
         let upgrade = head.extensions.remove::<OnUpgrade>()?;
         let permit = self.callee.grpc_calls.clone().try_acquire_owned().ok()?;
 
+        let revoked = self.revoked();
         tokio::spawn(async move {
             if let Ok(caller) = upgrade.await {
-                grpc::relay(Box::new(TokioIo::new(caller)), Box::new(program), head).await;
+                let relay = grpc::relay(Box::new(TokioIo::new(caller)), Box::new(program), head);
+                drop(futures_util::future::select(relay, revoked).await);
             }
             drop(permit);
         });
