@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 
+use super::functions::calls_unknown_function;
 use super::protocol::frontend;
 use super::wire::{Message, strings};
 
@@ -17,8 +18,10 @@ const NAME_BYTES_MAX: usize = 63;
 enum Statement {
     Read,
     Write,
-    /// A write in a `WITH` clause, which the command tag does not show.
+    /// A query that may write, in a function or a `WITH` clause, which its command tag does not show.
     NestedWrite,
+    /// The same within unknown statements.
+    UnknownWrite,
     Begin,
     Commit,
     Rollback,
@@ -28,7 +31,7 @@ enum Statement {
 const KEYWORDS: [(&str, Statement); 15] = [
     ("SELECT", Statement::Read),
     ("WITH", Statement::Read),
-    ("EXECUTE", Statement::Read),
+    ("EXECUTE", Statement::NestedWrite),
     ("SET", Statement::Read),
     ("SHOW", Statement::Read),
     ("INSERT", Statement::Write),
@@ -59,9 +62,11 @@ impl Statement {
         match known {
             // AND CHAIN and TO SAVEPOINT leave a transaction open.
             Some((_, Self::Commit | Self::Rollback)) if !rest.is_empty() => Self::Unknown,
-            Some(("WITH", _)) if has_nested_write(sql) => Self::NestedWrite,
+            Some((_, Self::Read)) if !rest.contains(&b';') && has_nested_write(sql) => {
+                Self::NestedWrite
+            }
             Some((_, statement)) if !rest.contains(&b';') => *statement,
-            _ if has_nested_write(sql) => Self::NestedWrite,
+            _ if has_nested_write(sql) => Self::UnknownWrite,
             _ => Self::Unknown,
         }
     }
@@ -77,7 +82,8 @@ fn mentions(sql: &[u8], words: &[&str]) -> bool {
 }
 
 fn has_nested_write(sql: &[u8]) -> bool {
-    mentions(sql, &["WITH"]) && mentions(sql, &["INSERT", "UPDATE", "DELETE", "MERGE"])
+    calls_unknown_function(sql)
+        || mentions(sql, &["WITH"]) && mentions(sql, &["INSERT", "UPDATE", "DELETE", "MERGE"])
 }
 
 /// The kind of transaction that a request is expected to end.
@@ -97,7 +103,7 @@ pub(super) struct Forecast {
     ending: Option<Ending>,
     /// Whether the client has asked for results of the current request before its end.
     is_flushed: bool,
-    /// Set by a [`Statement::NestedWrite`], and cleared by the reader.
+    /// Set by a statement that may write without showing it, and cleared by the reader.
     pub(super) has_nested_write: bool,
     /// Whether the session may have made `DEFERRABLE` its default.
     pub(super) may_defer: bool,
@@ -123,7 +129,7 @@ impl Forecast {
             frontend::BIND => {
                 let _portal = field();
                 let statement = self.prepared.get(field()).copied();
-                self.run(statement.unwrap_or(Statement::Unknown));
+                self.run(statement.unwrap_or(Statement::UnknownWrite));
             }
             frontend::CLOSE => {
                 if let Some(name) = field().strip_prefix(b"S") {
@@ -162,19 +168,23 @@ impl Forecast {
     }
 
     fn run(&mut self, statement: Statement) {
-        self.has_nested_write |= statement == Statement::NestedWrite;
+        self.has_nested_write |=
+            matches!(statement, Statement::NestedWrite | Statement::UnknownWrite);
         self.in_block = match statement {
             // Flushed results must not wait for this statement, as they would for a pipelined check.
             _ if self.is_flushed => None,
-            Statement::Read | Statement::Write => self.in_block,
+            Statement::Read | Statement::Write | Statement::NestedWrite => self.in_block,
             Statement::Begin => self.in_block.and(Some(true)),
             Statement::Commit | Statement::Rollback => self.in_block.and(Some(false)),
-            Statement::NestedWrite | Statement::Unknown => None,
+            Statement::UnknownWrite | Statement::Unknown => None,
         };
         self.ending = self.ending.max(match statement {
             Statement::Read => Some(Ending::Read),
             Statement::Write | Statement::NestedWrite | Statement::Commit => Some(Ending::Write),
-            Statement::Begin | Statement::Rollback | Statement::Unknown => None,
+            Statement::Begin
+            | Statement::Rollback
+            | Statement::UnknownWrite
+            | Statement::Unknown => None,
         });
     }
 }

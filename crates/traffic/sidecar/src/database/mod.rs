@@ -7,6 +7,7 @@ mod barrier;
 mod cancellation;
 mod endpoint;
 mod forecast;
+mod functions;
 mod outbox;
 mod proof;
 mod protocol;

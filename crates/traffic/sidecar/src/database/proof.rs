@@ -292,12 +292,13 @@ mod tests {
             (">QSELECT|<D,CSELECT 1,ZI|<V0,ZI", "QF||DCZ"),
             (">PINSERT,B,E,S|<CINSERT 0 1,ZI|<N,A,V1,ZI", "PBESF||CZA"),
             (">QBEGIN|<CBEGIN,ZT|>QEND|<CCOMMIT,ZI|<V1,ZI", "Q|CZ|QF||CZ"),
-            (">QSELECT f()|<CSELECT 1,ZI,V1,ZI|<V1,ZI", "QF|F|CZ"),
+            (">QSELECT FROM a_view|<CSELECT 1,ZI,V1,ZI|<V1,ZI", "QF|F|CZ"),
             (">QCOPY|<G|>d,c|<CCOPY 1,ZI|<V1,ZI", "Q|G|dc|F|CZ"),
             (">PCOPY,B,E,S|<G|>c,S|<CCOPY 1,ZI|<V1,ZI", "PBES|G|cS|F|CZ"),
             (">PSELECT,B,E,H|<CSELECT 1|>S|<ZI|<V0,ZI", "PBEH|C|SF||Z"),
             (">QSELECT,QSELECT|<CSELECT 1,ZI,V0,ZI,CSELECT 1", "QFQF|CZ"),
             (">QCALL p()|<CCALL,ZI,V1,ZI", "QF|CZ"),
+            (">QSELECT f()|<CSELECT 1,ZI,V1,ZI", "QF|CZ"),
             (">F|<V0,ZI|<V1,ZI", "F|F|VZ"),
         ] {
             assert_eq!(play(script), expected, "{script}");
@@ -309,7 +310,8 @@ mod tests {
         for (script, expected) in [
             (">QINSERT|<CINSERT 0 1,ZI|<E,ZI", "QF||!CZ"),
             (">QINSERT|<CINSERT 0 0,ZI,V0,ZI", "QF|!CZ"),
-            (">QWITH a AS (INSERT)|<CSELECT 1,ZI|<V0,ZI", "Q|F|!CZ"),
+            (">QWITH a AS (INSERT)|<CSELECT 1,ZI|<V0,ZI", "QF||!CZ"),
+            (">QSELECT f()|<CSELECT 1,ZI,V0,ZI", "QF|!CZ"),
             (">QDO|<CDO,ZI|<V0,ZI", "Q|F|!CZ"),
             (
                 ">QROLLBACK|<CROLLBACK,ZI|>QCALL|<CCALL,ZI,V1,ZI",
@@ -322,7 +324,10 @@ mod tests {
             (">PSELECT,B,E,H,B,E,S|<CSELECT 1", "PBEHBES|!C"),
             (">QCOMMIT AND CHAIN|<CCOMMIT,ZT", "Q|!CZ"),
             (">PCOMMIT,B,E,H|<CCOMMIT", "PBEH|!C"),
-            (">QSELECT f(),QSELECT|<CSELECT 1,ZI,V1,ZI", "QFQF|!CZ"),
+            (
+                ">QSELECT FROM a_view,QSELECT|<CSELECT 1,ZI,V1,ZI",
+                "QFQF|!CZ",
+            ),
             // After the error the server skips the query, so later responses cannot be matched with their requests.
             (
                 ">Px,QSELECT,S|<E,ZI|>QINSERT|<CINSERT 0 1,ZI",
