@@ -18,3 +18,11 @@ violations contains {"message": sprintf("the table %s has no primary key", [stat
 	count({clause | some clause in statement.clauses; clause in {"like_clause", "partition_of", "primary_key_constraint", "temp"}}) == 0
 	not statement.table in keyed_later
 }
+
+violations contains {"message": sprintf("the dropped constraint may be the key of %s", [statement.table]), "line": statement.line, "not_examined": true} if {
+	some statement in input.statements
+	statement.kind == "alter_table"
+	statement.is_new_table
+	"drop_constraint" in statement.actions
+	not "primary_key_constraint" in statement.clauses
+}

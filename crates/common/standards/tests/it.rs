@@ -292,6 +292,12 @@ fn no_rule_no_subject_or_unparsable_file_is_an_error() {
             PROJECT,
             "no standard is published",
         ),
+        (
+            shipped(),
+            "migrations/1.sql",
+            "SELECT '\n-- dujiang: contract\n'",
+            "directive",
+        ),
         (shipped(), "README.md", "", "no standard applies"),
         (shipped(), "dujiang.yaml", "name: [", "dujiang.yaml:"),
         (

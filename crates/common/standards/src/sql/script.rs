@@ -46,6 +46,15 @@ impl Script {
             ));
         }
 
+        // A rollout finds directives without parsing.
+        if let Some(token) = tokens(&root).find(|token| token.text().contains("\n-- dujiang:")) {
+            return Err((
+                Some(line_at(&sql, token.text_range().start().into())),
+                "a line of a string would be taken for a `-- dujiang:` directive; indent it"
+                    .to_owned(),
+            ));
+        }
+
         Ok(Self {
             line_ends: sql.match_indices('\n').map(|(index, _)| index).collect(),
             lints: lint(&sql, &root, is_transactional),
