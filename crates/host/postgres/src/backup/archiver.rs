@@ -404,7 +404,7 @@ impl Archiver {
         let repository = &self.repository;
         let mut info = repository.stanza(&stanza).await?;
         if info.archived().is_none() {
-            repository.run(Some(&stanza), &["stanza-create"]).await?;
+            Box::pin(repository.create_stanza(&stanza)).await?;
             info = repository.stanza(&stanza).await?;
         }
 

@@ -136,6 +136,38 @@ impl Repository {
         Ok(true)
     }
 
+    /// Creates a stanza unless it exists. pgBackRest does not resume a creation that a full repository or a crash has interrupted.
+    pub(super) async fn create_stanza(&self, stanza: &str) -> Result<(), PostgresError> {
+        let Err(error) = self.run(Some(stanza), &["stanza-create"]).await else {
+            return Ok(());
+        };
+
+        let leftovers = self.leftovers(stanza).await.unwrap_or_default();
+        if leftovers.is_empty() {
+            return Err(error);
+        }
+        for path in leftovers {
+            self.run(None, &["repo-rm", &path]).await?;
+        }
+
+        self.run(Some(stanza), &["stanza-create"]).await.map(drop)
+    }
+
+    /// The files of a stanza whose creation has not finished. Empty if it has WAL, a backup or `backup.info`, which comes last.
+    async fn leftovers(&self, stanza: &str) -> Result<Vec<String>, PostgresError> {
+        let mut paths = Vec::new();
+        for (kind, prefix) in [("archive", "archive.info"), ("backup", "backup.info.")] {
+            let dir = format!("{kind}/{stanza}");
+            let listing = self.run(None, &["repo-ls", &dir]).await?;
+            if !listing.lines().all(|name| name.starts_with(prefix)) {
+                return Ok(Vec::new());
+            }
+            paths.extend(listing.lines().map(|name| format!("{dir}/{name}")));
+        }
+
+        Ok(paths)
+    }
+
     async fn delete_stanza(&self, stanza: &str) -> Result<(), PostgresError> {
         self.run(Some(stanza), &["stop"]).await?;
         self.run_long(stanza, &["stanza-delete", "--force"]).await

@@ -230,3 +230,41 @@ async fn unit_of_another_application_restores_and_expires_a_series() {
         assert_eq!(repository.list_series().await.unwrap().is_empty(), is_gone);
     }
 }
+
+#[tokio::test]
+#[ignore = "full: creates a stanza three times"]
+async fn interrupted_creation_of_a_series_is_repeated() {
+    let dir = temp_dir();
+    let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
+    let replica = Arc::new(
+        Replica::open(node.replica.settings().clone())
+            .await
+            .unwrap(),
+    );
+    let spec: BackupRepositorySpec = from_value(json!({"path": dir.path()})).unwrap();
+    let archiver = || Archiver::new(Repository::new(Arc::clone(&replica), spec.clone()));
+
+    let stanza = archiver().archive(false).await.unwrap();
+    let unit_dir = dir.path().join(replica.settings().unit.as_str());
+    let unfinish = |kind: &str| {
+        let file = unit_dir.join(format!("{kind}/{stanza}/{kind}.info"));
+        std::fs::remove_file(file.with_extension("info.copy")).unwrap();
+        std::fs::rename(&file, file.with_extension("info.pgbackrest.tmp")).unwrap();
+    };
+
+    unfinish("backup");
+    archiver().archive(false).await.unwrap();
+
+    unfinish("archive");
+    std::fs::remove_dir_all(unit_dir.join("backup").join(&stanza)).unwrap();
+    archiver().archive(true).await.unwrap();
+
+    // Now it has WAL, which only the key in this file decrypts.
+    unfinish("backup");
+    archiver().archive(false).await.unwrap_err();
+    assert!(
+        unit_dir
+            .join(format!("archive/{stanza}/archive.info"))
+            .exists()
+    );
+}
