@@ -1,5 +1,6 @@
 //! Decodes the rows of loss manifests into lost postings, holds and other requests, with their corrections.
 
+mod rows;
 mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,16 +9,9 @@ use dujiang_api::loss::{LossManifest, Row};
 use dujiang_drill::Failure;
 use dujiang_drill::protocol::{DecodeRequest, DecodedLosses, LostRecord};
 
+use self::rows::{COLUMNS, posting_id, record_of, value};
 use crate::verify::source::{UnitSource, primaries};
 
-const COLUMNS: [&str; 6] = [
-    "created_at",
-    "kind",
-    "account",
-    "to_account",
-    "amount_minor",
-    "currency",
-];
 const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
     UNION SELECT idempotency_key FROM postings \
         WHERE key_digest(idempotency_key) = ANY (ARRAY(SELECT key_digest(unnest($1::text[])))) \
@@ -71,39 +65,6 @@ pub fn records(manifest: &LossManifest) -> Vec<LostRecord> {
     }
 
     records
-}
-
-fn value(row: &Row, column: &str) -> String {
-    row.get(column).cloned().unwrap_or_default()
-}
-
-/// A credit is named after its transfer, because a repeated delivery books it under another ID.
-fn posting_id(row: &Row) -> String {
-    match row.get("peer_posting") {
-        Some(transfer) if value(row, "kind") == "transfer_in" => format!("{transfer}/credit"),
-        _ => value(row, "posting"),
-    }
-}
-
-/// The record of a row that has no `kind` column.
-fn record_of(
-    row: &Row,
-    kind: &str,
-    id: String,
-    key: Option<String>,
-    correction: String,
-) -> LostRecord {
-    let values = COLUMNS.map(|column| match column {
-        "kind" => kind.to_owned(),
-        _ => value(row, column),
-    });
-    LostRecord {
-        id,
-        key,
-        values: values.into(),
-        present: false,
-        correction,
-    }
 }
 
 /// The postings of a manifest in time order, none marked as present. The correction lists each entry's account and amount.

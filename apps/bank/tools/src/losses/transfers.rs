@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use tokio_postgres::types::{Json, ToSql};
 
-use super::{posting_id, record_of, value};
+use super::rows::{posting_id, record_of, value};
 use crate::verify::source::{Primary, UnitSource, primaries};
 
 /// Covers the differences of clocks, and the time until all units refuse the former primary's messages.
