@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::operation::{Failover, OperationState, Verdict};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
-use dujiang_api::{DcId, OperationId, Revision, UnitId};
+use dujiang_api::{DcId, OperationId, Position, Revision, UnitId};
 
 use super::change::{Decision, change, keep};
 use super::health::is_unusable;
 use super::promotion::{Proof, claims_to_prove, promote};
-use super::restored::UNKNOWN_EPOCH;
+use super::restored::{UNKNOWN_EPOCH, skips_unknown_epochs};
 use super::unverified;
 use crate::election::{Detached, Unproven, complete, winner};
 use crate::safety::{Rule, RuleViolation, flapping, may_take_over, reject};
@@ -409,14 +409,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     }
 
     let position = detached[&candidate].position;
-    let nothing_lost = match unverified::abandoned_by(view, &candidate) {
-        Some(interval) => {
-            Rule::NothingLost.unknown(format!("{candidate} has WAL to {position}, but {interval}"))
-        }
-        None => Rule::NothingLost.allows(format!(
-            "{candidate} holds every acknowledged commit (WAL to {position})"
-        )),
-    };
+    let (proof, nothing_lost) = assess_loss(view, &candidate, position);
 
     let reason = nothing_lost.detail.clone();
     let seen = match may_take_over(view, &candidate) {
@@ -426,7 +419,27 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     let mut rules = vec![one_home, nothing_lost];
     rules.extend(seen);
 
-    promote(view, &candidate, reason, Proof::Complete, rules)
+    promote(view, &candidate, reason, proof, rules)
+}
+
+/// What the winner of an election, whose WAL ends at `position`, is known to hold.
+fn assess_loss(view: &View, candidate: &DcId, position: Position) -> (Proof, Verdict) {
+    if skips_unknown_epochs(view) {
+        let detail = format!(
+            "{candidate} has WAL to {position}, but the missing replicas may have served without it"
+        );
+        return (Proof::Partial, Rule::NothingLost.unknown(detail));
+    }
+
+    let verdict = match unverified::abandoned_by(view, candidate) {
+        Some(interval) => {
+            Rule::NothingLost.unknown(format!("{candidate} has WAL to {position}, but {interval}"))
+        }
+        None => Rule::NothingLost.allows(format!(
+            "{candidate} holds every acknowledged commit (WAL to {position})"
+        )),
+    };
+    (Proof::Complete, verdict)
 }
 
 /// Why the election briefly waits for a replica that it would prefer to `candidate`, if it does.

@@ -19,6 +19,8 @@ use crate::view::View;
 pub(super) enum Proof {
     /// Proven.
     Complete,
+    /// Proven for the known epochs. Missing replicas may have had later ones under a replaced store.
+    Partial,
     /// Operators waived the proof; earlier claims are dropped.
     Waived,
 }
@@ -38,7 +40,7 @@ pub(super) fn promote(
     } else {
         before.epoch.next()
     };
-    if proof == Proof::Waived || unverified::abandoned_by(view, to).is_some() {
+    if proof != Proof::Complete || unverified::abandoned_by(view, to).is_some() {
         before.unproven_epoch = Some(epoch);
     }
 
@@ -59,7 +61,7 @@ pub(super) fn promote(
 
     let mut claims = match proof {
         Proof::Waived => Vec::new(),
-        Proof::Complete => claims_to_prove(view, &view.detached()),
+        Proof::Complete | Proof::Partial => claims_to_prove(view, &view.detached()),
     };
     claims.push(Claim {
         epoch,

@@ -216,6 +216,16 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
     )
 }
 
+/// Whether the election was forced past epochs that replicas may have used which still take no part in it.
+pub(super) fn skips_unknown_epochs(view: &View) -> bool {
+    let status = &view.unit.status;
+    let is_skipped = |claim: &Claim| claim.epoch.0 + FORCED_EPOCH_GAP <= status.epoch.0;
+
+    status.forced.is_some()
+        && status.claims.iter().all(is_skipped)
+        && view.detached().len() < view.unit.spec.replicas.len()
+}
+
 fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) -> Decision {
     let id = OperationId::new(format!("failover-{}-{}", unit.id(), status.epoch)).ok();
     let from = status.home.clone();

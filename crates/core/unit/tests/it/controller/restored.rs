@@ -307,6 +307,9 @@ fn forces_promotion_after_restore() {
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("a"));
 
+    // The other two may have elected a primary without it.
+    assert_eq!(change.status.loss_history().unwrap().epoch, Epoch(103));
+
     // With all replicas reporting, there is nothing to force.
     let mut harness = Harness::new(restored());
     for name in ["a", "b", "c"] {
