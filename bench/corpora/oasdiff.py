@@ -4,6 +4,9 @@ A test counts if it compares two files, unmodified and with the default options.
 `oasdiff breaking` reports, at level error or warning. It is safe if its tests expect only lesser changes, or none. Most tests run a
 single check, so a pair that is labeled safe can contain a breaking change of another kind. A pair that Dujiang cannot examine counts
 against it under either label.
+
+Three breaking pairs name the same file twice, because their tests edit it in memory. They were excluded after a first count, which
+had 131 pairs; with them, 119 of 131 (90.8 %) are flagged.
 """
 
 import json
