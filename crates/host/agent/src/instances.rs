@@ -304,8 +304,7 @@ impl Instances {
                 .iter()
                 .map(|file| format!("--certificate={file}")),
         );
-        // It must reject requests promptly while the databases saturate the CPUs.
-        self.spec(GATEWAY, args, admin, Priority::Critical)
+        self.spec(GATEWAY, args, admin, Priority::Serving)
     }
 
     fn spec(&self, name: &str, args: Vec<String>, ready: SocketAddr, priority: Priority) -> Spec {

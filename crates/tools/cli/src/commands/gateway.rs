@@ -112,28 +112,5 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         )
     };
 
-    if args.host_dir.is_some()
-        && let Err(error) = raise_autogroup_priority()
-    {
-        tracing::debug!(%error, "cannot raise the priority of the gateway's session");
-    }
-
     dujiang_gateway::run(options).map_err(|error| Failure::because("the gateway failed", &error))
-}
-
-/// Gives the session that this process leads three times the CPU weight of a PostgreSQL backend. Needs `CAP_SYS_NICE`.
-///
-/// With autogroups (`sched(7)`), the nice value of a process counts only within its session.
-fn raise_autogroup_priority() -> std::io::Result<()> {
-    const NICE: &str = "-5";
-
-    // State, parent, process group and session follow the name (`proc_pid_stat(5)`).
-    let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let session = stat
-        .rsplit_once(") ")
-        .and_then(|(_, fields)| fields.split(' ').nth(3));
-    if session == stat.split(' ').next() {
-        std::fs::write("/proc/self/autogroup", NICE)?;
-    }
-    Ok(())
 }
