@@ -9,7 +9,7 @@
   import ConnectionBanner from './components/shell/ConnectionBanner.svelte';
   import Sidebar from './components/shell/Sidebar.svelte';
   import Loading from './components/ui/Loading.svelte';
-  import { language, t } from './i18n/index.svelte';
+  import { language, serverCatalog, t } from './i18n/index.svelte';
   import OverviewPage from './pages/OverviewPage.svelte';
   import SignInPage from './pages/SignInPage.svelte';
   import { interceptLink, route } from './router.svelte';
@@ -30,6 +30,7 @@
   $effect(() => {
     document.documentElement.dataset['theme'] = theme.current;
     document.documentElement.lang = language.current;
+    document.body.ariaBusy = String(serverCatalog.isLoading);
   });
 
   $effect(() => (canReadAlerts ? alerts.start() : undefined));

@@ -1,7 +1,13 @@
 /** Common locators and user actions. */
 import assert from 'node:assert/strict';
 
-export function actions(page) {
+const SESSION_LABELS = {
+  en: { user: 'Username', password: 'Password', signIn: 'Sign in', signOut: 'Sign out' },
+  zh: { user: '用户名', password: '密码', signIn: '登录', signOut: '退出登录' },
+};
+
+export function actions(page, language = 'en') {
+  const labels = SESSION_LABELS[language];
   const button = (name) => page.getByRole('button', { name, exact: true });
   const heading = (name) => page.getByRole('heading', { name });
   const link = (name) => page.getByRole('link', { name, exact: true });
@@ -9,9 +15,9 @@ export function actions(page) {
   const passwordOf = (user) => `a password only ${[...user].reverse().join('')} knows`;
 
   async function signIn(user, password) {
-    await page.getByLabel('Username').fill(user);
-    await page.getByLabel('Password').fill(password);
-    await button('Sign in').click();
+    await page.getByLabel(labels.user).fill(user);
+    await page.getByLabel(labels.password).fill(password);
+    await button(labels.signIn).click();
   }
 
   async function setPassword(user) {
@@ -24,8 +30,8 @@ export function actions(page) {
 
   async function signOut(user) {
     await button(user).click();
-    await button('Sign out').click();
-    await heading('Sign in').waitFor();
+    await button(labels.signOut).click();
+    await heading(labels.signIn).waitFor();
   }
 
   /** Returns the new user's one-time password, or the requester's share of it. */

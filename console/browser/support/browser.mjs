@@ -1,9 +1,10 @@
-/** Launches Chromium, takes screenshots, and checks pages for errors, overflow and accessibility violations. */
+/** Launches Chromium, takes screenshots, and checks pages for errors, overflow, accessibility violations and untranslated text. */
 import assert from 'node:assert/strict';
 import { mkdir, readFile, rm } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { chromium } from 'playwright-core';
+import { englishSentences } from './english.mjs';
 
 /** Generous, because tests may share the CPU with a whole platform. */
 const TIMEOUT_MS = 60_000;
@@ -33,12 +34,23 @@ const selectedViews = process.env.CONSOLE_VIEWS?.split(',') ?? Object.keys(VIEWS
 
 const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 
-export async function launch(url, dir) {
+const LOCALES = { en: 'en-GB', zh: 'zh-CN' };
+
+/** Serves a build of the console instead of the embedded one, so that a change needs no Rust build. */
+function serveBuild(context, dist) {
+  const isConsole = ({ pathname }) => !/^\/(v1|api)\//.test(pathname);
+  return context.route(isConsole, (route, request) =>
+    route.fulfill({ path: join(dist, request.isNavigationRequest() ? 'index.html' : new URL(request.url()).pathname) }),
+  );
+}
+
+export async function launch(url, dir, { language = 'en' } = {}) {
   await mkdir(dir, { recursive: true });
   await rm(join(dir, FAILURE_SCREENSHOT), { force: true });
   const browser = await chromium.launch({ executablePath: CHROMIUM, args: CHROMIUM_FLAGS });
-  const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: 'en-GB', reducedMotion: 'reduce' });
+  const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: LOCALES[language], reducedMotion: 'reduce' });
   context.setDefaultTimeout(TIMEOUT_MS);
+  if (process.env.CONSOLE_DIST) await serveBuild(context, process.env.CONSOLE_DIST);
   const page = await context.newPage();
   /** Failed requests are excluded, because the tests provoke them. */
   const problems = [];
@@ -68,7 +80,18 @@ export async function launch(url, dir) {
     }
   }
 
-  return { browser, page, problems, checkPage: (name) => checkPage(page, dir, name, problems), screenshotFailure, runSteps };
+  /** Much cheaper than `checkPage`, which includes it. */
+  async function checkText(name) {
+    if (language === 'en') return;
+    for (const sentence of await englishSentences(page)) problems.push(`${name} is not translated: ${sentence}`);
+  }
+
+  async function checkPage(name) {
+    await checkText(name);
+    await checkViews(page, dir, name, problems);
+  }
+
+  return { browser, page, problems, checkPage, checkText, screenshotFailure, runSteps };
 }
 
 /** The elements that overflow horizontally. */
@@ -78,7 +101,7 @@ const overflowing = (selector) =>
     .map((element) => element.ariaLabel ?? element.localName);
 
 /** Checks the current page in each selected view. */
-async function checkPage(page, dir, name, problems) {
+async function checkViews(page, dir, name, problems) {
   if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe}; undefined`);
   for (const view of selectedViews) {
     const { colorScheme, width, height } = VIEWS[view];

@@ -20,6 +20,20 @@ function initial(): Language {
 
 let current = $state<Language>(initial());
 
+/** The translations of the server's messages. They are large, so they are loaded only for Chinese. */
+export const serverCatalog = $state({ isLoading: false, translate: (text: string) => text });
+
+async function loadServerCatalog() {
+  if (current === 'en') return;
+  serverCatalog.isLoading = true;
+  // If the server is unreachable, its messages stay in English.
+  const loaded = await import('./zh/server').catch(() => null);
+  if (loaded) serverCatalog.translate = loaded.translateText;
+  serverCatalog.isLoading = false;
+}
+
+void loadServerCatalog();
+
 export const language = {
   get current() {
     return current;
@@ -27,12 +41,18 @@ export const language = {
   set current(next: Language) {
     current = next;
     localStorage.setItem(KEY, next);
+    void loadServerCatalog();
   },
 };
 
 /** The messages of the selected language. */
 export function t(): Messages {
   return catalogs[current];
+}
+
+/** Translates an error, event, condition, alert, summary or field description. Never pass it text that a user wrote. */
+export function serverText(text: string | null | undefined): string {
+  return current === 'en' ? (text ?? '') : serverCatalog.translate(text ?? '');
 }
 
 /** Translates a server-defined name, or else converts it to sentence case. */

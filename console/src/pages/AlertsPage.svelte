@@ -12,7 +12,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t, translate } from '../i18n/index.svelte';
+  import { serverText, t, translate } from '../i18n/index.svelte';
   import { type ActiveAlert, activeAlerts, alertingRules, identifyingLabels, runbookOf } from '../model/alert';
   import { formatTime } from '../model/format';
   import type { Alert, Labels, Rule, Silence } from '../model/prometheus';
@@ -50,8 +50,8 @@
       {@const { unit = '', dc = '', target_dc = dc } = alert.labels}
       <li>
         <div>
-          <StatusLabel {tone}><span lang="en">{alert.annotations['summary'] ?? rule.name}</span></StatusLabel>
-          <p class="muted" lang="en">{alert.annotations['description']}</p>
+          <StatusLabel {tone}><span>{serverText(alert.annotations['summary'] ?? rule.name)}</span></StatusLabel>
+          <p class="muted">{serverText(alert.annotations['description'])}</p>
           <p class="small muted">{severity(alert.labels)} · {rule.name} · {formatTime(alert.activeAt)}</p>
           {#if silence}<p class="small">{describe(silence)}</p>{/if}
         </div>

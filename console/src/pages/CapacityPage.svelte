@@ -9,7 +9,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { DIMENSIONS, MEMBER_TONES, capacityBySite, isObserved, readyCondition } from '../model/cloud';
   import { pathTo } from '../model/routes';
 
@@ -45,7 +45,7 @@
         {@const ready = readyCondition(status)}
         <p class="subtitle">
           <StatusLabel tone={ready?.status === 'False' ? 'critical' : 'warning'}>{t().capacity.unknown}</StatusLabel>
-          <span lang="en">{ready?.reason}</span>
+          <span>{serverText(ready?.reason)}</span>
         </p>
       {:else if !status.disk_limits_enforced}
         <p class="subtitle"><StatusLabel tone="warning">{t().capacity.noDiskLimits}</StatusLabel></p>

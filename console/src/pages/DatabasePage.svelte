@@ -15,7 +15,7 @@
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { databaseAddress, databaseTone, databasesOf } from '../model/database';
   import { formatBytes } from '../model/format';
   import { panelsOf } from '../model/panels';
@@ -35,7 +35,7 @@
     <div>
       <h1>{t().resources.located(withNames(unit), dc)}</h1>
       <StatusLabel tone={databaseTone({ view, dc })}>{t().replicas[replicaState(replica)]}</StatusLabel>
-      {#if replica.report?.error}<p lang="en"><StatusLabel tone="critical">{replica.report.error}</StatusLabel></p>{/if}
+      {#if replica.report?.error}<p><StatusLabel tone="critical">{serverText(replica.report.error)}</StatusLabel></p>{/if}
     </div>
     {#if dc !== view.unit.status.home}
       <div class="toolbar">

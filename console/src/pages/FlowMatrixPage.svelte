@@ -10,7 +10,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { activeRules, endOf, rulesBetween } from '../model/cloud';
   import { pathTo, queryString } from '../model/routes';
   import { idOf, pathOf } from '../model/scope';
@@ -89,7 +89,7 @@
       {#if verdict.value}
         {@const { allowed, reason, enforced } = verdict.value}
         <p><StatusLabel tone={allowed ? 'ok' : 'critical'}>{t().flows[allowed ? 'allowed' : 'denied']}</StatusLabel></p>
-        <p lang="en">{reason}</p>
+        <p>{serverText(reason)}</p>
         <StatusLabel tone={enforced ? 'ok' : 'warning'}>{t().flows[enforced ? 'enforced' : 'notEnforced']}</StatusLabel>
       {/if}
     </div>

@@ -13,7 +13,7 @@
   import Loading from '../components/ui/Loading.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { alertingRules } from '../model/alert';
   import { formatClock } from '../model/format';
   import { collectNotices } from '../model/notices';
@@ -65,7 +65,7 @@
           <p class="subtitle">{t().alerts.count(alerts.firing.length, alertingRules(alerts.rules.value).length)}</p>
           <ul class="item-list">
             {#each alerts.firing.slice(0, MAX_ROWS) as { rule, alert, tone }, index (index)}
-              <li lang="en"><StatusLabel {tone}>{alert.annotations['summary'] ?? rule.name}</StatusLabel></li>
+              <li><StatusLabel {tone}>{serverText(alert.annotations['summary'] ?? rule.name)}</StatusLabel></li>
             {/each}
           </ul>
         {/if}

@@ -14,7 +14,7 @@
   import PeriodInput from '../components/ui/PeriodInput.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t, translate } from '../i18n/index.svelte';
+  import { serverText, t, translate } from '../i18n/index.svelte';
   import { KIND_EXTENSIONS, RESOURCE_POLL_MS, type ResourceRow, cellsOf, columnsOf } from '../kinds';
   import { healthOf } from '../kinds/health';
   import { type Resource, formatValue } from '../model/resource';
@@ -58,7 +58,7 @@
   <div>
     <h1>{title}</h1>
     {#if !extension}
-      <p class="muted" lang="en">{kind.description}</p>
+      <p class="muted">{serverText(kind.description)}</p>
     {:else if rows}
       <p class="muted">{t().resources.healthy(rows.filter((row) => healthOf(row)?.tone === 'ok').length, rows.length)}</p>
     {/if}

@@ -3,7 +3,7 @@
   import type { DatabaseView } from '../../api/generated';
   import { get } from '../../api/http';
   import { Query } from '../../api/request.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { backupStatus } from '../../model/backup';
   import { formatBytes, formatTime } from '../../model/format';
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
@@ -43,7 +43,7 @@
   {/snippet}
   <ErrorMessage problem={databases.problem} />
   {#if status}
-    {#if status.error}<p lang="en"><StatusLabel tone="critical">{status.error}</StatusLabel></p>{/if}
+    {#if status.error}<p><StatusLabel tone="critical">{serverText(status.error)}</StatusLabel></p>{/if}
     <RecoveryTimeline {status} />
     <Table label={text.title} columns={[text.label, t().fields.type, text.finished, { numeric: text.size }, { numeric: text.stored }, text.verified]} items={[...(status.series?.backups ?? [])].reverse()}>
       {#snippet row(backup)}

@@ -3,7 +3,7 @@
   import type { Operation } from '../../api/generated';
   import { Mutation } from '../../api/request.svelte';
   import { controlOperation } from '../../api/resources';
-  import { operationTitle, t } from '../../i18n/index.svelte';
+  import { operationTitle, serverText, t } from '../../i18n/index.svelte';
   import { formatBytes, formatTime } from '../../model/format';
   import { requestSummary } from '../../model/operation';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -31,7 +31,7 @@
   {onsubmit}
   {onclose}
 >
-  {#each requestSummary(operation)?.split('; ') ?? [] as line, index (index)}<p lang="en">{line}</p>{/each}
+  {#each requestSummary(operation)?.split('; ') ?? [] as line, index (index)}<p>{serverText(line)}</p>{/each}
   <Properties
     items={[
       [t().fields.scope, operation.metadata.scope],

@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Operation } from '../../api/generated';
   import { live } from '../../api/live.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { formatOffset } from '../../model/format';
   import { displayState, eventLabel, isFinished, targetUnit } from '../../model/operation';
 
@@ -18,14 +18,14 @@
     <li class:failed={operation.status.state === 'failed' && n === events.length - 1}>
       <span class="elapsed">{formatOffset(Date.parse(event.at) - start)} s</span>
       <strong>{eventLabel(t().events, event.name)}</strong>
-      <span class="muted" style:white-space="pre-wrap" lang="en">{event.reason}</span>
+      <span class="muted" style:white-space="pre-wrap">{serverText(event.reason)}</span>
     </li>
   {/each}
   {#if !isFinished(operation)}
     <li class="current">
       <span class="elapsed">…</span>
       <strong>{t().states[displayState(operation)]}</strong>
-      <span class="muted" lang="en">{waiting || operation.status.step?.name}</span>
+      <span class="muted">{serverText(waiting || operation.status.step?.name)}</span>
     </li>
   {/if}
 </ol>

@@ -1,7 +1,7 @@
 <!-- Displays a signed evidence report. The signature is verified offline, with an independently obtained key. -->
 <script lang="ts">
   import type { Envelope, Report } from '../../api/generated';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatNumber, formatOffset, formatTime } from '../../model/format';
   import { eventLabel, stateTone } from '../../model/operation';
   import Properties from '../ui/Properties.svelte';
@@ -18,7 +18,7 @@
 </script>
 
 {#if standalone}
-  <h1 lang="en">{report.subject}</h1>
+  <h1>{serverText(report.subject)}</h1>
   <Properties
     items={[
       [t().fields.requested_by, report.requested_by],
@@ -31,7 +31,7 @@
     <a href="data:application/json,{encodeURIComponent(JSON.stringify(envelope))}" download="{report.id}.json">{text.download}</a>
   {/snippet}
   <StatusLabel tone={stateTone(report.outcome)}>{t().states[report.outcome]}</StatusLabel>
-  <span class="muted" lang="en">{report.conclusion}</span>
+  <span class="muted">{serverText(report.conclusion)}</span>
 
   {#each report.units as { unit, from, to, recovery_ms, requests, timeline }, index (index)}
     <h3>{unit}{from && to ? ` · ${from} → ${to}` : ''}</h3>
@@ -50,7 +50,7 @@
         <td class="number">{formatOffset(after_ms)}</td>
         <td class="nowrap">{t().layers[layer]}</td>
         <td class="nowrap">{eventLabel(t().events, name)}</td>
-        <td class="muted" lang="en">{detail}</td>
+        <td class="muted">{serverText(detail)}</td>
       {/snippet}
     </Table>
   {/each}
@@ -64,7 +64,7 @@
     <h3>{text.measurements}</h3>
     <dl>
       {#each report.measurements as { name, value, unit, limit }, index (index)}
-        <dt lang="en">{name}</dt>
+        <dt>{serverText(name)}</dt>
         <dd class:exceeded={limit != null && value > limit}>
           {formatNumber(value)}
           {unit}
@@ -82,12 +82,12 @@
           {#if holds == null}{title}{:else}<StatusLabel tone={holds ? 'ok' : 'critical'}>{title}</StatusLabel>{/if}
         </dt>
         <dd class="muted">
-          {#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span lang="en">{detail}</span>
+          {#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span>{serverText(detail)}</span>
         </dd>
       {/each}
     </dl>
   {/if}
-  {#each report.remarks ?? [] as remark, index (index)}<p class="muted" lang="en">{remark}</p>{/each}
+  {#each report.remarks ?? [] as remark, index (index)}<p class="muted">{serverText(remark)}</p>{/each}
   <p class="more muted small">
     {text.signed(formatTime(report.ended_at))} <code>{envelope.signatures.map(({ keyid }) => keyid).join(' ')}</code><br />
     {text.verify} <code>dujiang evidence verify {report.id}.json</code>

@@ -3,7 +3,7 @@
   import type { PreflightStatus, UnitView } from '../../api/generated';
   import { apiPath, get, send } from '../../api/http';
   import { Query } from '../../api/request.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { stateTone } from '../../model/operation';
   import { idOf } from '../../model/scope';
   import { standbysOf } from '../../model/unit';
@@ -43,10 +43,10 @@
       {#if test?.outcome === 'promoted'}
         <p><StatusLabel tone="ok">{text.promoted(test.promoted_ms)}</StatusLabel></p>
       {:else if test}
-        <p><StatusLabel tone={stateTone(test.outcome)}>{text[test.outcome]}</StatusLabel> <span lang="en">{test.reason}</span></p>
+        <p><StatusLabel tone={stateTone(test.outcome)}>{text[test.outcome]}</StatusLabel> <span>{serverText(test.reason)}</span></p>
       {/if}
       {#each certificates.filter(({ error }) => error) as { process, error } (process)}
-        <p><StatusLabel tone="critical">{text.certificateInvalid(process)}</StatusLabel> <span lang="en">{error}</span></p>
+        <p><StatusLabel tone="critical">{text.certificateInvalid(process)}</StatusLabel> <span>{serverText(error)}</span></p>
       {:else}
         <p><StatusLabel tone="ok">{text.certificatesValid}</StatusLabel></p>
       {/each}

@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { RebuildRequest, UnitView } from '../../api/generated';
   import { OperationStarter } from '../../api/resources';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { rebuildProgress } from '../../model/database';
   import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -27,6 +27,6 @@
   {#snippet result()}
     {@const progress = rebuildProgress(view, request!)}
     <p>{t().rebuild[progress]}</p>
-    {#if progress === 'failed'}<p lang="en">{view.replicas[dc]?.report?.health?.last_request?.error}</p>{/if}
+    {#if progress === 'failed'}<p>{serverText(view.replicas[dc]?.report?.health?.last_request?.error)}</p>{/if}
   {/snippet}
 </FormDialog>

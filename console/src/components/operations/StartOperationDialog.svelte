@@ -3,7 +3,7 @@
   import type { WorkflowInfo } from '../../api/generated';
   import { Mutation } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
   import { type JsonSchema, initialValue, targetParameter } from '../../model/schema';
   import { navigate } from '../../router.svelte';
@@ -31,7 +31,7 @@
 
 <FormDialog
   title={t().operations.start}
-  effects={t().effects[type] ?? (root.description ? [root.description] : [])}
+  effects={t().effects[type] ?? (root.description ? [serverText(root.description)] : [])}
   disabled={!type}
   onvalidate={() => starter.validate(type, params)}
   onsubmit={async () => navigate(pathTo('operations', (await starter.start(type, params)).metadata.name))}

@@ -4,7 +4,7 @@
   import { get, send } from '../../api/http';
   import { Mutation, Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Properties from '../ui/Properties.svelte';
@@ -46,7 +46,7 @@
         <li>
           <div>
             <strong>{translate(text.conditions, type)}</strong>
-            <p class="muted" lang="en">{reason}</p>
+            <p class="muted">{serverText(reason)}</p>
           </div>
           <StatusLabel tone={TONES[status]}>{text.statuses[status]}</StatusLabel>
         </li>

@@ -1,6 +1,6 @@
 <!-- Database replicas with their state and replication lag. -->
 <script lang="ts">
-  import { formatMetric, t } from '../../i18n/index.svelte';
+  import { formatMetric, serverText, t } from '../../i18n/index.svelte';
   import { type Database, databaseTone } from '../../model/database';
   import { pathTo } from '../../model/routes';
   import { idOf, labelOf } from '../../model/scope';
@@ -25,7 +25,7 @@
     <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(labelOf(view.unit.metadata), dc)}</a></th>
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
-      {#if error || (tone !== 'ok' && view.replicas[dc]?.reporting)}<p class="small muted" lang="en">{error ?? note}</p>{/if}
+      {#if error || (tone !== 'ok' && view.replicas[dc]?.reporting)}<p class="small muted">{serverText(error ?? note)}</p>{/if}
     </td>
     <td class="nowrap">{isPrimary ? '–' : t().databases.modes[replicationMode(view, dc)]}</td>
     <td class="number">{formatMetric(lag?.bytes, 'bytes')}</td>

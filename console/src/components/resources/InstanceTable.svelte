@@ -1,6 +1,6 @@
 <!-- Application instances with their readiness and process details. -->
 <script lang="ts">
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { INSTANCE_TONES, type Instance } from '../../model/application';
   import { pathTo } from '../../model/routes';
   import { withNames } from '../../model/scope';
@@ -24,9 +24,9 @@
         <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
         {#if idle}<p class="small muted">{t().instances.idle}</p>{/if}
         {#if report?.isolation?.state === 'not-enforced'}
-          <p class="small muted">{t().instances.notIsolated} <span lang="en">{report.isolation.reason}</span></p>
+          <p class="small muted">{t().instances.notIsolated} <span>{serverText(report.isolation.reason)}</span></p>
         {/if}
-        {#if state === 'unready'}<p class="small muted" lang="en">{report?.note}</p>{/if}
+        {#if state === 'unready'}<p class="small muted">{serverText(report?.note)}</p>{/if}
       </td>
       <td>{#if report?.address.endsWith(':0')}{t().instances.worker}{:else}<code>{report?.address}</code>{/if}</td>
       <td class="number">{report?.revision}</td>

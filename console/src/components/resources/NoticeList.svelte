@@ -1,6 +1,6 @@
 <!-- Warnings derived from the platform status, with links to the affected resources. -->
 <script lang="ts">
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import type { Notice } from '../../model/notices';
   import { pathTo } from '../../model/routes';
   import { withNames } from '../../model/scope';
@@ -24,7 +24,7 @@
         <StatusLabel tone={notice.tone}>
           {#if to}<a href={to}>{text}</a>{:else}{text}{/if}
         </StatusLabel>
-        {#if notice.detail}<span class="muted" lang="en">{notice.detail}</span>{/if}
+        {#if notice.detail}<span class="muted">{serverText(notice.detail)}</span>{/if}
       </li>
     {/each}
   </ul>

@@ -4,7 +4,7 @@
   import type { ErrorDetails } from '../../api/http';
   import { Query } from '../../api/request.svelte';
   import { listPaths, listResources } from '../../api/resources';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { isObject } from '../../model/resource';
   import { type JsonSchema, initialValue, resolveSchema, schemaFields } from '../../model/schema';
   import { idOf, labelOf } from '../../model/scope';
@@ -64,7 +64,7 @@
 </script>
 
 {#snippet hint()}
-  <p id="{id}-hint" class="small muted" lang="en">{schema.description?.replaceAll('`', '')}</p>
+  <p id="{id}-hint" class="small muted">{serverText(schema.description)}</p>
 {/snippet}
 
 {#if schema.properties || schema.items}

@@ -1,7 +1,7 @@
 <!-- Displays a JSON value recursively. Its schema provides the field order, descriptions and links to other resources. -->
 <script lang="ts">
   import { discovery } from '../../api/discovery.svelte';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import { formatValue, isObject } from '../../model/resource';
   import { pathTo } from '../../model/routes';
@@ -25,7 +25,7 @@
   <dl>
     {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
       {@const field = schema.properties?.[name]}
-      <dt class="muted" title={field?.description}>{field ? translate(t().fields, name) : name}</dt>
+      <dt class="muted" title={serverText(field?.description)}>{field ? translate(t().fields, name) : name}</dt>
       <dd><SchemaValue value={value[name]} schema={field} {root} /></dd>
     {/each}
   </dl>

@@ -1,7 +1,7 @@
 <!-- The progress of an application's rollout, or the cause of its failure with the last log lines. -->
 <script lang="ts">
   import type { Application } from '../../api/generated';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { ROLLOUT_TONES, rolloutOf } from '../../model/application';
   import { formatTime } from '../../model/format';
   import Section from '../ui/Section.svelte';
@@ -16,12 +16,12 @@
   {#snippet aside()}{#if since}<span class="muted">{formatTime(since)}</span>{/if}{/snippet}
   <p class="toolbar">
     <StatusLabel tone={ROLLOUT_TONES[state]}>{t().rollout.states[state]}</StatusLabel>
-    <span lang="en">{cause}</span>
+    <span>{serverText(cause)}</span>
   </p>
   {#if application.status.placement_error}
     <p class="toolbar">
       <StatusLabel tone="warning">{t().fields.placement_error}</StatusLabel>
-      <span lang="en">{application.status.placement_error}</span>
+      <span>{serverText(application.status.placement_error)}</span>
     </p>
   {/if}
   {#if logs}<pre lang="en">{logs}</pre>{/if}

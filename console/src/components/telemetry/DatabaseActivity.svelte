@@ -29,7 +29,7 @@
         items={rows.value?.[index] ?? []}
       >
         {#snippet row(item)}
-          <td lang="en"><code>{item.name}</code></td>
+          <td translate="no"><code>{item.name}</code></td>
           {#each columns as column, position (position)}<td class="number">{formatMetric(item.values[position], column.unit)}</td>{/each}
         {/snippet}
       </Table>

@@ -29,7 +29,7 @@
         <summary>
           <time datetime={line.time}>{formatTimestamp(line.time)}</time>
           <span class="process">{withNames(line.process)}</span>
-          <span class="message" lang="en">
+          <span class="message" translate="no">
             {#if tone}<StatusLabel {tone}><span class="sr-only">{line.level}</span></StatusLabel>{/if}{line.message}
           </span>
         </summary>

@@ -23,7 +23,7 @@
     {#each spans as { id, name, process, dc, unit, start, duration, depth } (id)}
       <tr>
         <td style:padding-left="{depth * 14}px">
-          <span lang="en">{name}</span>
+          <span translate="no">{name}</span>
           <span class="muted">{[process, dc, unit].filter(Boolean).join(' · ')}</span>
         </td>
         <td class="number">{ms(duration)}</td>

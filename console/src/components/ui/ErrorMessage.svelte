@@ -1,7 +1,7 @@
 <!-- An API error: a localized title with the server's detail or field errors. -->
 <script lang="ts">
   import type { ErrorDetails } from '../../api/http';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
 
   let { problem }: { problem: ErrorDetails | null } = $props();
 </script>
@@ -9,11 +9,11 @@
 <div role="alert">
   {#if problem}
     <p class="error">
-      <strong>{t().problems[problem.code] ?? problem.title}</strong>
+      <strong>{t().problems[problem.code] ?? serverText(problem.title)}</strong>
       {#each problem.errors ?? [] as { field, message }, index (index)}
-        <span lang="en"><code>{field}</code> {message}</span>
+        <span><code>{field}</code> {serverText(message)}</span>
       {:else}
-        <span lang="en">{problem.detail}</span>
+        <span>{serverText(problem.detail)}</span>
       {/each}
     </p>
   {/if}

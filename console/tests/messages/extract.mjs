@@ -1,0 +1,95 @@
+/** Lists what the server can say: message templates, field descriptions, and the names of codes, fields and values. */
+import { readFileSync, readdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { literals, schemaTypes } from './rust.mjs';
+
+const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
+
+/** These report to a terminal or to an application's clients, not through the control API. */
+const NOT_IN_CONSOLE =
+  /^crates\/(traffic|tools\/(cli|install|diskimage)|migration\/mainframe|core\/routing|common\/(client|outbox|s3-protocol))\/|(tests?|testing|fixtures?|conformance|src\/metrics|apiserver\/src\/openapi)\.rs/;
+
+const PROSE = /(^|[ (])[A-Za-z][a-z]+[,:;]? | [a-z]{2,}\)?$/;
+const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE)\b|^\w+ = |\b(sum|max) by\b/;
+
+const read = (path) => readFileSync(join(ROOT, path), 'utf8');
+const captures = (text, pattern) => [...text.matchAll(pattern)].map(([, first]) => first);
+
+function files(directory, pattern) {
+  const paths = readdirSync(join(ROOT, directory), { recursive: true }).map((path) => `${directory}/${path}`);
+  return paths.filter((path) => pattern.test(path) && !NOT_IN_CONSOLE.test(path)).sort();
+}
+
+/** Numbers the placeholders, so that renaming a variable keeps the translation. Adjacent ones count as one. */
+function template(text, placeholders) {
+  let count = 0;
+  const numbered = text.replace(placeholders, (match) => (match === '{{' || match === '}}' ? match[0] : `{${count++}}`));
+  return numbered.replace(/^[;:,.]?\s+|[;:,]?\s+$/g, '');
+}
+
+const rust = files('crates', /\/src\/.*\.rs$/).map((path) => ({ crate: path.split('/').slice(1, 3).join('-'), source: read(path) }));
+const inRust = (pattern) => rust.flatMap(({ source }) => captures(source, pattern));
+const { schemas } = JSON.parse(read('docs/reference/openapi.json')).components;
+const kinds = Object.values(schemas).filter(({ properties }) => properties?.kind?.enum && properties.apiVersion);
+
+/** Every schema within a resource or within the parameters of a workflow, which the OpenAPI document lacks. */
+function shownSchemas() {
+  const found = new Set();
+  const visit = (schema) => {
+    if (typeof schema !== 'object' || found.has(schema)) return;
+    found.add(schema);
+    const { $ref, properties = {}, items, additionalProperties, oneOf = [], allOf = [] } = schema;
+    [schemas[$ref?.split('/').at(-1)], ...Object.values(properties), items, additionalProperties, ...oneOf, ...allOf].forEach(visit);
+  };
+
+  const parameters = new Set(inRust(/impl (?:\w+::)*Params for (\w+)/g));
+  const types = rust.flatMap(({ source }) => schemaTypes(source));
+  kinds.flatMap(({ properties }) => [properties.metadata, properties.spec, properties.status]).forEach(visit);
+  types.filter(({ name }) => parameters.has(name) || !schemas[name]).forEach(visit);
+  return [...found];
+}
+
+/** Maps each message to the catalog in which it belongs. */
+export function messages() {
+  const found = new Map();
+  const add = (catalog, text) => found.has(text) || found.set(text, catalog);
+
+  for (const { crate, source } of rust) {
+    for (const { text, callee } of literals(source)) {
+      const isFormat = callee?.endsWith('!') || callee === 'error';
+      if (CODE.test(text.trim())) continue;
+
+      for (const line of text.split('\n')) {
+        const message = template(line, isFormat ? /\{\{|\}\}|(\{[^{}]*\})+/g : /(?!)/);
+        if (PROSE.test(message) && !CODE.test(message)) add(crate, message);
+      }
+    }
+  }
+
+  for (const path of files('standards', /\.rego$/)) {
+    const texts = captures(read(path).replace(/^\s*#.*|`.*?`/gm, ''), /("(?:[^"\\\n]|\\.)*")/g).map((text) => JSON.parse(text));
+    for (const text of texts.filter((text) => PROSE.test(text))) add('standards', template(text, /%[sdvq]/g));
+  }
+
+  const alerts = captures(read('crates/host/telemetry/rules/alerts.yml'), /^ +(?:summary|description): ["']?(.*?)["']?$/gm);
+  for (const text of alerts) add('alerts', template(text, /\{\{.*?\}\}/g));
+
+  for (const { description } of shownSchemas()) if (description) add('schemas', description);
+  return found;
+}
+
+/** The names that need a label, by the table of the console's messages that holds it. */
+export function names() {
+  const shown = shownSchemas();
+  const columns = inRust(/const COLUMNS[^=;]*=([^;]*);/g).flatMap((list) => captures(list, /\(\s*"([^"]+)",/g));
+  return {
+    fields: [...shown.flatMap(({ properties = {} }) => Object.keys(properties)), ...columns],
+    values: shown.flatMap((schema) => schema.enum ?? []),
+    kinds: kinds.map(({ properties }) => properties.kind.enum[0]),
+    nav: inRust(/^ {4}const PLURAL: &'static str = "(\w+)"/gm),
+    workflows: inRust(/^ {4}const TYPE: &'static str = "([\w-]+)"/gm),
+    steps: inRust(/Step::new\([^"]*"([\w-]+)"/g),
+    events: inRust(/\.(?:log\w*|fail|finish)\(\s*(?:[\w:]+,\s*)?"([\w-]+)",/g),
+  };
+}
