@@ -15,7 +15,7 @@ use utoipa::openapi::OpenApi;
 use crate::state::App;
 
 /// The first segments of the paths that select by scope, besides the plurals of kinds.
-const SCOPED_COLLECTIONS: [&str; 8] = [
+const SCOPED_COLLECTIONS: &[&str] = &[
     "{kind}",
     "audit",
     "billing",
@@ -23,6 +23,8 @@ const SCOPED_COLLECTIONS: [&str; 8] = [
     "database-status",
     "flows",
     "logs",
+    "permissions",
+    "search",
     "watch",
 ];
 

@@ -9,6 +9,7 @@ mod controller;
 mod handlers;
 mod incus;
 mod inventory;
+mod offers;
 mod reconcile;
 mod upload;
 mod workflows;
@@ -27,6 +28,7 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
         .push(Box::new(admission::CloudAdmission));
     workflows::register(&mut extensions.workflows);
     handlers::routes(&mut extensions.routes);
+    offers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
     extensions.state(incus::Engines::new(keys));
     extensions

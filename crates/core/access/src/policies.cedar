@@ -277,6 +277,7 @@ permit (
     principal in Role::"operator",
     action in [
         Action::"operations.create",
+        Action::"applications.restart",
         Action::"units.allow-failover",
         Action::"units.rebuild",
         Action::"databases.maintain",

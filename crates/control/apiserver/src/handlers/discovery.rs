@@ -8,11 +8,14 @@ use axum::extract::{Extension, State};
 use dujiang_access::{Action, Grant, Policies};
 use dujiang_api::discovery::Discovery;
 use dujiang_service::lock;
+use serde::Serialize;
 use tokio::sync::OnceCell;
+use utoipa::ToSchema;
 
 use crate::authz;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
+use crate::scopes::RequestScope;
 use crate::state::App;
 
 /// Cached documents, of about 20 KiB each.
@@ -57,6 +60,42 @@ pub(super) async fn discovery(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<Json<Discovery>> {
+    cached(app, caller).await.map(Json)
+}
+
+/// What a user's roles allow in one scope. A custom policy can still deny an action on a particular resource.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Permissions {
+    /// The actions, such as `applications.restart`.
+    actions: Vec<String>,
+    /// By plural, the `resources.*` actions.
+    kinds: BTreeMap<String, Vec<String>>,
+}
+
+/// Returns the caller's permissions in `scope`, by default the platform. They do not depend on whether it exists.
+#[utoipa::path(get, path = "/v1/permissions", tag = "resources", responses((status = 200, body = Permissions)))]
+pub(super) async fn permissions(
+    State(app): State<App>,
+    Extension(mut caller): Extension<Caller>,
+    Extension(RequestScope(scope)): Extension<RequestScope>,
+) -> ApiResult<Json<Permissions>> {
+    let scope = scope.unwrap_or_default();
+    caller.grants.retain(|grant| grant.covers(&scope));
+
+    let policies = app.policies.get();
+    let kinds = cached(app, caller.clone()).await?.allowed_actions;
+    let actions =
+        tokio::task::spawn_blocking(move || policies.allowed_actions(&caller.name, &caller.grants))
+            .await
+            .map_err(ApiError::internal)?;
+
+    Ok(Json(Permissions {
+        actions: actions.iter().map(Action::to_string).collect(),
+        kinds,
+    }))
+}
+
+async fn cached(app: App, caller: Caller) -> ApiResult<Discovery> {
     let has_custom_policies = app.cache().settings().policies.is_some();
     let policies = app.policies.get();
     let name = has_custom_policies.then(|| caller.name.clone());
@@ -66,11 +105,7 @@ pub(super) async fn discovery(
 
     let document =
         entry.get_or_try_init(|| tokio::task::spawn_blocking(move || build(&app, &caller)));
-    document
-        .await
-        .cloned()
-        .map(Json)
-        .map_err(ApiError::internal)
+    document.await.cloned().map_err(ApiError::internal)
 }
 
 fn build(app: &App, caller: &Caller) -> Discovery {

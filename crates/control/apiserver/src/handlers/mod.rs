@@ -18,6 +18,7 @@ mod oidc;
 mod reports;
 mod resources;
 mod routing;
+mod search;
 mod second_factor;
 mod sessions;
 mod status;
@@ -45,6 +46,7 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::MetricsRead, routes!(metrics::get));
     all.add(Action::DiscoveryRead, routes!(openapi::get));
     all.add(Action::DiscoveryRead, routes!(discovery::discovery));
+    all.add(Action::DiscoveryRead, routes!(discovery::permissions));
     all.add(Action::DiscoveryRead, routes!(resources::schema));
     all.add(Action::DiscoveryRead, routes!(app_tokens::jwks));
     all.add(Action::StatusRead, routes!(status::status));
@@ -53,6 +55,7 @@ pub(crate) fn routes() -> Routes {
     all.add_filtered(Action::ResourcesRead, routes!(resources::list_operations));
     all.add(Action::ResourcesRead, routes!(resources::get));
     all.add_filtered(Action::ResourcesRead, routes!(watch::watch));
+    all.add_filtered(Action::ResourcesRead, routes!(search::search));
     all.add_deferred(Action::ResourcesWrite, routes!(resources::put));
     all.add(Action::ResourcesDelete, routes!(resources::delete));
     all.add(Action::ResourcesDelete, routes!(dependents::dependents));

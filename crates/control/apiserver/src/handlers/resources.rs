@@ -55,6 +55,17 @@ pub(super) fn parse_selector(text: Option<&str>) -> ApiResult<Selector> {
         .map_err(|error| ApiError::invalid(format!("selector: {error}")))
 }
 
+pub(super) fn page_size(limit: Option<usize>) -> ApiResult<usize> {
+    let limit = limit.unwrap_or(PAGE_MAX);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(ApiError::invalid(format!(
+            "limit: {limit} is not between 1 and {PAGE_MAX}"
+        )));
+    }
+
+    Ok(limit)
+}
+
 /// Returns the JSON Schema of a kind.
 #[utoipa::path(get, path = "/v1/schemas/{kind}", tag = "resources", params(("kind" = String, Path)),
     responses((status = 200, body = Value)))]
@@ -76,12 +87,7 @@ pub(super) async fn list(
 ) -> ApiResult<Json<ResourceList>> {
     let kind = app.kind(&kind)?;
     let selector = parse_selector(query.selector.as_deref())?;
-    let limit = query.limit.unwrap_or(PAGE_MAX);
-    if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(ApiError::invalid(format!(
-            "limit: {limit} is not between 1 and {PAGE_MAX}"
-        )));
-    }
+    let limit = page_size(query.limit)?;
 
     if let Some(period) = &query.period {
         return Box::pin(list_period(&app, kind, period, &visibility, &query))

@@ -105,8 +105,8 @@ pub(super) async fn watch(
     })
 }
 
-/// The name and the visibility of each kind to watch, by plural.
-async fn authorized_kinds(
+/// The name and the visibility of each requested kind, by plural. The default is every kind that the caller may read.
+pub(super) async fn authorized_kinds(
     app: &App,
     caller: &Caller,
     scope: &RequestScope,

@@ -14,7 +14,7 @@ use crate::workflows::Reserve;
 
 /// Runs a browser script in the comma-separated `views`, and returns its output.
 /// The screenshot directory is appended to `args`.
-async fn run_script(script: &str, views: &str, args: &[&str]) -> String {
+pub(crate) async fn run_script(script: &str, views: &str, args: &[&str]) -> String {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../console");
     assert!(
         console.join("dist/index.html").exists(),

@@ -66,6 +66,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
+        Action::ApplicationsRestart if role == Role::Operator => true,
         Action::ResourcesWrite
         | Action::ResourcesDelete
         | Action::WorkloadsRestore

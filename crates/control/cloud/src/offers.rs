@@ -1,0 +1,85 @@
+//! Tells a form which machines admission would accept. Unlike a dry run, it is a read, so a refusal is not audited.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use dujiang_access::Action;
+use dujiang_api::{Kind as _, Problem, Resource};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::router::Routes;
+use dujiang_iaas::admission;
+use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+use uuid::Uuid;
+
+use crate::inventory::inventory_for;
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(Action::ResourcesRead, routes!(list_offers));
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct OfferQuery {
+    /// The image of the new machine.
+    image: String,
+}
+
+/// A flavor in the catalog of an environment's zone.
+#[derive(Debug, Serialize, ToSchema)]
+struct Offer {
+    /// The flavor's name.
+    flavor: String,
+    /// Why such a machine cannot be created now; absent if it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<Problem>,
+}
+
+/// Checks a new machine of each flavor against the catalog, quotas and capacity. Nothing is reserved.
+#[utoipa::path(get, path = "/v1/environments/{name}/offers", tag = "cloud", params(("name" = String, Path), OfferQuery),
+    responses((status = 200, body = Vec<Offer>)))]
+async fn list_offers(
+    State(app): State<App>,
+    Path(id): Path<String>,
+    Query(query): Query<OfferQuery>,
+) -> ApiResult<Json<Vec<Offer>>> {
+    let scope = app.require::<EnvironmentSpec>(&id).await?.inner_scope();
+    let kind = app.require::<ImageSpec>(&query.image).await?.spec.kind;
+    let spec = MachineSpec {
+        image: Some(query.image),
+        kind,
+        ..MachineSpec::default()
+    };
+
+    // With the name of an existing machine, it would take that one's share of the quota.
+    let name = format!("m{}", Uuid::new_v4().simple());
+    let status = spec.initial_status(app.now());
+    let mut machine = Resource::new(name.as_str(), spec, status).in_scope(&scope);
+    let inventory = inventory_for(&app, &machine.to_document()).await?;
+
+    let mut new_uid = || Uuid::new_v4().to_string();
+    let mut offers = Vec::new();
+    for flavor in inventory
+        .zone_of(&scope)
+        .into_iter()
+        .flat_map(|zone| &zone.spec.flavors)
+    {
+        machine.spec.flavor.clone_from(flavor);
+        let admitted = admission::admit(
+            &inventory,
+            &machine.to_document(),
+            None,
+            app.now(),
+            &mut new_uid,
+        );
+        offers.push(Offer {
+            flavor: flavor.clone(),
+            problem: admitted.err(),
+        });
+    }
+
+    Ok(Json(offers))
+}
