@@ -87,6 +87,7 @@ impl Replica<'_> {
             version: (!self.unit.status.awaits_restore).then_some(version),
             bytes: Some(1),
             unresolved: None,
+            awaits_reconciliation: self.database().awaits_reconciliation,
             secret_version: SECRET_VERSION,
             fence: self.database().fence.clone(),
             replication: self.unit.status.link().map(|_| ReplicationReport {
@@ -269,10 +270,7 @@ impl Replica<'_> {
 
     fn transfer(&mut self, mut step: TransferCommand) -> Result<Value, TaskError> {
         let status = &self.unit.status;
-        let needs_link = !matches!(
-            step,
-            TransferCommand::Confirm | TransferCommand::Close | TransferCommand::CleanUp
-        );
+        let needs_link = step.needs_link();
         let is_linked = status
             .link()
             .is_some_and(|link| link.epoch == Some(status.epoch));
@@ -309,6 +307,7 @@ impl Replica<'_> {
             TransferCommand::CleanUp => self.world.clean_up(self.id),
             TransferCommand::Publish => self.database().is_published = true,
             TransferCommand::Close => require(status.closed.is_some(), "the fence is open")?,
+            TransferCommand::Reconcile { .. } => self.database().awaits_reconciliation = false,
             TransferCommand::Seal => {
                 self.database().sealed = Some(fence(self.unit).ok_or("the fence is open")?);
             }

@@ -257,6 +257,8 @@ pub struct Database {
     pub versions: BTreeMap<HostId, String>,
     /// Whether it publishes its tables.
     pub is_published: bool,
+    /// Whether a promotion without proof keeps the application out.
+    pub awaits_reconciliation: bool,
     /// The generation of the fence under which it was last sealed.
     pub sealed: Option<u64>,
     /// Whether it follows another database.

@@ -2,6 +2,8 @@
 --
 -- What another unit, another bank or the legacy system has acted on is booked again. Cash becomes a discrepancy, because only
 -- the till can tell whether it moved. Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
+--
+-- A promotion without proof is reconciled like a restore without the replaced database, except that the other units keep serving.
 
 SET LOCAL lock_timeout = '5s';
 
@@ -14,6 +16,8 @@ CREATE TABLE restores (
     is_complete boolean NOT NULL,
     -- The number of the next record of the business journal, if records were lost.
     journal_resumes_at bigint,
+    -- What would have prevented a restore. A promotion cannot be refused, so it raises a mismatch instead.
+    obstacle text,
     -- The number of replayed postings by kind.
     replayed jsonb NOT NULL DEFAULT '{}'
 );
@@ -35,7 +39,8 @@ CREATE TABLE discrepancies (
     -- unreconciled: a replayed posting whose account could not take its entry, which is on that internal account instead.
     -- cash: a discarded posting that moved cash. Nothing is booked.
     -- gap: the replaced database was lost, so tills and the clearing statement may show more. It has no account or amount.
-    -- mismatch: a gap of unknown origin. The units disagree about transfers from long before the restored time.
+    -- mismatch: a gap of unknown origin. The units disagree about transfers from long before the restored time,
+    -- or a promotion has an obstacle.
     kind text COLLATE "C" NOT NULL CHECK (kind IN ('unreconciled', 'cash', 'gap', 'mismatch')),
     -- The restore may have discarded the account.
     account text COLLATE "C",
@@ -296,7 +301,9 @@ $$;
 
 CREATE FUNCTION export_restore_facts(request jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    since CONSTANT timestamptz := request ->> 'since';
+    is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
+    -- The skew of a lost primary's clock cannot be measured.
+    since CONSTANT timestamptz := (request ->> 'since')::timestamptz - CASE WHEN is_promotion THEN interval '5 minutes' ELSE '0' END;
     slots CONSTANT int4multirange := request ->> 'slots';
     own_slots CONSTANT int4multirange := request ->> 'own_slots';
 BEGIN
@@ -309,7 +316,8 @@ BEGIN
     IF request ->> 'role' IN ('live', 'restored') THEN
         RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);
         RETURN QUERY SELECT * FROM export_shared_data(since, slots);
-        RETURN QUERY SELECT * FROM transit_sums(request, false);
+        -- The sums of units that keep serving are of different instants, and cannot be compared.
+        RETURN QUERY SELECT * FROM transit_sums(request, false) WHERE NOT is_promotion;
     ELSE
         IF own_slots = slots THEN
             RETURN QUERY SELECT * FROM export_replaced(since, slots);
@@ -345,7 +353,7 @@ CREATE FUNCTION require_reconcilable(request jsonb) RETURNS void LANGUAGE plpgsq
 DECLARE
     changed text;
 BEGIN
-    IF EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
+    IF request ->> 'purpose' <> 'promotion' AND EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
         RAISE EXCEPTION 'the cleanup of a split has not finished';
     END IF;
 
@@ -375,6 +383,13 @@ BEGIN
     ) THEN
         RAISE EXCEPTION 'a lost broadcast of reference data has reached only some units; restore all of them';
     END IF;
+EXCEPTION WHEN raise_exception THEN
+    IF request ->> 'purpose' <> 'promotion' THEN
+        RAISE;
+    END IF;
+
+    UPDATE restores SET obstacle = split_part(SQLERRM, ';', 1) WHERE restore = request ->> 'operation';
+    INSERT INTO discrepancies (discrepancy, restore, kind) VALUES (gen_random_uuid(), request ->> 'operation', 'mismatch');
 END
 $$;
 
@@ -743,11 +758,13 @@ CREATE FUNCTION reconcile_restore(request jsonb) RETURNS TABLE (outcome text, ki
 DECLARE
     operation CONSTANT text := request ->> 'operation';
     slots CONSTANT int4multirange := request ->> 'slots';
+    is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
     last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
 BEGIN
     -- On a discarded branch, `to` is the time of the fork. The platform's probe has that of the last commit.
     INSERT INTO restores (restore, restored_to, is_complete)
-    VALUES (operation, greatest((request ->> 'to')::timestamptz, (SELECT written_at FROM dujiang.probe)), (request ->> 'is_complete')::boolean)
+    VALUES (operation, greatest((request ->> 'to')::timestamptz, (SELECT written_at FROM dujiang.probe WHERE NOT is_promotion)),
+        (request ->> 'is_complete')::boolean)
     ON CONFLICT DO NOTHING;
 
     IF FOUND THEN
@@ -765,7 +782,7 @@ BEGIN
         -- The ID derives from the differences, so those that officers have dismissed are not raised again.
         INSERT INTO discrepancies (discrepancy, restore, kind)
         SELECT md5(string_agg(difference, ' ' ORDER BY difference))::uuid, operation, 'mismatch'
-        FROM transit_differences(request, false) AS difference HAVING count(*) > 0
+        FROM transit_differences(request, false) AS difference WHERE NOT is_promotion HAVING count(*) > 0
         ON CONFLICT DO NOTHING;
         IF FOUND AND request ->> 'purpose' = 'test' THEN
             RAISE EXCEPTION 'the units disagree about older transfers, so a restore would suspend them; see `dujiang verify`';
@@ -774,7 +791,7 @@ BEGIN
         IF request ->> 'purpose' = 'clone' THEN
             PERFORM return_pending_payments(operation);
             DELETE FROM scheduled_files;
-        ELSIF request ->> 'purpose' = 'in-place' AND NOT (request ->> 'is_complete')::boolean THEN
+        ELSIF request ->> 'purpose' IN ('in-place', 'promotion') AND NOT (request ->> 'is_complete')::boolean THEN
             INSERT INTO discrepancies (discrepancy, restore, kind) VALUES (gen_random_uuid(), operation, 'gap');
         END IF;
 

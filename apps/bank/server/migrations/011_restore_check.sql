@@ -5,7 +5,7 @@
 -- still pending. Units exchange these sums by bucket, and each bucket has few pending messages.
 --
 -- A difference since the day before the restored time fails the restore. An older one becomes a discrepancy that suspends the unit,
--- because what a forced failover lost long ago must not prevent every later restore. It does fail a test restore.
+-- because what went wrong long ago must not prevent every later restore. It does fail a test restore.
 
 -- The member that resolves an account's discrepancies. The centre does if the account is unknown.
 CREATE FUNCTION responsible_member(of_account text) RETURNS text LANGUAGE sql STABLE AS $$
@@ -145,21 +145,4 @@ BEGIN
     RETURN QUERY SELECT 'entry numbers would be issued again' FROM entry_number
     WHERE (SELECT max(entry) FROM entries) >= last_value + is_called::integer;
 END
-$$;
-
--- The loss report of a forced promotion
-
--- The postings that the owner of `slots` must have, because this unit has booked or settled their other side in a period.
-CREATE FUNCTION expected_transfers(since timestamptz, until timestamptz, slots int4multirange, own_slots int4multirange)
-    RETURNS SETOF jsonb LANGUAGE sql STABLE AS $$
-    SELECT body - 'details' || jsonb_build_object('kind', kind) FROM export_transfers(since, slots, own_slots)
-    WHERE kind IN ('transfer_out', 'transfer_in') AND body ->> 'state' <> 'reversed' AND payee_slot(body ->> 'account') <@ slots
-        AND (body ->> 'created_at')::timestamptz < until
-$$;
-
--- Those of them that this unit lacks, with their values as strings.
-CREATE FUNCTION missing_transfers(expected jsonb[]) RETURNS SETOF jsonb LANGUAGE sql STABLE AS $$
-    SELECT (SELECT jsonb_object_agg(key, value) FROM jsonb_each_text(body) WHERE value IS NOT NULL) FROM unnest(expected) AS body
-    WHERE NOT EXISTS (SELECT FROM postings WHERE posting = (body ->> 'posting')::uuid)
-        AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = (body ->> 'peer_posting')::uuid)
 $$;

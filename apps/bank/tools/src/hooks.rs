@@ -15,7 +15,7 @@ use crate::load::Options;
 use crate::operations::Journal;
 use crate::verify::{self, UnitSource};
 use crate::workload::{self, Mix};
-use crate::{audit, losses, smoke_test};
+use crate::{audit, gaps, losses, smoke_test};
 
 /// The hooks that the bank declares.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -85,6 +85,9 @@ async fn run_workload() -> Result<Findings, Failure> {
                 }
             }
             WorkloadRequest::AfterFault => cut_off.release(),
+            WorkloadRequest::AfterLoss => {
+                gaps::dismiss_gaps(&options.environment, "a drill has lost test data").await?;
+            }
             WorkloadRequest::Stop => break,
         }
     }

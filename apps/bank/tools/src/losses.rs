@@ -1,15 +1,11 @@
 //! Decodes the rows of loss manifests into lost postings, holds and other requests, with their corrections.
 
-mod rows;
-mod transfers;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::loss::{LossManifest, Row};
 use dujiang_drill::Failure;
 use dujiang_drill::protocol::{DecodeRequest, DecodedLosses, LostRecord};
 
-use self::rows::{COLUMNS, posting_id, record_of, value};
 use crate::verify::source::{UnitSource, primaries};
 
 const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
@@ -19,6 +15,48 @@ const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE pos
     UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
+
+const COLUMNS: [&str; 6] = [
+    "created_at",
+    "kind",
+    "account",
+    "to_account",
+    "amount_minor",
+    "currency",
+];
+
+fn value(row: &Row, column: &str) -> String {
+    row.get(column).cloned().unwrap_or_default()
+}
+
+/// A credit is named after its transfer, because a repeated delivery books it under another ID.
+fn posting_id(row: &Row) -> String {
+    match row.get("peer_posting") {
+        Some(transfer) if value(row, "kind") == "transfer_in" => format!("{transfer}/credit"),
+        _ => value(row, "posting"),
+    }
+}
+
+/// The record of a row that has no `kind` column.
+fn record_of(
+    row: &Row,
+    kind: &str,
+    id: String,
+    key: Option<String>,
+    correction: String,
+) -> LostRecord {
+    let values = COLUMNS.map(|column| match column {
+        "kind" => kind.to_owned(),
+        _ => value(row, column),
+    });
+    LostRecord {
+        id,
+        key,
+        values: values.into(),
+        present: false,
+        correction,
+    }
+}
 
 /// The writes of a manifest, none marked as present: postings, holds, and then all other successful requests.
 pub fn records(manifest: &LossManifest) -> Vec<LostRecord> {
@@ -121,12 +159,6 @@ pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Fai
                 .any(|key| present.contains(key));
         }
     }
-
-    // A retry under the same key is another transfer, and does not make up for the missing side of this one.
-    let unmatched = transfers::unmatched(request).await;
-    let ids: BTreeSet<_> = unmatched.iter().map(|record| record.id.clone()).collect();
-    records.retain(|record| !ids.contains(&record.id));
-    records.extend(unmatched);
 
     Ok(DecodedLosses {
         columns: COLUMNS.map(str::to_owned).into(),

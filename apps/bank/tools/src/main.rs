@@ -12,7 +12,7 @@ use dujiang_bank_tools::hooks::Hook;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
-use dujiang_bank_tools::{load, losses, saturate};
+use dujiang_bank_tools::{gaps, load, losses, saturate};
 use dujiang_client::Client;
 use dujiang_drill::environment::Environment;
 use dujiang_drill::journal;
@@ -69,6 +69,12 @@ enum Command {
     Load(LoadArgs),
     /// Check the ledger's invariants and reconcile it with the journal; exits with 1 on a violation
     Verify(VerifyArgs),
+    /// Resume the writes that a restore or a forced promotion has suspended; a lost payout that was not entered again can then repeat
+    DismissGaps {
+        /// Who has confirmed that tills and statements agree with the ledger, for the business journal
+        #[arg(long)]
+        reason: String,
+    },
     /// Measure peak throughput through one gateway and print it as JSON
     Saturate(saturate::Args),
     /// Serve a platform hook on stdin and stdout
@@ -121,6 +127,7 @@ async fn main() -> ExitCode {
     let result = match &cli.command {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
+        Command::DismissGaps { reason } => cli.dismiss_gaps(reason).await,
         Command::Saturate(args) => {
             async {
                 print(
@@ -190,6 +197,12 @@ impl Cli {
             .await?
             .with_token(&client)
             .await
+    }
+
+    async fn dismiss_gaps(&self, reason: &str) -> Result<(), Failure> {
+        let environment = self.environment().await?;
+        let count = Box::pin(gaps::dismiss_gaps(&environment, reason)).await?;
+        self.print(&count, &format!("gaps dismissed: {count}"))
     }
 
     async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {

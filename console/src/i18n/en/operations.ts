@@ -73,6 +73,7 @@ export const messages = {
     'export-database': 'Export database',
     'split-unit': 'Split unit',
     migrate: 'Migrate schema',
+    'reconcile-unit': 'Reconcile after a promotion',
     'rotate-credentials': 'Rotate passwords',
     'grant-write-access': 'Grant write access',
     fleet: 'Fleet operation',

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::unit::{FENCE_MATCHES, Phase, RECONCILED, Unit, UnitSpec};
+use dujiang_api::unit::{FENCE_MATCHES, Phase, Unit, UnitSpec};
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::deletion::PURGE_FINALIZER;
@@ -27,7 +27,7 @@ use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
-use crate::{conditions, import_adoption, lineage};
+use crate::{conditions, import_adoption, lineage, reconciliation};
 
 pub(crate) const NAME: &str = "database-catalog";
 /// Scheduled backups raise no event.
@@ -86,10 +86,12 @@ impl Controller for Catalog {
         }
 
         fence_senders(cluster, id).await?;
-        count_unresolved(cluster, id).await?;
+        let is_reconciling = reconciliation::track(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
-        Ok(if cache.dependents(&key).next().is_some() {
+        Ok(if is_reconciling {
+            Action::RequeueAfter(CHANGE_DELAY)
+        } else if cache.dependents(&key).next().is_some() {
             Action::RequeueAfter(INTERVAL)
         } else {
             Action::Done
@@ -309,17 +311,4 @@ async fn compare_fences(cluster: &Cluster, application: &str) -> ApiResult<()> {
     }
 
     result
-}
-
-/// Shows the discrepancies that restores have left in each unit. A count that is unknown changes nothing.
-async fn count_unresolved(cluster: &Cluster, application: &str) -> ApiResult<()> {
-    for unit in lineage::units(&cluster.cache(), application) {
-        let report = agents::current_report(cluster, &unit);
-        if let Some(count) = report.and_then(|report| report.unresolved) {
-            let reason = conditions::unresolved_reason(count);
-            conditions::set_fault(cluster, &unit, RECONCILED, reason.as_deref()).await?;
-        }
-    }
-
-    Ok(())
 }

@@ -17,6 +17,7 @@ mod import_source;
 mod lineage;
 mod lineage_objects;
 mod rebuild;
+mod reconciliation;
 mod recorder;
 mod replication;
 mod scheduler;

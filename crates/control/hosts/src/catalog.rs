@@ -164,12 +164,8 @@ impl Catalog {
             });
         }
 
-        if let Work::Database {
-            command: Command::Reconcile(reconciliation) | Command::CheckCopy(reconciliation),
-            ..
-        } = &mut work
-        {
-            for peer in &mut reconciliation.peers {
+        if let Work::Database { command, .. } = &mut work {
+            for peer in command.peers_mut() {
                 let password = self
                     .keys
                     .keyring()

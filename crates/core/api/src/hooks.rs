@@ -62,7 +62,8 @@ pub struct SplitHooks {
     pub cleanup: String,
 }
 
-/// Names of the SQL functions that reconcile a restored unit with the application's other databases.
+/// Names of the SQL functions that reconcile a unit with the application's other databases, after a restore or a promotion
+/// without proof.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReconcileHooks {

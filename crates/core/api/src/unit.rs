@@ -30,7 +30,7 @@ pub const RESTORED: &str = "Restored";
 pub const LINEAGE_RECORDED: &str = "LineageRecorded";
 /// Likewise, while the primary's fence admits other slots than the record has.
 pub const FENCE_MATCHES: &str = "FenceMatches";
-/// Likewise, while the application has discrepancies from a restore that await a correction.
+/// Likewise, while a promotion without proof awaits its reconciliation, or the application has discrepancies to correct.
 pub const RECONCILED: &str = "Reconciled";
 /// Likewise, while the unit's logical replication is not known to work.
 pub const LOGICAL_REPLICATION: &str = "LogicalReplication";

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::import::ImportCommand;
 use crate::lineage::BackupSource;
 pub use crate::publisher::Publisher;
-use crate::reconciliation::Reconciliation;
+use crate::reconciliation::{Peer, Reconciliation};
 use crate::series::RecoveryTarget;
 
 /// A command. All but `CancelSession` are safe to repeat, because one that an agent's restart interrupts starts over.
@@ -155,6 +155,18 @@ pub enum Command {
 }
 
 impl Command {
+    /// The databases that a reconciliation reads; none for any other command.
+    pub fn peers_mut(&mut self) -> &mut [Peer] {
+        match self {
+            Self::Reconcile(request) | Self::CheckCopy(request) => request.peers.as_mut_slice(),
+            Self::Transfer {
+                step: TransferCommand::Reconcile { peers, .. },
+                ..
+            } => peers.as_mut_slice(),
+            _ => &mut [],
+        }
+    }
+
     /// The series that the command opens, if it names one.
     pub fn source_mut(&mut self) -> Option<&mut BackupSource> {
         match self {
@@ -188,6 +200,14 @@ pub enum TransferCommand {
     Seal,
     /// On a closed unit: ends the application's sessions, even within a transaction. It needs no link.
     Close,
+    /// After a promotion without proof: reconciles the primary, and admits the application. It needs no link.
+    /// Returns the `ReconciliationReport`, or null if there was nothing to reconcile.
+    Reconcile {
+        /// The operation, by which a repeated step recognizes its own changes.
+        operation: String,
+        /// The primaries of the application's other units.
+        peers: Vec<Peer>,
+    },
     /// On the target: applies the sealed source's last commits and sequences, and stops replicating.
     TakeOver {
         /// The database to replicate from.
@@ -204,6 +224,14 @@ pub enum TransferCommand {
 }
 
 impl TransferCommand {
+    /// Whether the step is part of a logical replication, and ends with it.
+    pub fn needs_link(&self) -> bool {
+        !matches!(
+            self,
+            Self::Confirm | Self::Close | Self::Reconcile { .. } | Self::CleanUp
+        )
+    }
+
     /// The other unit's primary, if the step connects to it.
     pub fn publisher_mut(&mut self) -> Option<&mut Publisher> {
         match self {
@@ -220,6 +248,7 @@ impl TransferCommand {
             | Self::Progress
             | Self::Seal
             | Self::Close
+            | Self::Reconcile { .. }
             | Self::CleanUp => None,
         }
     }

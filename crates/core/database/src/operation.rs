@@ -73,6 +73,11 @@ params! {
         #[serde(default)]
         pub keep_schema: bool,
     }
+    /// Reconciles a unit with the application's other units after a promotion without proof. The platform starts it.
+    ReconcileUnit = "reconcile-unit", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+    }
     /// Deletes a copy from every host that has it.
     DeleteCopy = "delete-copy", |params| target(&params.database), {
         /// The unit.

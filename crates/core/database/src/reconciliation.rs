@@ -10,10 +10,10 @@ use utoipa::ToSchema;
 
 use crate::publisher::Publisher;
 
-/// What to reconcile or check. Only the copy is changed, and no application may write to any peer meanwhile.
+/// What to reconcile or check. Only the copy is changed, and during a restore no application may write to any peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reconciliation {
-    /// The copy's name.
+    /// The copy's name; empty for a promotion.
     pub copy: String,
     /// The restore, by which a repeated command recognizes its own changes.
     pub operation: String,
@@ -46,6 +46,8 @@ pub enum Purpose {
     Clone,
     /// It is checked and deleted.
     Test,
+    /// It is no copy, but a primary that was promoted without proof. Its peers keep serving (ADR 0113).
+    Promotion,
 }
 
 /// Another database of the application.

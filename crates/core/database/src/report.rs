@@ -67,6 +67,9 @@ pub struct DatabaseReport {
     pub bytes: Option<u64>,
     /// The discrepancies from restores that await a correction; `None` unless the application's hook has counted them.
     pub unresolved: Option<u64>,
+    /// Whether the database refuses the application until a promotion without proof is reconciled.
+    #[serde(default)]
+    pub awaits_reconciliation: bool,
     /// The settings that take effect only after a restart, `version` among them.
     pub pending_restart: Vec<String>,
     /// The version of the platform secret whose password the server has last accepted.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::OperationId;
+use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
 use tokio::time::{Instant, sleep};
@@ -84,13 +85,14 @@ pub(crate) fn may_observe(action: &Action) -> bool {
 }
 
 /// Executes an action. `until_ms` is the deadline of the current lease, and `planned_move` the move that a seal may decline,
-/// or for which a promotion was prepared.
+/// or for which a promotion was prepared. A promotion records `unproven` in the database.
 pub(crate) async fn execute(
     replica: Arc<Replica>,
     action: Action,
     upstream: Option<Upstream>,
     until_ms: u64,
     planned_move: Option<OperationId>,
+    unproven: Option<UnprovenPromotion>,
 ) -> Result<ActionOutcome, PostgresError> {
     let source = || {
         upstream
@@ -129,7 +131,7 @@ pub(crate) async fn execute(
                 ));
             }
 
-            replica.promote(epoch, &set).await?;
+            replica.promote_after(unproven, epoch, &set).await?;
         }
         Action::SetSync { set } => {
             let confirmed = replica.set_sync(&set).await?;

@@ -90,11 +90,18 @@ const BACKUP_GAUGES: [BackupGauge; 3] = [
 fn unresolved(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> MetricFamily {
     let mut family = MetricFamily::gauge(
         "dujiang_agent_restore_unresolved",
-        "Discrepancies from restores that await a correction",
+        "Discrepancies that await a correction; at least 1 while a promotion awaits its reconciliation",
     );
     for (unit, handle) in handles {
         let maintenance = handle.maintenance();
-        if let Some(count) = maintenance.and_then(|maintenance| maintenance.report()?.unresolved) {
+        let Some(report) = maintenance.and_then(|maintenance| maintenance.report()) else {
+            continue;
+        };
+
+        if let Some(count) = report
+            .unresolved
+            .max(report.awaits_reconciliation.then_some(1))
+        {
             family.add(vec![("unit", unit.to_string())], count as f64);
         }
     }

@@ -34,7 +34,7 @@ const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nsp
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text
         FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
-        AND relname IN ('fence', 'probe', 'slots', 'sync_sets') ORDER BY relname, attnum)
+        AND relname IN ('fence', 'probe', 'promotions', 'slots', 'sync_sets') ORDER BY relname, attnum)
     ))), 'hex') FROM pg_namespace AS n WHERE nspname = 'dujiang')";
 
 /// Each default set by `ALTER ROLE` or `ALTER DATABASE`: `name=value`, the command prefix that addresses it, and its role.
@@ -85,12 +85,13 @@ impl Replica {
         [self.settings.application.as_str(), ROLE_DBA]
     }
 
-    /// SQL that lets the [`Self::writer_roles`] log in unless the fence admits no slot.
+    /// SQL that lets the [`Self::writer_roles`] log in, unless the fence admits no slot or a promotion awaits its reconciliation.
     pub(crate) fn login_sql(&self) -> String {
         let alter = |role| {
             let object = format!("ROLE {}", identifier(role));
             format!(
-                "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted)) THEN ALTER {object} NOLOGIN;
+                "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted))
+                    OR EXISTS (SELECT FROM dujiang.promotions WHERE is_pending) THEN ALTER {object} NOLOGIN;
                  ELSE ALTER {object} LOGIN; END IF; END $$; {}",
                 store_digest_sql(&object, &role_digest(role))
             )

@@ -21,7 +21,8 @@ const BLOCKERS: &str = "SELECT pid FROM (
         SELECT pid, count(*) AS held, sum(count(*)) OVER (ORDER BY count(*), pid) AS with_smaller, bool_or(locktype = 'relation'
             AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
             AND (relation < 16384 OR relation IN
-                (to_regclass('dujiang.fence'), to_regclass('dujiang.slots'), to_regclass('dujiang.probe'), to_regclass('dujiang.sync_sets')))) AS blocks
+                (to_regclass('dujiang.fence'), to_regclass('dujiang.slots'), to_regclass('dujiang.probe'),
+                    to_regclass('dujiang.promotions'), to_regclass('dujiang.sync_sets')))) AS blocks
         FROM pg_lock_status() WHERE NOT fastpath GROUP BY pid
     ) AS locks JOIN pg_stat_get_activity(NULL) USING (pid), CAST(current_setting('max_locks_per_transaction') AS int) AS share
     WHERE (blocks OR held > share AND with_smaller > share * current_setting('max_connections')::int)";

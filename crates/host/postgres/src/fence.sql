@@ -34,6 +34,15 @@ CREATE TABLE dujiang.slots (
 GRANT SELECT ON dujiang.slots TO PUBLIC;
 GRANT UPDATE (owned, released, needs_cleanup) ON dujiang.slots TO dujiang_maintenance;
 
+-- The promotions without proof (ADR 0113), each written with the fence. While one is pending, no role that can write may log in.
+CREATE TABLE dujiang.promotions (
+    epoch bigint PRIMARY KEY,
+    -- The former primary's last write probe that this database has. Later commits may be lost.
+    complete_until timestamptz NOT NULL,
+    is_pending boolean NOT NULL
+);
+GRANT SELECT ON dujiang.promotions TO PUBLIC;
+
 -- Positions in logical replication: a subscriber that has a marker has every earlier commit of its publisher.
 CREATE TABLE dujiang.markers (token text PRIMARY KEY);
 -- Not TRIGGER: the application's code runs as this role, and a superuser writes the table too.

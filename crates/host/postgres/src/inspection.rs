@@ -63,6 +63,7 @@ impl Replica {
             );
             let rows = session.rows("list pending restarts", &sql).await?;
             report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
+            report.awaits_reconciliation = self.awaits_reconciliation().await?;
             if self.has_outdated_guard() {
                 report.pending_restart.push(PENDING_GUARD.to_owned());
             }

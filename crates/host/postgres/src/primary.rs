@@ -11,6 +11,7 @@ use crate::config::sync_names;
 use crate::error::{PostgresError, file_error};
 use crate::lifecycle::poll_pause;
 use crate::observe::standbys;
+use crate::reconciliation::UnprovenPromotion;
 use crate::replica::{RELOAD, Replica};
 use crate::sql::{Session, field, flag, literal};
 use crate::state::State;
@@ -30,6 +31,16 @@ impl Replica {
     ///
     /// The epoch is persisted first, so the replica is never promoted twice under one epoch.
     pub async fn promote(&self, epoch: Epoch, set: &SyncSet) -> Result<(), PostgresError> {
+        self.promote_after(None, epoch, set).await
+    }
+
+    /// Like [`Self::promote`]. It records the unit's last promotion without proof in the same transaction as the fence.
+    pub async fn promote_after(
+        &self,
+        unproven: Option<UnprovenPromotion>,
+        epoch: Epoch,
+        set: &SyncSet,
+    ) -> Result<(), PostgresError> {
         let timeline = u32::try_from(epoch.0 + 1).map_err(|_| {
             PostgresError::State(format!("epoch {epoch} is beyond PostgreSQL's timelines"))
         })?;
@@ -105,9 +116,9 @@ impl Replica {
 
         let mut fenced_set = self.fenced_set.lock().await;
         self.repair_schema(&session, epoch, set).await?;
-        session
-            .rows("write the fence", &self.fence_sql(epoch, set))
-            .await?;
+        let record = unproven.map(|unproven| self.record_promotion_sql(unproven));
+        let fence = record.unwrap_or_default() + &self.fence_sql(epoch, set);
+        session.rows("write the fence", &fence).await?;
         *fenced_set = Some(set.clone());
 
         // The unit's record tracks an interval of an earlier epoch from here on.

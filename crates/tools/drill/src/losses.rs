@@ -95,7 +95,6 @@ impl LossReport {
                 environment: environment.clone(),
                 unit: unit.clone(),
                 manifests: losses.manifests.into_values().collect(),
-                unverified: unverified.to_vec(),
             };
             result = Hook::start(environment, "loss_decoder", decoder)?
                 .call(&request)

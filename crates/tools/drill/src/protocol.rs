@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use dujiang_api::UnitId;
 use dujiang_api::loss::LossManifest;
-use dujiang_api::unit::UnverifiedInterval;
 pub use dujiang_evidence::Measurement;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +22,8 @@ pub enum WorkloadRequest {
     BeforeFault,
     /// The fault has been injected.
     AfterFault,
+    /// Units were promoted without proof. Wait for their reconciliation, and lift what the application has suspended.
+    AfterLoss,
     /// Finish background work and requests in flight, and respond with [`Findings`].
     Stop,
 }
@@ -42,7 +43,7 @@ pub struct WorkloadSpec {
     pub keys: u32,
     /// Seed for all random choices.
     pub seed: u64,
-    /// The drill discards acknowledged commits, so no operation may span units.
+    /// The drill discards acknowledged commits. Without `hooks.reconcile`, no operation may span units.
     pub lossy: bool,
 }
 
@@ -102,9 +103,6 @@ pub struct DecodeRequest {
     pub unit: UnitId,
     /// Its loss manifests.
     pub manifests: Vec<LossManifest>,
-    /// The periods in which it may have lost commits. Other units can know of some that no manifest lists.
-    #[serde(default)]
-    pub unverified: Vec<UnverifiedInterval>,
 }
 
 /// The business records in a unit's loss manifests.

@@ -113,6 +113,10 @@ pub(crate) async fn run(
         .run_until_cancelled(Box::pin(recover(context, hosts, approver.as_ref())))
         .await;
     let serving = serving.and_then(|result| context.tolerate(result));
+    if serving.is_some() {
+        (context.progress)("waiting for the application to accept the loss");
+        context.notify_workload(WorkloadRequest::AfterLoss).await?;
+    }
     context.report.serving_after_s = serving.map(|()| injected_at.elapsed().as_secs_f64());
 
     // Only writes from here on show that the survivors serve.

@@ -1,4 +1,4 @@
-//! Suspends a unit's writes while a restore may have lost postings, and recognizes the payments that were lost (ADR 0098).
+//! Suspends a unit's writes while a restore or a promotion may have lost postings, and recognizes lost payments (ADR 0098).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,7 +41,7 @@ pub(super) enum GapState {
 /// The last state of a unit other than [`GapState::Open`], and the epoch in which it was read.
 type KnownState = RwLock<Option<(Epoch, GapState)>>;
 
-/// Caches the units' states. Only a restore opens a gap, and it starts a new epoch.
+/// Caches the units' states. A gap opens only in a new epoch, before the database admits the bank.
 #[derive(Debug, Default)]
 pub(super) struct GapCache(Mutex<HashMap<UnitId, Arc<KnownState>>>);
 
@@ -104,7 +104,7 @@ pub(super) fn is_suspended(method: &Method, route: &str, scope: Scope) -> bool {
 
 /// The response to a suspended request. It is not final: the request may be the retry of one that took effect.
 pub(super) fn suspension() -> Problem {
-    let detail = "a restore may have lost postings of this unit, which accepts no writes until officers have closed the gap; \
+    let detail = "a restore or a failover may have lost postings of this unit, which accepts no writes until officers have closed the gap; \
                   retry later with the same key";
     Problem::new(BankCode::GapOpen, detail).with_retry_after(RETRY_AFTER_S)
 }

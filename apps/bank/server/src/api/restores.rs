@@ -25,7 +25,7 @@ const DISCREPANCIES: &str = "
     WHERE resolution IS NULL AND ($2::text IS NULL OR responsible_member(account) = $2) ORDER BY discrepancy LIMIT $1";
 /// A new unit of a split inherits the rows of the old one's restores, but not their records.
 const RESTORES: &str = "
-    SELECT restore, restored_to, is_complete,
+    SELECT restore, restored_to, is_complete, obstacle,
         (SELECT coalesce(sum(value::bigint), 0)::bigint FROM jsonb_each_text(replayed)) AS replayed,
         (SELECT count(*) FROM discarded_records WHERE restore = restores.restore) AS discarded
     FROM restores WHERE at >= ALL (SELECT at FROM splits WHERE inherited_through IS NOT NULL) ORDER BY at DESC LIMIT $1";
@@ -47,7 +47,7 @@ pub(super) struct UnitRestores {
     pub(super) discarded: Vec<RestoreItem>,
 }
 
-/// One restore of a unit.
+/// One restore of a unit, or a promotion without proof.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct RestoreSummary {
     /// The platform's operation.
@@ -57,6 +57,8 @@ pub(super) struct RestoreSummary {
     pub(super) restored_to: Timestamp,
     /// False if the replaced database was not read, so that more may have been discarded.
     pub(super) is_complete: bool,
+    /// The cause of a `mismatch` after a promotion without proof.
+    pub(super) obstacle: Option<String>,
     /// The number of postings that were booked again.
     pub(super) replayed: i64,
     /// The number of discarded records.
@@ -134,6 +136,7 @@ impl TransactionBody for ListRestores<'_> {
                 restore: row.try_get("restore")?,
                 restored_to: row.try_get("restored_to")?,
                 is_complete: row.try_get("is_complete")?,
+                obstacle: row.try_get("obstacle")?,
                 replayed: row.try_get("replayed")?,
                 discarded: row.try_get("discarded")?,
             });

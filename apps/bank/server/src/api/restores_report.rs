@@ -28,7 +28,7 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
         "最近一次恢复丢弃的记录",
     ));
     let mut restores = restore_table();
-    let mut notes = Vec::new();
+    let mut notes: Vec<Text> = Vec::new();
     let mut open = 0;
 
     for (name, unit) in responses {
@@ -40,6 +40,12 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
             .extend(item_rows(name, &unit.discrepancies));
         discarded.rows.extend(item_rows(name, &unit.discarded));
         restores.rows.extend(restore_rows(name, unit));
+
+        for restore in &unit.restores {
+            if let Some(obstacle) = &restore.obstacle {
+                notes.push(format!("{}: {obstacle}", restore.restore).into());
+            }
+        }
 
         let last_discarded = unit.restores.first().map_or(0, |last| last.discarded);
         if last_discarded.max(unit.open_discrepancies) > LISTED_MAX {

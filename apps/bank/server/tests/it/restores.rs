@@ -605,32 +605,61 @@ async fn check_covers_payees_and_all_history() {
 }
 
 #[tokio::test]
-async fn other_unit_knows_the_transfers_that_a_promotion_has_lost() {
-    let world = World::new(2).await;
+async fn promotion_replays_transfers_and_lets_no_money_leave() {
+    let mut world = World::new(2).await;
     let own = world.account(0, 1_000, 0).await;
     let remote = world.account(1, 500, 0).await;
-    for minor in [1, 2] {
-        send(&world, &fresh_key(), &own, &remote, minor).await;
-        send(&world, &fresh_key(), &remote, &own, minor).await;
-    }
-    execute(
-        &world,
-        0,
-        "SET session_replication_role = replica; DELETE FROM postings WHERE amount_minor = 2",
-    )
-    .await;
+    let path = |suffix: &str| format!("/v1/accounts/{own}/{suffix}");
+    let hold = json!({"amount": amount(50), "seconds": 3_600});
+    let held = world
+        .post(&path("holds"), "hold", hold.clone())
+        .await
+        .text("hold");
+    let time = world.back_up(0).await;
 
-    let other = world.units[1].postgres.admin().await;
-    let export = "SELECT quote_literal(ARRAY(SELECT expected_transfers('epoch', 'infinity', '{[0,8192)}', '{[8192,16384)}')))";
-    let expected: String = other.query_one(export, &[]).await.unwrap().get(0);
-    let missing = format!(
-        "SELECT concat_ws(' ', lost ->> 'kind', lost ->> 'account', lost ->> 'amount_minor') FROM missing_transfers({expected}) AS lost ORDER BY 1"
-    );
+    let cash = json!({"amount": amount(600)});
+    let withdrawals = path("cash-withdrawals");
     assert_eq!(
-        column(&world, &missing).await,
-        [
-            format!("transfer_in {own} 2"),
-            format!("transfer_out {own} 2")
-        ]
+        world.post(&withdrawals, "cash", cash.clone()).await.status,
+        201
     );
+    let sent = send(&world, "sent", &own, &remote, 300).await;
+    send(&world, "received", &remote, &own, 40).await;
+
+    let report = world.force_promote(time).await;
+    assert_eq!(report.unresolved, 1, "{report}");
+    assert_eq!(world.balance(&own).await, 740);
+
+    let payment = json!({"bank": "102651000015", "account": "6222-0", "name": "Er Lang", "amount": amount(1)});
+    for (route, body) in [
+        (withdrawals.clone(), cash.clone()),
+        (
+            path("transfers"),
+            json!({"to": remote, "amount": amount(1)}),
+        ),
+        (path("payments"), payment),
+        (path("holds"), hold),
+        (
+            path(&format!("holds/{held}/capture")),
+            json!({"to": remote}),
+        ),
+    ] {
+        let refused = world.post_once(&route, "cash", body).await;
+        assert_eq!(refused.brief(), (503, "restore.gap_open"), "{route}");
+    }
+    send(&world, "unaffected", &remote, &own, 5).await;
+
+    let till = tokens::scoped("channel", "0000", "tests", "cash:write gaps:write");
+    let entered = world
+        .send(&till, "POST", &withdrawals, "cash", cash.clone())
+        .await;
+    assert_eq!(entered.status, 201, "{entered:?}");
+    world.dismiss_gap(&own).await;
+
+    assert!(world.post(&withdrawals, "cash", cash).await.replayed);
+    let retry = world.transfer("sent", &own, &remote, 300).await;
+    assert_eq!(retry.text("posting"), sent);
+    let audit = invariants::audit(&world).await;
+    assert_eq!((audit.in_transit, audit.customers), (0, 900));
+    close_day_and_audit(&world).await;
 }

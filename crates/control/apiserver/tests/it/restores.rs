@@ -268,3 +268,26 @@ async fn resumption_of_the_store_is_audited_once() {
     let entries = audit_entries(&server, "store.resume").await;
     assert!(entries.len() == 1 && entries[0].user == "li", "{entries:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_promotion_is_reconciled_without_a_request() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    let id = UNIT.parse().unwrap();
+    hosts.world.state().database(&id).awaits_reconciliation = true;
+
+    hosts
+        .until(&server, "reconciled", &|cache| {
+            let has_succeeded = cache.list::<OperationSpec>().any(|operation| {
+                operation.spec.kind == "reconcile-unit"
+                    && operation.status.state == OperationState::Succeeded
+            });
+            let conditions = unit_status(&server).conditions;
+            has_succeeded
+                && conditions
+                    .iter()
+                    .all(|condition| condition.kind != "Reconciled")
+        })
+        .await;
+    assert!(!hosts.world.state().database(&id).awaits_reconciliation);
+}

@@ -12,6 +12,7 @@ mod import_finalize;
 mod import_rollback;
 mod import_steps;
 mod migrate;
+mod reconcile;
 mod recovery;
 mod restore;
 mod restore_application;
@@ -38,6 +39,7 @@ pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows)
     workflows.register::<import_finalize::FinalizeImportWorkflow>();
     workflows.register::<import_rollback::RollBackImportWorkflow>();
     workflows.register::<migrate::MigrateWorkflow>();
+    workflows.register::<reconcile::ReconcileWorkflow>();
     workflows.register::<rotate::RotateWorkflow>();
     workflows.register::<transfer::TransferWorkflow<RollBackUpgrade>>();
     workflows.register::<transfer::TransferWorkflow<SplitUnit>>();

@@ -89,20 +89,31 @@ pub(super) async fn retry_on_primary(
     step: TransferCommand,
 ) -> ApiResult<Progress> {
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
-    match run_job::<()>(
+    let done: Option<()> = retry_for_result(app, operation, &unit, step).await?;
+    Ok(done.map_or(Progress::Waiting, |()| Progress::Done))
+}
+
+/// Like [`retry_on_primary`], for a step with a result. `None` means that the step must wait.
+pub(super) async fn retry_for_result<T: DeserializeOwned + Send>(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    step: TransferCommand,
+) -> ApiResult<Option<T>> {
+    match run_job(
         app,
         operation,
-        (&unit, &unit.status.home),
-        on_primary(&unit, step),
+        (unit, &unit.status.home),
+        on_primary(unit, step),
     )
     .await
     {
-        Ok(done) => Ok(done.map_or(Progress::Waiting, |()| Progress::Done)),
-        Err(error) if error.0.status >= 500 => Err(error),
-        Err(error) => {
+        Err(error) if error.0.status < 500 => {
             tasks::repeat(app, operation).await?;
-            Ok(wait(operation, error.0.detail, app.now()))
+            wait(operation, error.0.detail, app.now());
+            Ok(None)
         }
+        result => result,
     }
 }
 

@@ -264,8 +264,8 @@ async fn create_target(
     Ok(Progress::Done)
 }
 
-/// The unit's primary, for another unit to replicate from.
-async fn publisher(app: &App, unit: &Unit) -> ApiResult<Publisher> {
+/// The unit's primary, for another unit to read from.
+pub(super) async fn publisher(app: &App, unit: &Unit) -> ApiResult<Publisher> {
     let status = &unit.status;
     let placement = status.placement.get(&status.home);
     let placement = placement.ok_or_else(|| rejected(format!("{} has no primary", unit.name())))?;

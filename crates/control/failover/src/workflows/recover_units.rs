@@ -110,7 +110,7 @@ impl Workflow for RecoverUnitsWorkflow {
         }
 
         if manual.is_empty() {
-            let reason = "the units serve; `dujiang unit losses` lists the lost transactions once the hosts have returned";
+            let reason = "the units accept commits; `dujiang status` shows those that await a reconciliation, and `dujiang unit losses` lists the lost transactions once the hosts have returned";
             operation.status.log("recovered", reason, now);
         } else {
             operation.status.fail(

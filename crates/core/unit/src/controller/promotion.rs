@@ -84,7 +84,12 @@ pub(super) fn promote(
     };
 
     let phase = Phase::Promoting { from };
-    let unverified = unverified::after_promotion(view, to, proof == Proof::Waived);
+    let unproven = match proof {
+        Proof::Complete => Vec::new(),
+        Proof::Partial => unverified::skipped_epochs(view, to),
+        Proof::Waived => unverified::waived_claims(view, to),
+    };
+    let unverified = unverified::after_promotion(view, to, unproven);
     let status = UnitStatus {
         epoch,
         home: to.clone(),

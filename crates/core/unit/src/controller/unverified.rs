@@ -88,8 +88,47 @@ pub(super) fn abandoned_by(view: &View, to: &DcId) -> Option<UnverifiedInterval>
     })
 }
 
-/// The record's intervals after the promotion of `to`. `forced`: operators waived the proof of the claims.
-pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<UnverifiedInterval> {
+/// The epochs whose proof operators have waived to promote `to`.
+pub(super) fn waived_claims(view: &View, to: &DcId) -> Vec<UnverifiedInterval> {
+    let claims = view.unit.status.claims.iter();
+    claims
+        .map(|claim| UnverifiedInterval {
+            dc: claim.primary.clone(),
+            epoch: claim.epoch,
+            since: None,
+            until: Some(view.wall),
+            reason: format!("{to} was promoted without proof"),
+        })
+        .collect()
+}
+
+/// For each replica that is missing from the election of `to`, the first epoch under which it may have served unnoticed.
+pub(super) fn skipped_epochs(view: &View, to: &DcId) -> Vec<UnverifiedInterval> {
+    let claims = view.unit.status.claims.iter();
+    let last_known = claims.map(|claim| claim.epoch).max().unwrap_or_default();
+    let detached = view.detached();
+
+    let replicas = view.unit.spec.replicas.iter();
+    replicas
+        .filter(|dc| !detached.contains_key(*dc))
+        .map(|dc| UnverifiedInterval {
+            dc: dc.clone(),
+            epoch: last_known.next(),
+            since: None,
+            until: Some(view.wall),
+            reason: format!(
+                "{to} was promoted past unknown epochs, and {dc} may have served under this or a later one"
+            ),
+        })
+        .collect()
+}
+
+/// The record's intervals after the promotion of `to`, which leaves the whole epochs `unproven`.
+pub(super) fn after_promotion(
+    view: &View,
+    to: &DcId,
+    unproven: Vec<UnverifiedInterval>,
+) -> Vec<UnverifiedInterval> {
     let status = &view.unit.status;
     let mut intervals = status.unverified.clone();
     for open in intervals
@@ -99,18 +138,10 @@ pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<Unver
         open.until = Some(view.wall);
     }
 
-    if forced {
-        // The whole epoch supersedes any part of it.
-        intervals.retain(|known| status.claims.iter().all(|claim| claim.epoch != known.epoch));
-        intervals.extend(status.claims.iter().map(|claim| UnverifiedInterval {
-            dc: claim.primary.clone(),
-            epoch: claim.epoch,
-            since: None,
-            until: Some(view.wall),
-            reason: format!("{to} was promoted without proof"),
-        }));
-        intervals.dedup();
-    }
+    // The whole epoch supersedes any part of it.
+    intervals.retain(|known| unproven.iter().all(|whole| whole.epoch != known.epoch));
+    intervals.extend(unproven);
+    intervals.dedup();
 
     intervals.split_off(intervals.len().saturating_sub(RETAINED_MAX))
 }

@@ -174,7 +174,7 @@ impl Maintenance {
         })
     }
 
-    fn current_unit(&self) -> Result<Arc<Unit>, PostgresError> {
+    pub(super) fn current_unit(&self) -> Result<Arc<Unit>, PostgresError> {
         let unit = self.unit(&self.resources.borrow());
         unit.ok_or_else(|| {
             PostgresError::State("the agent has no current record of the unit".to_owned())
@@ -221,7 +221,7 @@ impl Maintenance {
     }
 
     /// The application's hooks. Without its record they are unknown, which must not pass for having no check.
-    fn hooks(&self) -> Result<HooksSpec, PostgresError> {
+    pub(super) fn hooks(&self) -> Result<HooksSpec, PostgresError> {
         let resources = self.resources.borrow();
         let application = resources
             .applications

@@ -98,9 +98,10 @@ impl Maintenance {
                     Ok(mut report) => {
                         if report.version.is_some() {
                             report.unresolved = self.count_unresolved().await;
-                            pause = match report.unresolved {
-                                Some(1..) => UNRESOLVED_INTERVAL,
-                                _ => INSPECTION_INTERVAL,
+                            pause = if report.awaits_reconciliation || report.unresolved > Some(0) {
+                                UNRESOLVED_INTERVAL
+                            } else {
+                                INSPECTION_INTERVAL
                             };
                         }
 

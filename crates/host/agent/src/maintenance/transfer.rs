@@ -7,6 +7,7 @@ use dujiang_api::hooks::SplitHooks;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::TransferCommand;
+use dujiang_database::reconciliation::Peer;
 use dujiang_postgres::PostgresError;
 use dujiang_service::lock;
 use serde_json::{Value, json};
@@ -201,10 +202,16 @@ impl Maintenance {
             self.check_fence(&unit)?;
         }
 
-        let needs_link = !matches!(
-            step,
-            TransferCommand::Confirm | TransferCommand::Close | TransferCommand::CleanUp
-        );
+        // A split, an upgrade or a restore would take the data for complete.
+        if matches!(step, TransferCommand::Publish | TransferCommand::Close)
+            && self.replica.awaits_reconciliation().await?
+        {
+            return Err(failed(
+                "a promotion without proof is not reconciled yet; wait for that, or restore the unit with --without-replaced",
+            ));
+        }
+
+        let needs_link = step.needs_link();
         let has_ended = |resources: &ResourceCache| {
             self.serving_unit(resources).is_none_or(|unit| {
                 unit.status.epoch != epoch
@@ -218,6 +225,30 @@ impl Maintenance {
             () = ended => Err(failed("the unit's primary has changed, or the transfer was cancelled")),
             result = self.run_step(step) => result,
         }
+    }
+
+    async fn reconcile_promotion(
+        &self,
+        operation: String,
+        peers: Vec<Peer>,
+    ) -> Result<Value, PostgresError> {
+        let slots = self.current_unit()?.spec.slots.clone();
+        let hooks = self.hooks()?;
+        let report = Box::pin(
+            self.replica
+                .reconcile_promotion(operation, slots, peers, &hooks),
+        )
+        .await?;
+
+        // The control plane would start another operation if the outcome arrived with an outdated inspection.
+        if let Some(report) = &report
+            && let Some(inspection) = lock(&self.inspection).as_mut()
+        {
+            inspection.awaits_reconciliation = false;
+            inspection.unresolved = Some(report.unresolved);
+        }
+
+        Ok(json!(report))
     }
 
     async fn run_step(&self, step: TransferCommand) -> Result<Value, PostgresError> {
@@ -237,6 +268,9 @@ impl Maintenance {
             TransferCommand::CatchUp(source) => json!(replica.catch_up_with(&source).await?),
             TransferCommand::Seal => json!(replica.seal().await?),
             TransferCommand::Close => json!(replica.close_to_application().await?),
+            TransferCommand::Reconcile { operation, peers } => {
+                Box::pin(self.reconcile_promotion(operation, peers)).await?
+            }
             TransferCommand::TakeOver {
                 source,
                 token,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dujiang_api::DcId;
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_postgres::{Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Action, Process};
@@ -175,6 +176,9 @@ impl ReplicaTask {
             .resources
             .borrow()
             .is_incoming(&self.handle.unit, &self.handle.dc);
+        let unproven = unit
+            .as_deref()
+            .and_then(|unit| self.unproven_promotion(unit));
         let planned_move = unit
             .filter(|unit| {
                 let is_planned = match unit.status.phase {
@@ -191,8 +195,29 @@ impl ReplicaTask {
             upstream,
             until_ms,
             planned_move,
+            unproven,
         ));
         self.running = Some(RunningAction { action, task });
+    }
+
+    /// The last promotion without proof of the unit's current database.
+    fn unproven_promotion(&self, unit: &Unit) -> Option<UnprovenPromotion> {
+        let status = &unit.status;
+        let epoch = status
+            .unproven_epoch
+            .filter(|epoch| !status.supersedes(*epoch))?;
+
+        let resources = self.context.resources.borrow();
+        let application = resources.applications.get(&unit.spec.application);
+        let may_have_hooks = application.is_none_or(|application| {
+            let hooks = application.spec.hooks.as_ref();
+            hooks.is_some_and(|hooks| hooks.reconcile.is_some())
+        });
+
+        Some(UnprovenPromotion {
+            epoch,
+            needs_reconciliation: may_have_hooks && !unit.spec.slots.is_empty(),
+        })
     }
 
     /// The action's upstream: `Some(None)` if it needs none, `None` if its host is unknown.
@@ -362,5 +387,113 @@ impl ReplicaTask {
     pub(super) fn set_compatibility(&mut self, compatibility: WalCompatibility) {
         self.local.diverged = compatibility == WalCompatibility::Diverged;
         self.local.wal_removed = compatibility == WalCompatibility::NeedsClone;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use dujiang_api::Epoch;
+    use dujiang_api::database_options::DatabaseOptions;
+    use dujiang_api::unit::{LossHistory, UnverifiedInterval};
+    use dujiang_pki::Keyring;
+    use dujiang_pki::testing::TestCa;
+    use dujiang_postgres::{Installation, ListenMode, Replica, Settings, Tuning};
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::cache::ResourceCache;
+    use crate::fixtures;
+    use crate::handle::ReplicaHandle;
+    use crate::maintenance::Maintenance;
+    use crate::task::state::TaskContext;
+
+    fn settings(dir: &Path, unit: &Unit) -> Settings {
+        Settings {
+            has_sidecars: false,
+            unit: unit.id().parse().unwrap(),
+            dc: unit.spec.home.clone(),
+            member: unit.spec.home.clone(),
+            application: unit.spec.application.clone(),
+            address: ([127, 0, 0, 1], 1).into(),
+            listen: ListenMode::Network,
+            dir: dir.join("replica"),
+            run: dir.join("run"),
+            log: dir.join("log"),
+            identity: TestCa::default().identity("dc/a/agent"),
+            database_identity: dir.join("postgres.pem"),
+            secret: Keyring::new(b"secret".as_slice()),
+            installation: Installation::find().unwrap(),
+            guard: dir.join("guard"),
+            env: BTreeMap::new(),
+            tuning: Tuning::of(&unit.spec),
+            parameters: BTreeMap::new(),
+            options: DatabaseOptions::default(),
+        }
+    }
+
+    /// Starts a new task with this record, and returns the history that it reports once it may act.
+    async fn reported_after_restart(dir: &Path, unit: &Unit) -> Option<LossHistory> {
+        let settings = settings(dir, unit);
+        let mut cache = ResourceCache {
+            synced: true,
+            ..ResourceCache::default()
+        };
+        Arc::make_mut(&mut cache.assignment)
+            .units
+            .insert(settings.unit.clone(), Arc::new(unit.clone()));
+        let context = TaskContext {
+            resources: watch::channel(cache.clone()).1,
+            report_now: Arc::default(),
+            stopping: watch::channel(false).1,
+        };
+
+        let handle = Arc::new(ReplicaHandle::new(settings.clone()));
+        let replica = Arc::new(Box::pin(Replica::open(settings)).await.unwrap());
+        let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
+        handle.set_replica(&replica, &maintenance);
+
+        let mut task = ReplicaTask::new(replica, context, handle.clone());
+        if !task.persist_epoch() {
+            let result = task.persisting.take().unwrap().await;
+            task.on_epoch_persisted(result);
+        }
+        assert!(task.persist_epoch());
+        handle.report(&cache).0.loss_history
+    }
+
+    #[tokio::test]
+    async fn loss_history_survives_restarts_and_outdated_records() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        std::fs::set_permissions(dir, Permissions::from_mode(0o755)).unwrap();
+
+        let mut unit = fixtures::unit("u", "app", "a", &["a", "b"], &[]);
+        unit.status.epoch = Epoch(5);
+        assert_eq!(reported_after_restart(dir, &unit).await, None);
+
+        // The promotion follows its election under the same epoch.
+        unit.status.unproven_epoch = Some(Epoch(5));
+        unit.status.unverified.push(UnverifiedInterval {
+            dc: "b".parse().unwrap(),
+            epoch: Epoch(4),
+            since: None,
+            until: Some(Timestamp::UNIX_EPOCH),
+            reason: "forced".to_owned(),
+        });
+        let history = unit.status.loss_history();
+        assert_eq!(reported_after_restart(dir, &unit).await, history);
+
+        unit.status.unverified.clear();
+        for outdated in [None, Some(Epoch(2))] {
+            unit.status.epoch = unit.status.epoch.next();
+            unit.status.unproven_epoch = outdated;
+            assert_eq!(reported_after_restart(dir, &unit).await, history);
+        }
     }
 }

@@ -309,7 +309,9 @@ impl ReplicaTask {
             .running
             .as_ref()
             .is_some_and(|running| running.action == Action::Seal);
-        self.probing.is_none() && self.is_primary() && !is_sealing
+        // After an interrupted promotion, the probe must keep the former primary's time, which dates a loss.
+        let is_fenced = matches!(self.local.process, Process::Primary { epoch, .. } if Some(epoch) == self.local.primary_epoch);
+        self.probing.is_none() && is_fenced && !is_sealing
     }
 
     pub(super) fn is_primary(&self) -> bool {

@@ -67,7 +67,7 @@ impl Replica {
             ));
         }
         statements.push(format!(
-            "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned;
+            "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned; DELETE FROM dujiang.promotions;
              UPDATE pg_subscription SET subenabled = false; {}\n\n",
             self.all_roles_sql(self.due_secret_version())
         ));

@@ -4,7 +4,9 @@
 //! application's hook apply them in one transaction. No superuser takes part, because even the platform's statements can
 //! reach the application's triggers and views.
 
+mod promotion;
 mod reconciler;
 mod sessions;
 
+pub use promotion::UnprovenPromotion;
 pub use reconciler::Reconciler;

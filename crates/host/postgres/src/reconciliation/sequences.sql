@@ -14,7 +14,7 @@ DECLARE
     replaced numeric;
     target numeric;
 BEGIN
-    IF request ->> 'purpose' <> 'in-place' THEN
+    IF request ->> 'purpose' NOT IN ('in-place', 'promotion') THEN
         RETURN;
     END IF;
 

@@ -12,7 +12,7 @@ use crate::replica::Replica;
 use crate::sql::{STATEMENT_TIMEOUT, Session, field};
 
 /// For all statements together. A hook could lift a timeout on the server.
-const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 impl Replica {
     /// Reconciles this writable copy. A repeated call books nothing twice.
@@ -93,7 +93,7 @@ impl Replica {
         field(rows.first()?, 0)
     }
 
-    fn reconciler<'a>(
+    pub(super) fn reconciler<'a>(
         &'a self,
         copy: &'a Session,
         reconciliation: &'a Reconciliation,

@@ -1,9 +1,12 @@
 //! Tests of the platform's part of a reconciliation, and of the confinement of hooks.
 
+use dujiang_api::Epoch;
 use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
 use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
+use dujiang_postgres::reconciliation::UnprovenPromotion;
+use dujiang_service::clock::boottime_ms;
 use jiff::{SignedDuration, Timestamp};
 use tokio_postgres::Client;
 
@@ -175,4 +178,80 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     client.batch_execute(unreceived).await.unwrap();
     let error = replica.reconcile(&plan, &none).await.unwrap_err().chain();
     assert!(error.contains("declare hooks.reconcile"), "{error}");
+}
+
+/// Restarts the node as the primary of `epoch`, in a unit whose promotion under epoch 2 had no proof.
+async fn promote_again(node: &Node, epoch: u64) {
+    let replica = &node.replica;
+    replica.stop_now().await.unwrap();
+    replica.start().await.unwrap();
+    node.position().await;
+
+    let unproven = UnprovenPromotion {
+        epoch: Epoch(2),
+        needs_reconciliation: true,
+    };
+    replica.lease(boottime_ms() + 60_000).await.unwrap();
+    replica
+        .promote_after(Some(unproven), Epoch(epoch), &set(0, &[]))
+        .await
+        .unwrap();
+    replica.open_admission().await.unwrap();
+}
+
+#[tokio::test]
+async fn promotion_without_proof_admits_the_application_only_once_reconciled() {
+    let dir = temp_dir();
+    let own = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    let other = Node::primary(dir.path(), "b", &set(0, &[])).await;
+    application_session(&own).await;
+    let relay = application_session(&other).await;
+    relay
+        .batch_execute("SELECT pg_advisory_lock(1684826985, 10)")
+        .await
+        .unwrap();
+
+    let peer = Peer {
+        slots: vec!["100-16383".parse().unwrap()],
+        role: PeerRole::Live,
+        ..replacing(&other).peers.remove(0)
+    };
+    let reconcile = async |apply: &str| {
+        let slots = vec!["0-99".parse().unwrap()];
+        let declared = hooks("export", apply);
+        let run = own.replica.reconcile_promotion(
+            "reconcile-1".to_owned(),
+            slots,
+            vec![peer.clone()],
+            &declared,
+        );
+        Box::pin(run).await
+    };
+
+    promote_again(&own, 2).await;
+    let error = reconcile("apply").await.unwrap_err().chain();
+    assert!(error.contains("still accepts messages"), "{error}");
+
+    let fence = r#"
+        INSERT INTO dujiang.slots (generation, admitted, owned, sender_epochs) VALUES (1, '{[100,16383]}', '{[100,16383]}', '{"unit-1": 2}')"#;
+    other
+        .connect_as("dujiang_agent")
+        .await
+        .unwrap()
+        .batch_execute(fence)
+        .await
+        .unwrap();
+    reconcile("escalate").await.unwrap_err();
+    assert!(own.replica.awaits_reconciliation().await.unwrap());
+    assert!(own.connect().await.is_err());
+
+    let report = reconcile("apply").await.unwrap().unwrap();
+    assert_eq!(report.replayed["order"], 1);
+    assert!(relay.batch_execute("SELECT").await.is_err());
+
+    // A later promotion finds the record.
+    promote_again(&own, 3).await;
+    assert_eq!(reconcile("apply").await.unwrap(), None);
+    let skipped = "SELECT (nextval('descending') < -1000000)::text";
+    assert_eq!(text(&own.connect().await.unwrap(), skipped).await, "true");
 }

@@ -158,7 +158,9 @@ async fn recovers_dropped_table_across_move_and_failover() {
     assert_discarded_data_is_shown(&cluster).await;
     cluster.wait_healthy().await.unwrap();
     assert_eq!(
-        dismiss_gaps(&cluster.environment().unwrap()).await.unwrap(),
+        dismiss_gaps(&cluster.environment().unwrap(), "nothing was lost")
+            .await
+            .unwrap(),
         1
     );
     let load = cluster.load(RATE, Mix::default(), 4).await.unwrap();
@@ -377,7 +379,9 @@ async fn rebuilds_platform_from_s3_and_secret() {
     cluster.wait_healthy().await.unwrap();
     // Both units of the split have its gap.
     assert_eq!(
-        dismiss_gaps(&cluster.environment().unwrap()).await.unwrap(),
+        dismiss_gaps(&cluster.environment().unwrap(), "nothing was lost")
+            .await
+            .unwrap(),
         5
     );
     let load = cluster.load(RATE, Mix::default(), 6).await.unwrap();

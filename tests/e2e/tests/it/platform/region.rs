@@ -191,6 +191,7 @@ async fn recovers_from_region_loss_without_quorum() {
 
     set_region_power(&cluster, false);
     operators.follow(RUNBOOK, "Recover without a quorum").await;
+    operators.follow(RUNBOOK, "Resume payments").await;
     until_acknowledged(&load, load.progress().acknowledged + 100).await;
 
     let control = cluster.control().unwrap();
@@ -276,6 +277,7 @@ async fn recovers_and_drills_region_loss_from_a_laptop() {
         .await
         .unwrap();
     operators.follow(RUNBOOK, "Recover with a quorum").await;
+    operators.follow(RUNBOOK, "Resume payments").await;
 
     set_region_power(&cluster, true);
     fail_back(&cluster, &operators).await;

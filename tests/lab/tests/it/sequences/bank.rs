@@ -125,7 +125,11 @@ impl Workload for Bank {
 
     fn retry(&mut self, writes: &[Write]) -> Vec<bool> {
         // Retries follow each rebuild, before which everything was archived.
-        block_on(dismiss_gaps(&environment(&self.data, NAME))).unwrap();
+        block_on(dismiss_gaps(
+            &environment(&self.data, NAME),
+            "nothing was lost",
+        ))
+        .unwrap();
 
         let client = self.client();
         writes

@@ -90,7 +90,7 @@ impl RecallMessage {
         }
         if has_open_gap {
             return not_reversible(
-                "a restore may have lost debits of the payee; recall the transfer once that gap is closed",
+                "a restore or a failover may have lost debits of the payee; recall the transfer once that gap is closed",
             );
         }
         if !self.requester.reaches(&payee.owner) {

@@ -15,6 +15,12 @@ use tokio_postgres::{Client, NoTls};
 
 use super::{TestUnit, World, fresh_key};
 
+const REPLACE: [&str; 3] = [
+    "DROP DATABASE IF EXISTS replaced WITH (FORCE)",
+    "ALTER DATABASE app RENAME TO replaced",
+    "CREATE DATABASE app TEMPLATE backup OWNER app",
+];
+
 /// What a restore finds of the databases that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Replaced {
@@ -43,6 +49,23 @@ impl World {
         self.try_restore(restored, to, replaced).await.unwrap()
     }
 
+    /// Promotes the first unit's backup as if it were a lagging standby, and reconciles it while the other units serve.
+    pub(crate) async fn force_promote(&mut self, to: Timestamp) -> ReconciliationReport {
+        close(&mut self.units[0], &REPLACE).await;
+        let plan = Reconciliation {
+            copy: String::new(),
+            operation: fresh_key(),
+            to,
+            slots: self.peer(0, PeerRole::Restored).slots,
+            purpose: Purpose::Promotion,
+            peers: self.peers(0, &[0], Replaced::Lost),
+        };
+        let report = run(&self.units[0], &plan, Stage::Apply).await.unwrap();
+
+        self.units[0].bank.start().await;
+        report
+    }
+
     /// Dismisses the only open gap of the first unit, which has this account.
     pub(crate) async fn dismiss_gap(&self, account: &str) {
         let admin = self.units[0].postgres.admin().await;
@@ -63,14 +86,9 @@ impl World {
         to: Timestamp,
         replaced: Replaced,
     ) -> Result<Vec<ReconciliationReport>, PostgresError> {
-        let replace = [
-            "DROP DATABASE IF EXISTS replaced WITH (FORCE)",
-            "ALTER DATABASE app RENAME TO replaced",
-            "CREATE DATABASE app TEMPLATE backup OWNER app",
-        ];
         for (index, unit) in self.units.iter_mut().enumerate() {
             let statements: &[&str] = if restored.contains(&index) {
-                &replace
+                &REPLACE
             } else {
                 &[]
             };

@@ -29,6 +29,7 @@ cases! { setup:
     fleet => "fleet",
     grant_write_access => "grant-write-access",
     migrate => "migrate",
+    reconcile_unit => "reconcile-unit",
     restore => "restore",
     restore_application => "restore-application",
     roll_back_upgrade => "roll-back-upgrade",

@@ -308,7 +308,14 @@ fn forces_promotion_after_restore() {
     assert_eq!(change.status.home, dc("a"));
 
     // The other two may have elected a primary without it.
-    assert_eq!(change.status.loss_history().unwrap().epoch, Epoch(103));
+    let history = change.status.loss_history().unwrap();
+    let unknown: Vec<_> = history
+        .intervals
+        .iter()
+        .map(|interval| (interval.dc.as_str(), interval.epoch))
+        .collect();
+    assert_eq!(history.epoch, Epoch(103));
+    assert_eq!(unknown, [("b", Epoch(4)), ("c", Epoch(4))]);
 
     // With all replicas reporting, there is nothing to force.
     let mut harness = Harness::new(restored());

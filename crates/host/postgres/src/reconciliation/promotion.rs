@@ -1,0 +1,162 @@
+//! Keeps the application out of a primary that was promoted without proof, until that is reconciled (ADR 0113).
+
+use std::time::Duration;
+
+use dujiang_api::hooks::HooksSpec;
+use dujiang_api::ownership::multirange;
+use dujiang_api::scope::name_of;
+use dujiang_api::{Epoch, SlotRange};
+use dujiang_database::reconciliation::{Peer, Purpose, Reconciliation, ReconciliationReport};
+use jiff::Timestamp;
+use tokio::time::timeout;
+
+use super::sessions::TIMEOUT;
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::{Session, field, literal};
+
+/// How long a peer's running transactions may take to end.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Keeps a slow attempt from changing a database that a later one has opened.
+const LOCK: &str = "SELECT pg_advisory_lock(1684826985, 113)";
+/// The last pending epoch, and the time of the earliest loss in Unix microseconds.
+const PENDING: &str = "
+    SELECT max(epoch), (extract(epoch FROM min(complete_until)) * 1e6)::bigint FROM dujiang.promotions WHERE is_pending HAVING count(*) > 0";
+const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'dujiang.barrier', '')";
+
+/// A unit's last promotion without proof.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnprovenPromotion {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// Whether the application must stay out until [`Replica::reconcile_promotion`] has run.
+    pub needs_reconciliation: bool,
+}
+
+impl Replica {
+    /// SQL that records a promotion, unless the data has it. It must run before the new primary's first write probe.
+    pub(crate) fn record_promotion_sql(&self, promotion: UnprovenPromotion) -> String {
+        format!(
+            "INSERT INTO dujiang.promotions SELECT {}, coalesce(min(written_at), 'epoch'), {} FROM dujiang.probe ON CONFLICT DO NOTHING; {}",
+            promotion.epoch,
+            promotion.needs_reconciliation,
+            self.login_sql()
+        )
+    }
+
+    /// Whether the database refuses the application until [`Self::reconcile_promotion`] has run.
+    pub async fn awaits_reconciliation(&self) -> Result<bool, PostgresError> {
+        let session = self.session().await?;
+        session.exists("read the pending promotions", PENDING).await
+    }
+
+    /// Reconciles this primary, which owns `slots`, with the serving `peers`, and admits the application. Returns `None` if no
+    /// promotion is pending, or the application no longer has the hooks.
+    ///
+    /// # Errors
+    /// If a peer is unreachable or still accepts messages of the lost history, or a hook fails. The application stays out then.
+    pub async fn reconcile_promotion(
+        &self,
+        operation: String,
+        slots: Vec<SlotRange>,
+        peers: Vec<Peer>,
+        hooks: &HooksSpec,
+    ) -> Result<Option<ReconciliationReport>, PostgresError> {
+        let own = self.maintenance_session().await?;
+        own.rows("wait for an earlier attempt", LOCK).await?;
+        let Some(row) = own
+            .rows("read the pending promotions", PENDING)
+            .await?
+            .pop()
+        else {
+            return Ok(None);
+        };
+
+        let epoch = Epoch(field(&row, 0).unwrap_or(u64::MAX));
+        let to = field(&row, 1).and_then(|micros| Timestamp::from_microsecond(micros).ok());
+        let reconciliation = Reconciliation {
+            copy: String::new(),
+            operation,
+            to: to.unwrap_or_default(),
+            slots,
+            purpose: Purpose::Promotion,
+            peers,
+        };
+
+        let mut report = None;
+        if hooks.reconcile.is_some() {
+            let run = self.apply_live_facts(&own, epoch, &reconciliation, hooks);
+            let result = timeout(TIMEOUT, Box::pin(run)).await;
+            report = Some(result.map_err(|_| PostgresError::Timeout("reconcile the promotion"))??);
+        }
+
+        let admit = format!(
+            "UPDATE dujiang.promotions SET is_pending = false WHERE epoch <= {epoch}; {}",
+            self.login_sql()
+        );
+        let session = self.new_session().await?;
+        session
+            .commit_replicated("admit the application", &admit)
+            .await?;
+        Ok(report)
+    }
+
+    async fn apply_live_facts(
+        &self,
+        own: &Session,
+        epoch: Epoch,
+        reconciliation: &Reconciliation,
+        hooks: &HooksSpec,
+    ) -> Result<ReconciliationReport, PostgresError> {
+        let reconciler = self.reconciler(own, reconciliation, hooks);
+        reconciler.begin().await?;
+
+        for peer in &reconciliation.peers {
+            let session = self.connect_publisher(&peer.publisher).await?;
+            self.check_peer(peer, &session, epoch).await?;
+            session
+                .rows_within(
+                    BARRIER_TIMEOUT,
+                    "wait for another unit's transactions",
+                    include_str!("barrier.sql"),
+                )
+                .await?;
+            // A failover of the peer must undo neither its fence nor the facts.
+            session
+                .commit_replicated("replicate another unit's commits", FORCE_COMMIT_RECORD)
+                .await?;
+
+            reconciler.load(peer, session.client()).await?;
+            // A split may have taken facts elsewhere.
+            self.check_peer(peer, &session, epoch).await?;
+        }
+
+        reconciler.apply().await
+    }
+
+    /// Fails unless a peer serves its expected slots, and refuses this unit's messages from before `epoch`.
+    async fn check_peer(
+        &self,
+        peer: &Peer,
+        session: &Session,
+        epoch: Epoch,
+    ) -> Result<(), PostgresError> {
+        let is_ready = format!(
+            "SELECT FROM dujiang.slots WHERE admitted = {}::int4multirange AND (sender_epochs ->> {})::bigint >= {epoch}",
+            literal(&multirange(&peer.slots)),
+            literal(self.settings.unit.as_str())
+        );
+        if session
+            .exists("read another unit's fence", &is_ready)
+            .await?
+        {
+            return Ok(());
+        }
+
+        Err(PostgresError::State(format!(
+            "the fence of {} has other slots than expected, or still accepts messages from before epoch {epoch}",
+            name_of(peer.publisher.unit.as_str())
+        )))
+    }
+}
