@@ -205,13 +205,15 @@ def region():
     deploy_site("second")
     wait_healthy()
 
-    # A transfer between units that loses one of its halves is a violation until it is corrected.
+    # Payments to other banks need no other unit, and unit-2 commits nothing during the partition.
     with Payments("--mix", "payments=100") as load:
         with servers.regions_partitioned():
             load.wait(["unit-1"])
             servers.power_off(CHENGDU)
 
         runbooks.follow("RegionLoss", "Recover without a quorum")
+        wait_for("the gaps", lambda: run("dujiang", "status", check=False).count("await a correction") == len(UNITS))
+        runbooks.follow("RegionLoss", "Resume payments")
         load.wait()
 
         assert query("unit", "losses", "unit-1")["unknown"], "the report must not claim to be complete"

@@ -235,7 +235,7 @@ async fn promotion_without_proof_admits_the_application_only_once_reconciled() {
     let fence = r#"
         INSERT INTO dujiang.slots (generation, admitted, owned, sender_epochs) VALUES (1, '{[100,16383]}', '{[100,16383]}', '{"unit-1": 2}')"#;
     other
-        .connect_as("dujiang_agent")
+        .connect_as("dujiang")
         .await
         .unwrap()
         .batch_execute(fence)
