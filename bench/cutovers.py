@@ -89,7 +89,7 @@ def pg_upgrade(data, directory):
         run(NEW_BIN / "pg_upgrade", "--link", "-U", "dujiang", "-b", PG_BIN, "-d", "old", "-D", "new")
         run(NEW_BIN / "pg_ctl", "start", "-D", "new", "-l", "log", "-o", options)
 
-    run(NEW_BIN / "initdb", "-D", "new", "-U", "dujiang", "-A", "trust", "--wal-segsize=1", "--no-locale", "--encoding=UTF8")
+    run(NEW_BIN / "initdb", "-D", "new", "-U", "dujiang", "-A", "trust", "--wal-segsize=4", "--no-locale", "--encoding=UTF8")
     run(PG_BIN / "pg_ctl", "start", "-D", "old", "-l", "log", "-o", options)
     elapsed = timed(upgrade)
     run(NEW_BIN / "pg_ctl", "stop", "-D", "new")

@@ -33,7 +33,7 @@ MIX_RATE, MIX_ACCOUNTS, MIX_CONCURRENCY = 6000, 3000, 64
 # Queries that depend on the schema come from the measured tree.
 QUERIES = TREE / "bench/ledger/sql"
 # More than this many WAL segments waiting to be archived are a backlog.
-UNARCHIVED_MAX = 16
+UNARCHIVED_MAX = 4
 
 
 class Bank(Dujiang):

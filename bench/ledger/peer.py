@@ -43,7 +43,7 @@ class Peer:
 
     def _start(self):
         primary = self.data / "primary"
-        self._run("initdb", "--pgdata", primary, "--data-checksums", "--wal-segsize=1", "--no-locale", "--encoding=UTF8",
+        self._run("initdb", "--pgdata", primary, "--data-checksums", "--wal-segsize=4", "--no-locale", "--encoding=UTF8",
                   "--username=postgres", "--auth=trust")
         self._configure(primary, PORT)
         self._serve(primary, PORT)

@@ -123,7 +123,7 @@ impl Tuning {
         }
     }
 
-    /// PostgreSQL's default of 1/32 of `shared_buffers`, without its cap of one segment. With 1 MiB segments
+    /// PostgreSQL's default of 1/32 of `shared_buffers`, without its cap of one segment. With small segments
     /// (ADR 0008) that cap would force WAL writes in the middle of a batch.
     pub(crate) fn wal_buffers_mb(self) -> u32 {
         (self.shared_buffers_mb / 32).clamp(1, 16)

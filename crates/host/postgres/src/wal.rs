@@ -11,8 +11,8 @@ use dujiang_service::files;
 use serde::{Deserialize, Serialize};
 
 /// WAL segment size in MiB. Each timeline switch copies and resends one segment, which at the default of 16
-/// MiB dominated the duration of a move.
-pub const SEGMENT_MB: u64 = 1;
+/// MiB dominated the duration of a move. Smaller ones are expensive to archive (ADR 0008).
+pub const SEGMENT_MB: u64 = 4;
 /// WAL segment size in bytes.
 pub const SEGMENT_BYTES: u64 = SEGMENT_MB << 20;
 /// Size of a WAL page, fixed when PostgreSQL is compiled; Debian uses the default.
@@ -415,8 +415,8 @@ mod tests {
 
     #[test]
     fn segment_names_match_postgresql() {
-        assert_eq!(segment(Lsn(0x0010_0000)), "0000000000000001");
-        assert_eq!(segment(Lsn(0xFFF0_0000)), "0000000000000FFF");
+        assert_eq!(segment(Lsn(0x0040_0000)), "0000000000000001");
+        assert_eq!(segment(Lsn(0xFFF0_0000)), "00000000000003FF");
         assert_eq!(segment(Lsn(0x1_0000_0000)), "0000000100000000");
         assert_eq!(
             parse_name("000000020000000000000003"),

@@ -34,7 +34,7 @@ const POWER_OFF_DIR: &str = "run/power-off";
 const PURGING: &str = "purging";
 /// Version of the directory's layout. The preflight checks of an upgrade refuse a version that does not accept it, so a release
 /// that changes the layout must still open the previous one. Store records have formats of their own.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 /// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
 const MODE_DIR: u32 = 0o755;
 

@@ -29,11 +29,11 @@ use crate::wal::{self, History, SEGMENT_BYTES};
 /// No host's slot has this name, because host names start with a letter.
 const SLOT: &str = "_archive";
 /// The segments of one batch, after which the slot advances.
-const BATCH_MAX: u64 = 64;
-/// Fewer segments are cheaper to push one by one.
-const BATCH_MIN: usize = 3;
+const BATCH_MAX: u64 = 16;
+/// A single segment is cheaper to push without a worker process.
+const BATCH_MIN: usize = 2;
 /// Without a flush, complete segments wait until there are this many, or for [`BATCH_DELAY_MAX`].
-const BATCH_TARGET: u64 = 16;
+const BATCH_TARGET: u64 = 4;
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(10);
 /// pgBackRest records times in whole seconds.
 const ROUNDING_MAX: Duration = Duration::from_secs(1);

@@ -51,6 +51,8 @@ impl Repository {
             "archive-push:async",
             "--archive-async",
             "--compress-level=1",
+            // Buffers are allocated for each segment, and those of the default size cost page faults.
+            "--buffer-size=128KiB",
         ];
         args.extend(IN_ORDER);
         args.push(&path);
