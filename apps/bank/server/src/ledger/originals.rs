@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::posting::{PostingKind, PostingState};
 use super::writer::{Leg, NewPosting};
-use crate::common::rows::currency_of;
+use crate::common::rows::{currency_of, parse_account_number};
 
 /// The query that [`Original::from_row`] decodes.
 macro_rules! originals {
@@ -33,15 +33,35 @@ pub(crate) const TRY_LOCK_ORIGINALS: &str = originals!(
     )) FOR NO KEY UPDATE SKIP LOCKED"
 );
 
+/// The ordering account of a stored posting, and the payee of a transfer.
+#[derive(Debug)]
+pub(crate) struct Parties {
+    pub(crate) account: String,
+    /// May be at another bank, or a legacy number.
+    pub(crate) to_account: Option<String>,
+}
+
+impl Parties {
+    /// The number of the ordering account. Fails if that is an internal one.
+    pub(crate) fn ordering(&self) -> Result<AccountNumber, Failure> {
+        parse_account_number(&self.account)
+    }
+
+    /// Those that are accounts of this bank.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = AccountNumber> {
+        std::iter::once(&self.account)
+            .chain(&self.to_account)
+            .filter_map(|number| number.parse().ok())
+    }
+}
+
 /// A posting whose row is locked.
 #[derive(Debug)]
 pub(crate) struct Original {
     pub(crate) posting: Uuid,
     pub(crate) kind: PostingKind,
     pub(crate) state: PostingState,
-    /// Ordering account.
-    pub(crate) account: String,
-    pub(crate) to_account: Option<String>,
+    pub(crate) parties: Parties,
     pub(crate) amount: Money,
     pub(crate) value_day: Date,
     /// The paying side's posting in another unit.
@@ -56,8 +76,10 @@ impl Original {
             posting: row.try_get("posting")?,
             kind: PostingKind::parse(row.try_get("kind")?)?,
             state: PostingState::parse(row.try_get("state")?)?,
-            account: row.try_get("account")?,
-            to_account: row.try_get("to_account")?,
+            parties: Parties {
+                account: row.try_get("account")?,
+                to_account: row.try_get("to_account")?,
+            },
             amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
             value_day: row.try_get("value_day")?,
             peer: row.try_get("peer_posting")?,
@@ -82,13 +104,6 @@ impl Original {
 
     pub(crate) fn has_entry_in(&self, account: AccountNumber) -> bool {
         self.booked_to.contains(&account.to_string())
-    }
-
-    /// The ordering account and the payee, as far as they are accounts of this bank.
-    pub(crate) fn parties(&self) -> impl Iterator<Item = AccountNumber> {
-        std::iter::once(&self.account)
-            .chain(&self.to_account)
-            .filter_map(|number| number.parse().ok())
     }
 
     /// Its reversal. The original value date also undoes the effect on interest.

@@ -230,7 +230,7 @@ async fn lock_originals(
 
     let parties = originals
         .iter()
-        .flat_map(Original::parties)
+        .flat_map(|original| original.parties.numbers())
         .filter(|account| connection.unit().owns(account.slot()));
     parameters.accounts.extend(parties.map(String::from));
 

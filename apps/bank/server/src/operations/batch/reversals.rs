@@ -202,7 +202,7 @@ impl ReversalBook {
             .originals
             .values_mut()
             .find(|original| original.peer == Some(request.transfer))?;
-        let payee = accounts.unfenced(credit.account.parse().ok()?)?;
+        let payee = accounts.unfenced(credit.parties.ordering().ok()?)?;
         let posting = request.debit(credit, payee, self.has_open_gap).ok()?;
 
         self.rows.mark_reversed(credit);
@@ -221,7 +221,7 @@ impl ReversalBook {
             .pending
             .get(&request.transfer)
             .filter(|pending| pending.recall == recall)?;
-        let payer = accounts.unfenced(transfer.account.parse().ok()?)?;
+        let payer = accounts.unfenced(transfer.parties.ordering().ok()?)?;
         let credit = payer.reverse_in(transfer.amount.minor).ok()?;
         let posting = request.refund(recall, &pending.key, transfer, credit);
 
@@ -246,7 +246,7 @@ fn is_within_reach(
     };
 
     original
-        .parties()
+        .parties.numbers()
         .take(parties)
         .chain([request.account])
         .all(|number| {

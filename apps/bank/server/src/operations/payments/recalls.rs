@@ -119,7 +119,7 @@ impl RecallMessage {
 
         NewPosting {
             key: Some(key.to_owned()),
-            ..transfer.reversal(recall, &transfer.account, &self.text, [debit, credit])
+            ..transfer.reversal(recall, &transfer.parties.account, &self.text, [debit, credit])
         }
     }
 }
@@ -191,9 +191,9 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
                 "the transfer has not arrived here",
             )
         })?;
-    let number = match &credit.to_account {
+    let number = match &credit.parties.to_account {
         Some(payee) if credit.kind == PostingKind::Transfer => parse_account_number(payee)?,
-        _ => parse_account_number(&credit.account)?,
+        _ => credit.parties.ordering()?,
     };
 
     let has_open_gap = tx.query_one(HAS_OPEN_GAP, &[]).await?.try_get(0)?;
@@ -235,7 +235,7 @@ pub(crate) async fn settle(
     }
 
     if state == RecallState::Done {
-        let payer = parse_account_number(&transfer.account)?;
+        let payer = transfer.parties.ordering()?;
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[payer], 2).await?;
         let credit =
             suspense::credit_or_suspend(tx, &mut accounts, payer, transfer.amount, message.id)

@@ -110,7 +110,7 @@ impl ReversePosting<'_> {
             | PostingKind::Transfer
             | PostingKind::TransferOut => {}
             PostingKind::Repayment | PostingKind::LoanDrawn => {
-                let account = parse_account_number(&original.account)?;
+                let account = original.parties.ordering()?;
                 return Ok(Method::Loan { account });
             }
             kind => {
@@ -120,8 +120,8 @@ impl ReversePosting<'_> {
             }
         }
 
-        let payer = parse_account_number(&original.account)?;
-        let payee = original.to_account.as_deref();
+        let payer = original.parties.ordering()?;
+        let payee = original.parties.to_account.as_deref();
         if payee.is_some_and(|payee| input::legacy_number(payee).is_ok()) {
             return not_reversible("a transfer to a legacy number cannot be recalled");
         }
