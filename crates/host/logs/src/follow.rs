@@ -18,10 +18,9 @@ use crate::parse::{self, Origin};
 use crate::segment::WriteBatch;
 use crate::store::Logs;
 
-/// Keeps the ingestion delay under two seconds, including the writers' buffering.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval while no file changes.
-const IDLE_INTERVAL: Duration = Duration::from_millis(750);
+/// Keeps the ingestion delay under two seconds, including the writers' buffering. Each poll that finds a line costs a commit
+/// in every data center.
+const POLL_INTERVAL: Duration = Duration::from_millis(750);
 /// Delay after a failure such as a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Bytes read per file and poll, so that one busy file cannot starve the others.
@@ -51,20 +50,15 @@ impl Logs {
             let before = std::mem::take(&mut ingested);
             let read = tokio::task::spawn_blocking(move || -> Result<_, Error> {
                 let current = versions(&dir);
-                Ok(if current == before {
-                    Some((current, IDLE_INTERVAL))
-                } else if logs.poll_files(&dc, &dir)? {
-                    None
-                } else {
-                    Some((current, POLL_INTERVAL))
-                })
+                let has_more = current != before && logs.poll_files(&dc, &dir)?;
+                Ok((!has_more).then_some(current))
             });
 
             let delay = match read.await {
                 Ok(Ok(None)) => continue,
-                Ok(Ok(Some((current, delay)))) => {
+                Ok(Ok(Some(current))) => {
                     ingested = current;
-                    delay
+                    POLL_INTERVAL
                 }
                 Ok(Err(error)) => {
                     tracing::error!(error = chain(&error), "cannot store logs; retrying");

@@ -1,5 +1,6 @@
 //! PostgreSQL metrics, named as in `postgres_exporter` so that its dashboards and rules work.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dujiang_service::metrics::{Labels, MetricFamily};
@@ -14,10 +15,15 @@ use crate::sql::{Session, field};
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Metrics queries give up instead of waiting for locks.
 const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'; SET statement_timeout = '2s'";
+/// For queries that visit every file, table or statement.
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// A query whose rows contain the labels, followed by one value per metric.
 struct Query {
     sql: &'static str,
+    /// How long later scrapes repeat its result.
+    max_age: Duration,
     labels: &'static [&'static str],
     metrics: &'static [(&'static str, &'static str)],
 }
@@ -27,6 +33,7 @@ const QUERIES: &[Query] = &[
         sql: "SELECT datname, numbackends, xact_commit, xact_rollback, blks_read, blks_hit, tup_returned, tup_fetched, \
             tup_inserted, tup_updated, tup_deleted, conflicts, temp_bytes, deadlocks FROM pg_stat_database \
             WHERE datname = current_database()",
+        max_age: Duration::ZERO,
         labels: &["datname"],
         metrics: &[
             ("pg_stat_database_numbackends", "Sessions"),
@@ -55,6 +62,7 @@ const QUERIES: &[Query] = &[
     },
     Query {
         sql: "SELECT datname, pg_database_size(oid), age(datfrozenxid) FROM pg_database WHERE datname = current_database()",
+        max_age: MINUTE,
         labels: &["datname"],
         metrics: &[
             ("pg_database_size_bytes", "Size on disk"),
@@ -66,6 +74,7 @@ const QUERIES: &[Query] = &[
     },
     Query {
         sql: "SELECT mode, count(*), count(*) FILTER (WHERE NOT granted) FROM pg_locks WHERE database IS NOT NULL GROUP BY mode",
+        max_age: Duration::ZERO,
         labels: &["mode"],
         metrics: &[
             ("pg_locks_count", "Locks held or waited for"),
@@ -75,6 +84,7 @@ const QUERIES: &[Query] = &[
     Query {
         sql: "SELECT coalesce(state, 'none'), count(*), coalesce(extract(epoch FROM max(clock_timestamp() - xact_start)), 0) \
             FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> 'dujiang' GROUP BY 1",
+        max_age: Duration::ZERO,
         labels: &["state"],
         metrics: &[
             ("pg_stat_activity_count", "Client sessions by state"),
@@ -87,6 +97,7 @@ const QUERIES: &[Query] = &[
     Query {
         sql: "SELECT application_name, pg_wal_lsn_diff(sent_lsn, replay_lsn), coalesce(extract(epoch FROM flush_lag), 0), \
             coalesce(extract(epoch FROM replay_lag), 0) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL",
+        max_age: Duration::ZERO,
         labels: &["standby"],
         metrics: &[
             (
@@ -107,6 +118,7 @@ const QUERIES: &[Query] = &[
         sql: "SELECT pg_is_in_recovery()::int, CASE WHEN NOT pg_is_in_recovery() \
             OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 \
             ELSE coalesce(extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()), 0) END",
+        max_age: Duration::ZERO,
         labels: &[],
         metrics: &[
             ("pg_replication_is_replica", "1 if the server is a standby"),
@@ -123,6 +135,7 @@ const QUERIES: &[Query] = &[
             coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) \
             FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid WHERE NOT pg_is_in_recovery() \
             ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
+        max_age: MINUTE,
         labels: &["relname"],
         metrics: &[
             ("pg_stat_user_tables_n_live_tup", "Rows"),
@@ -138,6 +151,7 @@ const QUERIES: &[Query] = &[
     // The 20 statements with the highest total time. Their text is normalized and contains no customer data.
     Query {
         sql: STATEMENTS,
+        max_age: MINUTE,
         labels: &["queryid", "query"],
         metrics: &[
             (
@@ -148,26 +162,25 @@ const QUERIES: &[Query] = &[
             ("pg_stat_statements_rows_total", "Rows returned or affected"),
         ],
     },
+    // Expensive, and changes only with a vacuum.
+    Query {
+        sql: INDEXES,
+        max_age: HOUR,
+        labels: &["relname", "indexrelname"],
+        metrics: &[
+            ("pg_index_size_bytes", "Size of an index at the last vacuum"),
+            (
+                "pg_index_bloat_bytes",
+                "Estimated index bloat; up to a third of the size is normal",
+            ),
+        ],
+    },
 ];
 
 const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(left(min(query), 300), '\\s+', ' ', 'g'), 120), sum(calls), \
     sum(total_exec_time) / 1000, sum(rows) FROM dujiang.pg_stat_statements WHERE queryid IS NOT NULL \
     AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
     GROUP BY queryid ORDER BY sum(total_exec_time) DESC LIMIT 20";
-
-/// Expensive queries whose results change only with a vacuum.
-const HOURLY: &[Query] = &[Query {
-    sql: INDEXES,
-    labels: &["relname", "indexrelname"],
-    metrics: &[
-        ("pg_index_size_bytes", "Size of an index at the last vacuum"),
-        (
-            "pg_index_bloat_bytes",
-            "Estimated index bloat; up to a third of the size is normal",
-        ),
-    ],
-}];
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// Size and estimated bloat of the 20 largest B-tree indexes.
 ///
@@ -199,7 +212,7 @@ const INDEXES: &str = "
 pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
     let samples = join_all(replicas.iter().map(|replica| replica.samples())).await;
     let mut up = MetricFamily::gauge("pg_up", "1 if the database responded");
-    let declared = QUERIES.iter().chain(HOURLY).flat_map(|query| query.metrics);
+    let declared = QUERIES.iter().flat_map(|query| query.metrics);
     let mut families: Vec<MetricFamily> = declared
         .map(|(name, help)| MetricFamily::untyped(name, help))
         .collect();
@@ -258,61 +271,57 @@ impl Replica {
                     .await?;
                 MetricsSession {
                     session,
-                    hourly: None,
+                    results: BTreeMap::new(),
                 }
             };
 
-        let mut samples = run_queries(&connection.session, QUERIES, 0).await?;
-        let cached = connection
-            .hourly
-            .take()
-            .filter(|(queried_at, _)| queried_at.elapsed() < HOUR);
-        let hourly = if let Some(hourly) = cached {
-            hourly
-        } else {
-            let first = QUERIES.iter().map(|query| query.metrics.len()).sum();
-            (
-                Instant::now(),
-                run_queries(&connection.session, HOURLY, first).await?,
-            )
-        };
+        let mut samples = Vec::new();
+        let mut first = 0;
+        for query in QUERIES {
+            let cached = connection
+                .results
+                .remove(&first)
+                .filter(|(queried_at, _)| queried_at.elapsed() < query.max_age);
+            let result = match cached {
+                Some(result) => result,
+                None => (
+                    Instant::now(),
+                    run(&connection.session, query, first).await?,
+                ),
+            };
 
-        samples.extend(hourly.1.iter().cloned());
-        connection.hourly = Some(hourly);
+            samples.extend(result.1.iter().cloned());
+            connection.results.insert(first, result);
+            first += query.metrics.len();
+        }
+
         Ok((samples, connection))
     }
 }
 
-/// Runs the queries in order. `first` is the index of the first query's first metric family.
-async fn run_queries(
-    session: &Session,
-    queries: &[Query],
-    mut first: usize,
-) -> Result<Vec<Sample>, PostgresError> {
+/// `first` is the index of the query's first metric family.
+async fn run(session: &Session, query: &Query, first: usize) -> Result<Vec<Sample>, PostgresError> {
+    let rows = match session.prepared_rows("read metrics", query.sql).await {
+        // `pg_stat_statements` may not be installed.
+        Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => Vec::new(),
+        rows => rows?,
+    };
+
     let mut samples = Vec::new();
-    for query in queries {
-        let rows = match session.prepared_rows("read metrics", query.sql).await {
-            // `pg_stat_statements` may not be installed.
-            Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => Vec::new(),
-            rows => rows?,
+    for row in rows {
+        let label = |(index, name): (usize, &&'static str)| {
+            (*name, field::<String>(&row, index).unwrap_or_default())
         };
-        for row in rows {
-            let label = |(index, name): (usize, &&'static str)| {
-                (*name, field::<String>(&row, index).unwrap_or_default())
-            };
-            let labels: Labels = query.labels.iter().enumerate().map(label).collect();
-            for number in 0..query.metrics.len() {
-                if let Some(value) = field(&row, labels.len() + number) {
-                    samples.push(Sample {
-                        family: first + number,
-                        labels: labels.clone(),
-                        value,
-                    });
-                }
+        let labels: Labels = query.labels.iter().enumerate().map(label).collect();
+        for number in 0..query.metrics.len() {
+            if let Some(value) = field(&row, labels.len() + number) {
+                samples.push(Sample {
+                    family: first + number,
+                    labels: labels.clone(),
+                    value,
+                });
             }
         }
-
-        first += query.metrics.len();
     }
 
     Ok(samples)

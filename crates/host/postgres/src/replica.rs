@@ -1,5 +1,6 @@
 //! The `Replica` type: its persisted state, cached SQL sessions and serialized disk access.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
@@ -272,11 +273,12 @@ pub(crate) struct StatsSession {
     pub(crate) counter_query: Option<(String, u64)>,
 }
 
-/// The metrics connection, with the cached results of the hourly queries.
+/// The metrics connection, with the last result of each query.
 #[derive(Debug)]
 pub(crate) struct MetricsSession {
     pub(crate) session: Session,
-    pub(crate) hourly: Option<(Instant, Vec<Sample>)>,
+    /// By the index of the query's first metric family.
+    pub(crate) results: BTreeMap<usize, (Instant, Vec<Sample>)>,
 }
 
 /// A value of the metric family with index `family`.

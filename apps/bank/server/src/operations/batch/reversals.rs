@@ -246,7 +246,8 @@ fn is_within_reach(
     };
 
     original
-        .parties.numbers()
+        .parties
+        .numbers()
         .take(parties)
         .chain([request.account])
         .all(|number| {

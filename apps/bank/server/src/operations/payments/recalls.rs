@@ -119,7 +119,12 @@ impl RecallMessage {
 
         NewPosting {
             key: Some(key.to_owned()),
-            ..transfer.reversal(recall, &transfer.parties.account, &self.text, [debit, credit])
+            ..transfer.reversal(
+                recall,
+                &transfer.parties.account,
+                &self.text,
+                [debit, credit],
+            )
         }
     }
 }
