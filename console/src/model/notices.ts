@@ -19,6 +19,7 @@ export interface Notice {
     | { name: 'noLeader' }
     | { name: 'store' }
     | { name: 'storeMember'; host: string }
+    | { name: 'unknownUnits'; host: string; units: string[] }
     | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
   detail: string;
@@ -27,7 +28,7 @@ export interface Notice {
 /** How long an unverified interval is listed after its end, as in `dujiang status`. */
 const INTERVAL_SHOWN_MS = 24 * 3_600_000;
 /** The conditions that a unit has only while something is wrong with its database. */
-const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored'];
+const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored', 'WavesMatch'];
 
 export function collectNotices(status: Status, operations: Operation[]): Notice[] {
   const notices: Notice[] = [];
@@ -74,7 +75,8 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' });
   }
   if (status.version?.target) add('warning', { name: 'upgrade', version: status.version.target });
-  for (const [host, { member }] of Object.entries(status.hosts ?? {})) {
+  for (const [host, { member, unknown_units: units = [] }] of Object.entries(status.hosts ?? {})) {
+    if (units.length > 0) add('warning', { name: 'unknownUnits', host, units });
     if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host }, member.message);
   }
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);

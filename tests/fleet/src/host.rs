@@ -281,6 +281,7 @@ impl HostState {
         memory.sequence += 1;
         Some(AgentReport {
             dc: self.options.dc.clone(),
+            unassigned_units: Vec::new(),
             member: None,
             session: self.session.clone(),
             sequence: memory.sequence,

@@ -235,6 +235,7 @@ impl World {
 
         let report = AgentReport {
             dc: dc_name,
+            unassigned_units: Vec::new(),
             member: None,
             session: agent.session.to_string(),
             sequence: agent.sequence,

@@ -10,7 +10,7 @@
   let { unit }: { unit: string } = $props();
 
   const POLL_MS = 5000;
-  const TONES = { streaming: 'ok', copying: 'warning', unknown: 'warning', disconnected: 'critical', failed: 'critical' } as const;
+  const TONES = { streaming: 'ok', copying: 'warning', unknown: 'warning', diverged: 'critical', disconnected: 'critical', failed: 'critical' } as const;
   const databases = new Query<Record<string, DatabaseView>>();
   $effect(() => databases.poll(POLL_MS, () => get('/v1/database-status')));
 

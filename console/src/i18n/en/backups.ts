@@ -11,7 +11,7 @@ export const messages = {
     copying: 'Replicates with',
     replication: 'Logical replication',
     lag: 'Lag',
-    replicationStates: { streaming: 'Streaming', copying: 'Copying', unknown: 'Unknown', disconnected: 'Disconnected', failed: 'Failed' },
+    replicationStates: { streaming: 'Streaming', copying: 'Copying', unknown: 'Unknown', diverged: 'Diverged', disconnected: 'Disconnected', failed: 'Failed' },
     drift: 'Schema drift',
     migration: 'Migration',
     pending: 'Pending',

@@ -55,6 +55,8 @@ function notice(subject: Notice['subject']): string {
       return `The etcd member of ${subject.host} does not vote`;
     case 'upgrade':
       return `The upgrade to Dujiang ${subject.version} is not finalized`;
+    case 'unknownUnits':
+      return `Host ${subject.host} has files of ${subject.units.join(', ')}, which the restored store lacks. Create those units again to see their data and imports`;
     case 'unreadable':
       return `The resource ${subject.key} is unreadable, which suspends most controllers`;
   }

@@ -11,7 +11,7 @@ export const messages = {
     copying: '同步对端：',
     replication: '逻辑复制',
     lag: '延迟',
-    replicationStates: { streaming: '同步中', copying: '全量复制中', unknown: '未知', disconnected: '连接中断', failed: '已失败' },
+    replicationStates: { streaming: '同步中', copying: '全量复制中', unknown: '未知', diverged: '两端不一致', disconnected: '连接中断', failed: '已失败' },
     drift: '表结构偏差',
     migration: '迁移版本',
     pending: '待执行',

@@ -55,6 +55,8 @@ function notice(subject: Notice['subject']): string {
       return `${subject.host} 的 etcd 成员未参与投票`;
     case 'upgrade':
       return `平台升级至 ${subject.version} 尚未确认，仍可回滚`;
+    case 'unknownUnits':
+      return `主机 ${subject.host} 上有 ${subject.units.join('、')} 的文件，但恢复后的控制存储中没有记录。请重新创建这些单元，以查看其数据和导入状态`;
     case 'unreadable':
       return `资源 ${subject.key} 无法读取，多数控制器已暂停`;
   }

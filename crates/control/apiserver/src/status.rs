@@ -132,6 +132,9 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
                 dc: host.spec.dc.clone(),
                 phase: host.status.phase,
                 credential_problem: host_keys::problem(app, name, host, age_ms),
+                unknown_units: seen.map_or_else(Vec::new, |seen| {
+                    unknown_units(cache, &seen.report.unassigned_units)
+                }),
                 version: observed.version_of(name),
                 member: MemberReport::of(&host.spec, member.filter(|_| reporting)),
                 reporting,
@@ -141,6 +144,12 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
     };
 
     cache.hosts.iter().map(view).collect()
+}
+
+/// Those of a host's units that a restore of the store may have lost.
+fn unknown_units(cache: &ResourceCache, unassigned: &[UnitId]) -> Vec<UnitId> {
+    let is_unknown = |unit: &&UnitId| cache.restored.is_some() && cache.units.get(*unit).is_none();
+    unassigned.iter().filter(is_unknown).cloned().collect()
 }
 
 /// The fresh observations of a data center's hosts with their ages, newest first. If there is none, the last stale one.

@@ -110,6 +110,9 @@ fn describe_fault(unit: &Unit, state: ReplicationState) -> &'static str {
         ReplicationState::Failed => {
             "logical replication has failed, so the data must be copied again before a cutover"
         }
+        ReplicationState::Diverged => {
+            "a cutover would be refused, because logical replication has omitted a large object, or a change of the schema or of a role's settings"
+        }
         ReplicationState::Disconnected => "logical replication is disconnected",
         _ => "the state of logical replication is unknown",
     }

@@ -102,6 +102,7 @@ async fn get_agent_status(
         dc: record.spec.dc.clone(),
         phase: record.status.phase,
         credential_problem: None,
+        unknown_units: Vec::new(),
         version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, member.filter(|_| reporting)),
         reporting,

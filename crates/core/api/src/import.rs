@@ -125,6 +125,15 @@ pub struct ImportChange {
     pub state: ImportState,
 }
 
+/// An import that has not been unloaded. `GET /v1/imports/{key}/_open` returns those of a unit by name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenImport {
+    /// Its state.
+    pub state: ImportState,
+    /// Whether it had a clean reconciliation while it was held.
+    pub is_final: bool,
+}
+
 /// An import in one unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportStatus {

@@ -82,6 +82,9 @@ pub struct AgentReport {
     pub sequence: u64,
     /// Replicas by unit.
     pub units: BTreeMap<UnitId, ReplicaReport>,
+    /// The units that have files on the host, but no replica in its assignment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unassigned_units: Vec<UnitId>,
     /// Instances of applications by name, and the gateway as `gateway`.
     pub instances: BTreeMap<String, InstanceReport>,
     /// The responding servers of durable caches, by application.

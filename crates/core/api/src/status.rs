@@ -123,6 +123,9 @@ pub struct HostView {
     /// Why it obtains no certificates, with the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_problem: Option<String>,
+    /// After a restore of the control store, the units that have files on it, and of which the store has no record.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_units: Vec<UnitId>,
 }
 
 /// Status of the agents of a data center. They count as reporting if one of them is; `Status::hosts` lists each.

@@ -28,6 +28,8 @@ pub const PLACED: &str = "Placed";
 pub const RESTORED: &str = "Restored";
 /// Likewise, while the repository lacks the current lineage of the unit's application.
 pub const LINEAGE_RECORDED: &str = "LineageRecorded";
+/// Likewise, while its application's imports from a legacy system differ from the records of their waves.
+pub const WAVES_MATCH: &str = "WavesMatch";
 /// Likewise, while the primary's fence admits other slots than the record has.
 pub const FENCE_MATCHES: &str = "FenceMatches";
 /// Likewise, while a promotion without proof awaits its reconciliation, or the application has discrepancies to correct.

@@ -15,6 +15,8 @@ pub enum ReplicationState {
     Copying,
     /// One end does not report, or is not set up yet.
     Unknown,
+    /// Rows are replicated, but a cutover would be refused: the schemas differ, or the publisher has large objects.
+    Diverged,
     /// The subscriber is not connected. It resumes where it stopped.
     Disconnected,
     /// Changes are lost or cannot be applied, so the data must be copied again.
@@ -22,7 +24,7 @@ pub enum ReplicationState {
 }
 
 impl ReplicationState {
-    /// Whether the subscriber is known to receive data.
+    /// Whether the subscriber is known to receive all data.
     pub fn is_working(self) -> bool {
         matches!(self, Self::Streaming | Self::Copying)
     }
@@ -34,6 +36,7 @@ impl fmt::Display for ReplicationState {
             Self::Streaming => "streaming",
             Self::Copying => "copying",
             Self::Unknown => "unknown",
+            Self::Diverged => "diverged",
             Self::Disconnected => "disconnected",
             Self::Failed => "failed",
         })

@@ -1,6 +1,6 @@
 //! Erases the files of purged units and durable caches.
 //!
-//! Only a tombstone permits that. A unit that is merely absent may be missing from a restored store.
+//! Only a tombstone permits that. A unit that is merely absent may be missing from a restored store, and is reported.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, UnitId};
-use dujiang_service::files;
+use dujiang_service::{files, lock};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -26,7 +26,7 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
     loop {
         tokio::time::sleep(INTERVAL).await;
         let current = resources.borrow().clone();
-        if !current.synced || current.platform.purged_units.is_empty() {
+        if !current.synced {
             continue;
         }
 
@@ -36,9 +36,12 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
 
         let root = shared.options.dir().join("units");
         let caches = shared.options.durable_caches_dir();
+        let reporter = Arc::clone(&shared);
         let erased = spawn_blocking(move || {
             let tombstones = &current.platform.purged_units;
-            erase(&root, tombstones, &in_use).and(erase_caches(&caches, tombstones))
+            erase(&root, tombstones, &in_use)
+                .map(|kept| *lock(&reporter.unassigned_units) = kept)
+                .and(erase_caches(&caches, tombstones))
         });
         if let Ok(Err(error)) = erased.await {
             tracing::warn!(%error, "cannot erase the files of a purged unit or cache");
@@ -46,21 +49,33 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
     }
 }
 
-fn erase(root: &Path, tombstones: &BTreeSet<String>, in_use: &BTreeSet<UnitId>) -> io::Result<()> {
+/// Returns the units that are neither in use nor purged.
+fn erase(
+    root: &Path,
+    tombstones: &BTreeSet<String>,
+    in_use: &BTreeSet<UnitId>,
+) -> io::Result<Vec<UnitId>> {
+    let mut kept = Vec::new();
     for entry in files::if_exists(fs::read_dir(root))?.into_iter().flatten() {
         let entry = entry?;
         let Ok(unit) = entry.file_name().to_string_lossy().parse::<UnitId>() else {
             continue;
         };
+        if in_use.contains(&unit) {
+            continue;
+        }
 
         let tombstone = TombstoneSpec::name_for(&UnitSpec::key(unit.as_str()));
-        if tombstones.contains(&tombstone) && !in_use.contains(&unit) {
+        if tombstones.contains(&tombstone) {
             files::remove_dir(&entry.path())?;
             tracing::info!(%unit, "erased the files of a purged unit");
+        } else {
+            kept.push(unit);
         }
     }
 
-    Ok(())
+    kept.sort();
+    Ok(kept)
 }
 
 fn erase_caches(root: &Path, tombstones: &BTreeSet<String>) -> io::Result<()> {
@@ -90,13 +105,14 @@ mod tests {
         }
 
         let tombstones = ["units/purged", "units/stopping"].map(TombstoneSpec::name_for);
-        erase(
+        let kept = erase(
             root.path(),
             &tombstones.into(),
             &["stopping".parse().unwrap()].into(),
         )
         .unwrap();
 
+        assert_eq!(kept, ["absent".parse::<UnitId>().unwrap()]);
         assert_eq!(dirs.map(|dir| dir.exists()), [false, true, true]);
     }
 }

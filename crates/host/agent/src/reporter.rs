@@ -207,6 +207,7 @@ impl Reporter {
             session: self.shared.session.clone(),
             sequence: self.sequence,
             units,
+            unassigned_units: lock(&self.shared.unassigned_units).clone(),
             instances: self.shared.instances(),
             caches: lock(&self.shared.caches).clone(),
             renew,

@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) member: Arc<MemberHandle>,
     pub(crate) metrics: Metrics,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
+    /// The units that have a directory, but no replica here.
+    pub(crate) unassigned_units: Mutex<Vec<UnitId>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
     pub(crate) caches: Mutex<BTreeMap<AppId, CacheReport>>,
     pub(crate) storage: Mutex<Option<Arc<StorageReport>>>,
@@ -82,6 +84,7 @@ impl Shared {
             member: Arc::default(),
             metrics: Metrics::default(),
             handles: Mutex::default(),
+            unassigned_units: Mutex::default(),
             instances: Mutex::default(),
             commands: Mutex::default(),
             caches: Mutex::default(),

@@ -53,6 +53,7 @@ pub use drain::Drained;
 pub use error::PostgresError;
 pub use import::ReverseReplication;
 pub use installation::Installation;
+pub use logical::divergence::DivergenceMonitor;
 pub use metrics::collect_metrics;
 pub use replica::Replica;
 pub use settings::{ListenMode, ROLE_AGENT, ROLE_REPLICATION, Settings, Tuning};

@@ -11,6 +11,7 @@ use dujiang_database::fence::FenceState;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
+use crate::logical::publisher::check_no_large_objects;
 use crate::replica::Replica;
 use crate::sql::{Session, field, flag, literal};
 
@@ -194,18 +195,7 @@ impl Replica {
 
         let session = self.new_session().await?;
         self.end_sessions(&session).await?;
-
-        // Creating one is no schema change, so it was possible until now.
-        if session
-            .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
-            .await?
-        {
-            return Err(PostgresError::State(
-                "the database has large objects, which logical replication does not copy; store them as bytea".to_owned(),
-            ));
-        }
-
-        Ok(())
+        check_no_large_objects(&session).await
     }
 
     /// Like [`Self::seal`], for a restore. It also ends a transaction that does not finish in time.

@@ -141,6 +141,7 @@ impl Fleet {
 
         AgentReport {
             dc: dc.clone(),
+            unassigned_units: Vec::new(),
             member: None,
             session: format!("session-{}", self.session),
             sequence: self.sequence,

@@ -9,7 +9,7 @@ use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::import::ImportCommand;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
-use dujiang_postgres::PostgresError;
+use dujiang_postgres::{DivergenceMonitor, PostgresError};
 use dujiang_service::lock;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -132,8 +132,10 @@ impl Maintenance {
         };
 
         if record.import.stage == DatabaseImportStage::Copying {
+            let mut monitor = DivergenceMonitor::default();
             loop {
-                let status = Box::pin(self.replica.import_status(&record.import)).await;
+                let status =
+                    Box::pin(self.replica.import_status(&record.import, &mut monitor)).await;
                 *lock(&self.import_status) = status.ok();
                 sleep(RETRY_DELAY).await;
             }

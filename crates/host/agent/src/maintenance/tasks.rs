@@ -9,6 +9,7 @@ use dujiang_api::Epoch;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Phase;
 use dujiang_database::replication::ReplicationReport;
+use dujiang_postgres::DivergenceMonitor;
 use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
 use dujiang_service::lock;
 use futures_util::future::join_all;
@@ -136,6 +137,7 @@ impl Maintenance {
     }
 
     async fn observe_replication(&self) {
+        let mut monitor = DivergenceMonitor::default();
         let mut resources = self.resources.clone();
         loop {
             let unit = self.serving_unit(&resources.borrow_and_update());
@@ -151,7 +153,7 @@ impl Maintenance {
                     slot: self.observe_import(stage).await,
                 })
             } else if is_linked {
-                self.replica.replication_report().await.ok()
+                Box::pin(monitor.report(&self.replica)).await.ok()
             } else {
                 None
             };

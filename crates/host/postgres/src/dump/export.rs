@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use dujiang_service::files;
 use dujiang_service::process::Priority;
@@ -30,47 +29,17 @@ const DUMP_ARGS: [&str; 6] = [
     "--exclude-schema=dujiang_altered_*",
 ];
 
-const PRLIMIT: &str = "/usr/bin/prlimit";
-/// What an untrusted server can make `pg_dump` use: 1 GiB of memory, a file of 256 MiB, and five minutes of CPU time.
-const EXTERNAL_LIMITS: [&str; 4] = [
-    "--as=1073741824",
-    "--fsize=268435456",
-    "--cpu=300",
-    "--core=0",
-];
-const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(1800);
-
 /// `pg_dump` omits these. A value may be a secret, so only the names are shown.
 const ROLE_SETTINGS: &str = "
     SELECT 'the dump lacks these settings of the application''s role: ' || left(string_agg(split_part(setting, '=', 1), ', '), 500)
     FROM pg_db_role_setting JOIN pg_roles ON oid = setrole AND rolname = current_database(), unnest(setconfig) AS setting";
 
 impl Replica {
-    /// Dumps the schema of a server outside the platform, with limited resources.
-    pub(crate) async fn dump_external_schema(
-        &self,
-        connection: &str,
-        file: &Path,
-    ) -> Result<(), PostgresError> {
-        let mut args = EXTERNAL_LIMITS.map(str::to_owned).to_vec();
-        args.push(
-            self.settings
-                .installation
-                .path("pg_dump")
-                .display()
-                .to_string(),
-        );
-        args.push("--schema-only".to_owned());
-        self.run_pg_dump(PRLIMIT, args, EXTERNAL_TIMEOUT, connection, file)
-            .await
-    }
-
     /// Runs `pg_dump`, or a program that starts it, on all but the platform's schemas. PostgreSQL's user must be able to create `file`.
-    async fn run_pg_dump(
+    pub(super) async fn run_pg_dump(
         &self,
         program: &str,
         mut args: Vec<String>,
-        timeout: Duration,
         connection: &str,
         file: &Path,
     ) -> Result<(), PostgresError> {
@@ -84,7 +53,7 @@ impl Replica {
             args,
             env: BTreeMap::new(),
             input: String::new(),
-            timeout,
+            timeout: SCAN_TIMEOUT,
             marker: &marker,
             priority: Priority::Rebuild,
         };
@@ -118,7 +87,7 @@ impl Replica {
         let original = file.with_extension("original");
         let connection =
             format!("{common} user={ROLE_MAINTENANCE} options='-c tcp_user_timeout=0'");
-        self.run_pg_dump("pg_dump", Vec::new(), SCAN_TIMEOUT, &connection, &original)
+        self.run_pg_dump("pg_dump", Vec::new(), &connection, &original)
             .await?;
 
         // Without the privilege, the first statement that needs the role fails with its name.

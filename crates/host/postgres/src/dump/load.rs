@@ -1,5 +1,6 @@
 //! Replaces the application's objects by those of a dump, in one transaction and with the application's privileges.
 
+use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::path::Path;
 use std::pin::pin;
@@ -11,7 +12,7 @@ use uuid::Uuid;
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::statements::{StatementFilter, new_owner};
 use crate::error::PostgresError;
-use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, tables};
+use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, relations_sql, tables};
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
@@ -65,8 +66,22 @@ pub(crate) async fn check_empty(session: &Session) -> Result<(), PostgresError> 
 
 /// Runs a dump in the open transaction of a maintenance session. Returns warnings.
 pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String>, PostgresError> {
-    let mut reader = DumpReader::open(file).await?;
-    let mut filter = StatementFilter::new(session).await?;
+    let reader = DumpReader::open(file).await?;
+    Box::pin(restore_from(
+        session,
+        reader,
+        StatementFilter::new(session).await?,
+    ))
+    .await
+}
+
+/// Like [`restore`], for any input. The transaction must have created every table of the application.
+pub(super) async fn restore_from(
+    session: &Session,
+    mut reader: DumpReader,
+    mut filter: StatementFilter,
+) -> Result<Vec<String>, PostgresError> {
+    let mut plain_tables = BTreeSet::new();
     let mut owners = String::new();
 
     while let Some(statement) = reader.statement().await? {
@@ -82,6 +97,12 @@ pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String
         };
 
         if is_copy(&statement) {
+            // A dump creates all tables before it fills the first.
+            if plain_tables.is_empty() {
+                plain_tables = list_plain_tables(session).await?;
+            }
+
+            let statement = with_freeze(statement, &plain_tables);
             let mut rows = pin!(
                 session
                     .client()
@@ -113,6 +134,28 @@ pub(crate) async fn restore(session: &Session, file: &Path) -> Result<Vec<String
         )
         .await?;
     Ok(filter.warnings())
+}
+
+/// The tables that are not partitioned, named as in a dump.
+async fn list_plain_tables(session: &Session) -> Result<BTreeSet<String>, PostgresError> {
+    let sql = format!(
+        "SELECT format('%I.%I', nspname, relname) FROM {} WHERE relkind = 'r'",
+        relations_sql()
+    );
+    let names: Vec<String> = session.column("list the tables", &sql).await?;
+    Ok(names.into_iter().collect())
+}
+
+/// Adds `FREEZE` where PostgreSQL permits it. Otherwise the first reader and the first vacuum would write every page again.
+fn with_freeze(copy: String, plain_tables: &BTreeSet<String>) -> String {
+    let target = copy
+        .strip_prefix("COPY ")
+        .and_then(|rest| rest.split_once(" ("));
+    if target.is_some_and(|(table, _)| plain_tables.contains(table)) {
+        format!("{} (FREEZE)", copy.trim_end_matches(';'))
+    } else {
+        copy
+    }
 }
 
 /// Wraps a statement so that PostgreSQL itself rejects it if it would end the transaction. Unlike a string literal, a dollar

@@ -3,6 +3,7 @@
 //! A dump is untrusted. It never reaches psql, whose commands run programs and read files, and no superuser runs its SQL.
 
 mod export;
+mod external;
 mod load;
 mod reader;
 mod statements;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use tokio::fs::File;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
 const HEADER: &str = "-- PostgreSQL database dump";
 /// The last comment of a dump. Without it, one that ends between two statements would look complete.
@@ -110,7 +110,7 @@ fn dollar_quote(text: &str) -> Option<&str> {
 
 /// Reads a dump in bounded memory.
 pub(super) struct DumpReader {
-    input: BufReader<File>,
+    input: BufReader<Box<dyn AsyncRead + Send + Sync + Unpin>>,
     /// The number of lines that have been read.
     pub(super) line: u64,
     is_in_data: bool,
@@ -119,12 +119,16 @@ pub(super) struct DumpReader {
 
 impl DumpReader {
     pub(super) async fn open(path: &Path) -> Result<Self, DumpError> {
-        Ok(Self {
-            input: BufReader::with_capacity(CHUNK_BYTES, File::open(path).await?),
+        Ok(Self::new(Box::new(File::open(path).await?)))
+    }
+
+    pub(super) fn new(input: Box<dyn AsyncRead + Send + Sync + Unpin>) -> Self {
+        Self {
+            input: BufReader::with_capacity(CHUNK_BYTES, input),
             line: 0,
             is_in_data: false,
             is_at_line_start: true,
-        })
+        }
     }
 
     /// Appends the rest of the line, up to `limit` bytes. Returns false at the end of the file.

@@ -67,6 +67,8 @@ pub(super) struct StatementFilter {
     other_roles: BTreeSet<String>,
     has_publications: bool,
     has_row_security: bool,
+    /// Leaves materialized views empty.
+    pub(super) omits_refreshes: bool,
 }
 
 impl StatementFilter {
@@ -86,7 +88,9 @@ impl StatementFilter {
     pub(super) fn adapt(&mut self, statement: String) -> Option<String> {
         self.has_publications |= statement.starts_with("CREATE PUBLICATION ");
         self.has_row_security |= statement.ends_with(" ENABLE ROW LEVEL SECURITY;");
-        if OMITTED.iter().any(|start| statement.starts_with(start)) {
+        if OMITTED.iter().any(|start| statement.starts_with(start))
+            || (self.omits_refreshes && statement.starts_with("REFRESH MATERIALIZED VIEW "))
+        {
             return None;
         }
 

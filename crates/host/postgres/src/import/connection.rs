@@ -20,9 +20,9 @@ use tokio_postgres::{Config, NoTls};
 use crate::sql::Session;
 
 /// The limit for checks, of which a tenant can start several at once.
-pub(super) const SMALL_RESPONSE_BYTES: usize = 8 << 20;
+const SMALL_RESPONSE_BYTES: usize = 8 << 20;
 /// The limit for an import's steps. It holds the catalog entries of about 50,000 columns.
-pub(super) const LARGE_RESPONSE_BYTES: usize = 256 << 20;
+const LARGE_RESPONSE_BYTES: usize = 256 << 20;
 /// What the driver allocates for a message besides its content.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 /// The limit for any message but a row. Errors end up in logs and operations.
@@ -47,20 +47,34 @@ const LENGTH_BYTES: usize = 4;
 const LIMIT_EXCEEDED: &[u8] =
     b"SFATAL\0C54000\0Mthe source's response is too large; import a dump instead\0\0";
 
+/// Requests a logical walsender, and ends a startup message. The driver has no option for it.
+const REPLICATION_PARAMETER: &[u8] = b"replication\0database\0\0";
+
+/// What a session is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Queries with small results.
+    Check,
+    /// Any query of an import that is running.
+    Import,
+    /// The commands of the streaming replication protocol.
+    Replication,
+}
+
 trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-/// Opens a session, which fails once a response takes more than `response_bytes_max` of memory. The caller sets the timeout.
+/// Opens a session, which fails once a response takes too much memory. The caller sets the timeout.
 pub(super) async fn connect(
     database: &ExternalDatabase,
     config: &Config,
-    response_bytes_max: usize,
+    purpose: Purpose,
 ) -> io::Result<Session> {
     let server = open_transport(database).await?;
     let (driver_end, relay_end) = duplex(BUFFER_BYTES);
     let (guard, dropped) = oneshot::channel();
-    tokio::spawn(relay(server, relay_end, response_bytes_max, dropped));
+    tokio::spawn(relay(server, relay_end, purpose, dropped));
 
     let (client, connection) = config
         .connect_raw(driver_end, NoTls)
@@ -96,11 +110,15 @@ async fn open_transport(database: &ExternalDatabase) -> io::Result<Box<dyn Trans
 async fn relay(
     server: Box<dyn Transport>,
     driver: DuplexStream,
-    response_bytes_max: usize,
+    purpose: Purpose,
     dropped: oneshot::Receiver<()>,
 ) {
-    let (from_server, mut to_server) = split(server);
-    let (mut from_driver, to_driver) = split(driver);
+    let response_bytes_max = match purpose {
+        Purpose::Check | Purpose::Replication => SMALL_RESPONSE_BYTES,
+        Purpose::Import => LARGE_RESPONSE_BYTES,
+    };
+    let (from_server, to_server) = split(server);
+    let (from_driver, to_driver) = split(driver);
     let abandoned = async {
         let _ = dropped.await;
         sleep(CLOSE_TIMEOUT).await;
@@ -110,8 +128,27 @@ async fn relay(
         biased;
         () = abandoned => {}
         _ = forward_responses(BufReader::new(from_server), to_driver, response_bytes_max) => {}
-        _ = copy(&mut from_driver, &mut to_server) => {}
+        _ = forward_requests(from_driver, to_server, purpose) => {}
     }
+}
+
+async fn forward_requests(
+    mut driver: impl AsyncRead + Unpin,
+    mut server: impl AsyncWrite + Unpin,
+    purpose: Purpose,
+) -> io::Result<u64> {
+    if purpose == Purpose::Replication {
+        let mut startup = vec![0; (driver.read_u32().await? as usize).saturating_sub(LENGTH_BYTES)];
+        driver.read_exact(&mut startup).await?;
+        startup.pop();
+        startup.extend_from_slice(REPLICATION_PARAMETER);
+
+        // The startup message has no tag.
+        server.write_all(&message(0, &startup)[1..]).await?;
+        server.flush().await?;
+    }
+
+    copy(&mut driver, &mut server).await
 }
 
 async fn forward_responses(
@@ -188,7 +225,7 @@ mod tests {
         let (guard, dropped) = oneshot::channel();
         drop(guard);
 
-        relay(Box::new(transport), relay_end, 1000, dropped).await;
+        relay(Box::new(transport), relay_end, Purpose::Check, dropped).await;
         assert!(server.read_u8().await.is_err());
     }
 }

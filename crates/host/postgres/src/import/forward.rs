@@ -1,30 +1,29 @@
-//! The steps of an import up to its cutover. They are those of an upgrade, without the comparison of privileges.
+//! The steps of an import up to its cutover. After the copy, they are those of an upgrade, without the comparison of privileges.
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
 use dujiang_api::validation::join;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 
-use super::connection::SMALL_RESPONSE_BYTES;
+use super::connection::Purpose;
 use super::replaced::{COPIED_SETTINGS, check_replaceable};
-use super::source::{WRITER_SETTINGS, is_claimed, seal};
-use crate::dump::{check_empty, restore};
+use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS, drop_source_slot, is_claimed, seal};
+use crate::dump::check_empty;
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
+use crate::logical::divergence::DivergenceMonitor;
 use crate::logical::inventory::Privileges;
 use crate::logical::preflight::check_replicable;
 use crate::logical::publisher::publish;
 use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write_marker};
-use crate::logical::subscriber::{major_version, subscribe};
+use crate::logical::subscriber::{Start, major_version, subscribe};
 use crate::options::compare_locales;
 use crate::replica::Replica;
 use crate::sql::{Session, field, literal};
 
 const SETTINGS_SHOWN: usize = 20;
-const SCHEMA_FILE: &str = "schema.sql";
+const PIPE_FILE: &str = "snapshot.pipe";
 const HAS_TRIGGERS: &str =
     "SELECT FROM dujiang.import WHERE triggers_version = dujiang.triggers_version()";
-const COPY_IS_COMPLETE: &str =
-    "SELECT WHERE NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')";
 
 fn cutover_token(import: &DatabaseImport) -> String {
     format!("cutover {}", import.id)
@@ -99,7 +98,7 @@ impl Replica {
     ) -> Result<Vec<String>, PostgresError> {
         let local = self.maintenance_session().await?;
         let remote = self
-            .connect_source(source, "dujiang_preflight", SMALL_RESPONSE_BYTES)
+            .connect_source(source, "dujiang_preflight", Purpose::Check)
             .await?;
 
         let checks = concat!(
@@ -131,10 +130,11 @@ impl Replica {
         Ok(warnings)
     }
 
-    /// Publishes the source, replaces the application's objects by its schema, and copies its rows. Returns warnings.
+    /// Publishes the source, replaces the application's objects by a snapshot of it, and subscribes to later changes.
+    /// Returns warnings.
     ///
     /// # Errors
-    /// If the fence is open. The database is unchanged unless the whole schema could be created.
+    /// If the fence is open. The database is unchanged unless the whole snapshot could be loaded.
     pub async fn copy_import(
         &self,
         import: &DatabaseImport,
@@ -150,7 +150,7 @@ impl Replica {
             .await?;
         let remote = self.source_session(import).await?;
         self.stop_subscription().await?;
-        self.drop_source_slots(&remote, id).await?;
+        drop_source_slot(&remote, id).await?;
         if !is_repeated {
             Box::pin(self.save_replaced(id, replace)).await?;
         }
@@ -167,12 +167,14 @@ impl Replica {
 
         let connection = self.source_conninfo(import)?;
         let dir = self.import_scratch_dir()?;
-        let schema = dir.file(SCHEMA_FILE);
-        self.dump_external_schema(&connection, &schema).await?;
+        let pipe = dir.file(PIPE_FILE);
         let (settings, _) = source_settings(&remote).await?;
 
+        let (snapshot, exporter) = self.create_source_slot(import).await?;
         let local = self.begin_replacement(replace || is_repeated).await?;
-        let warnings = Box::pin(restore(&local, &schema)).await?;
+        let warnings = Box::pin(self.load_snapshot(&local, &connection, &snapshot, &pipe)).await?;
+        drop(exporter);
+
         if !remote
             .exists(
                 "find schema public",
@@ -187,14 +189,13 @@ impl Replica {
         local.rows("copy the settings", &settings).await?;
         self.commit_replacement(&local, id).await?;
 
-        subscribe(&admin, &connection, id, true).await?;
+        subscribe(&admin, &connection, id, Start::ExistingSlot).await?;
         admin
             .rows(
                 "start the subscription",
                 &format!("ALTER SUBSCRIPTION {NAME} ENABLE"),
             )
             .await?;
-        self.wait_for_apply(&admin, COPY_IS_COMPLETE).await?;
         Ok(warnings)
     }
 
@@ -202,18 +203,28 @@ impl Replica {
     pub async fn import_status(
         &self,
         import: &DatabaseImport,
+        monitor: &mut DivergenceMonitor,
     ) -> Result<LinkStatus, PostgresError> {
         let remote = self
-            .connect_source(&import.source, "dujiang_monitor", SMALL_RESPONSE_BYTES)
+            .connect_source(&import.source, "dujiang_monitor", Purpose::Import)
             .await?;
         remote
-            .rows("configure the session", WRITER_SETTINGS)
+            .rows(
+                "configure the session",
+                &format!("{WRITER_SETTINGS}; {OUTPUT_SETTINGS}"),
+            )
             .await?;
         let slot = slot_status(&remote, &import.id).await?;
-        let subscription = self.replication_report().await?.subscription;
+        let state = match self.replication_report().await?.subscription {
+            Some(ReplicationState::Streaming) => {
+                let local = self.maintenance_session().await?;
+                Box::pin(monitor.state(&remote, &local, Privileges::Ignored)).await?
+            }
+            other => other.unwrap_or(ReplicationState::Copying),
+        };
 
         Ok(LinkStatus {
-            state: subscription.unwrap_or(ReplicationState::Copying),
+            state,
             lag_bytes: slot.and_then(|slot| slot.lag_bytes),
         })
     }

@@ -5,11 +5,9 @@ SELECT obstacle FROM (VALUES
     (pg_is_in_recovery(), 'it is a standby'),
     (current_setting('wal_level') <> 'logical', 'wal_level is not logical'),
     (current_setting('server_encoding') <> 'UTF8', 'its encoding is not UTF8'),
-    -- One for the changes, and one for each of the two tables that are copied at a time.
-    (current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) < 3,
-        'max_replication_slots leaves fewer than 3 free'),
-    (current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) < 3,
-        'max_wal_senders leaves fewer than 3 free'),
+    (current_setting('max_replication_slots')::int <= (SELECT count(*) FROM pg_replication_slots), 'max_replication_slots leaves none free'),
+    -- The one that has exported the snapshot may still be exiting when the subscription connects.
+    (current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) < 2, 'max_wal_senders leaves fewer than 2 free'),
     (EXISTS (SELECT FROM pg_subscription JOIN pg_database AS d ON d.oid = subdbid WHERE datname = current_database()),
         'it has a subscription, which would keep writing after the cutover'),
     (EXISTS (SELECT FROM pg_namespace WHERE nspname = 'dujiang'), 'it has a schema dujiang, so another import is not finalized')

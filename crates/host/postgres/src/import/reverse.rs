@@ -13,9 +13,9 @@ use futures_util::{SinkExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryMessage;
 
-use super::connection::SMALL_RESPONSE_BYTES;
+use super::connection::Purpose;
 use super::pgoutput::{Decoder, Event, PublishedTable};
-use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS};
+use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS, drop_source_slot};
 use crate::error::PostgresError;
 use crate::logical::comparison::checksums;
 use crate::logical::publisher::drop_slots;
@@ -323,7 +323,7 @@ impl Replica {
             format!("{OUTPUT_SETTINGS}; {READER_SETTINGS}; SET log_min_messages = fatal");
         admin.rows("configure the session", &settings).await?;
         let remote = self.source_session(import).await?;
-        self.drop_source_slots(&remote, &import.id).await?;
+        drop_source_slot(&remote, &import.id).await?;
 
         Ok(ReverseReplication {
             id: import.id.clone(),
@@ -376,7 +376,7 @@ impl Replica {
 
         // A view's rows can depend on the source's time zone.
         let refreshing = self
-            .connect_source(&import.source, &import.id, SMALL_RESPONSE_BYTES)
+            .connect_source(&import.source, &import.id, Purpose::Check)
             .await?;
         refreshing
             .rows("configure the session", WRITER_SETTINGS)

@@ -8,13 +8,14 @@ use dujiang_service::files;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Config;
 
-use super::connection::{LARGE_RESPONSE_BYTES, connect};
+use super::connection::{Purpose, connect};
 use crate::config::quote_conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::logical::publisher::unpublish;
+use crate::logical::stream::SETUP_TIMEOUT;
 use crate::logical::subscriber::PASSWORD_FILE;
 use crate::replica::Replica;
-use crate::sql::{STATEMENT_TIMEOUT, Session, field, literal};
+use crate::sql::{STATEMENT_TIMEOUT, Session, field, identifier, literal};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
@@ -79,6 +80,17 @@ pub(super) async fn seal(remote: &Session, id: &str) -> Result<(), PostgresError
     Ok(())
 }
 
+/// Ends the import's other sessions on the source, and drops its slot.
+pub(super) async fn drop_source_slot(remote: &Session, id: &str) -> Result<(), PostgresError> {
+    let id = literal(id);
+    let sql = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = {id} AND pid <> pg_backend_pid();
+         SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+         FROM pg_replication_slots WHERE database = current_database() AND slot_name = {id}"
+    );
+    repeat_until_empty(remote, "drop the source's replication slot", &sql).await
+}
+
 async fn repeat_until_empty(
     session: &Session,
     operation: &'static str,
@@ -113,7 +125,7 @@ impl Replica {
         &self,
         source: &DatabaseImportSource,
         name: &str,
-        response_bytes_max: usize,
+        purpose: Purpose,
     ) -> Result<Session, PostgresError> {
         let database = &source.database;
         let mut config = Config::new();
@@ -123,7 +135,7 @@ impl Replica {
             .password(self.source_password(source)?)
             .application_name(name);
 
-        let connecting = Box::pin(connect(database, &config, response_bytes_max));
+        let connecting = Box::pin(connect(database, &config, purpose));
         let cause = match timeout(CONNECT_TIMEOUT, connecting).await {
             Ok(Ok(session)) => return Ok(session),
             Ok(Err(error)) => chain(&error),
@@ -140,7 +152,7 @@ impl Replica {
         import: &DatabaseImport,
     ) -> Result<Session, PostgresError> {
         let session = self
-            .connect_source(&import.source, &import.id, LARGE_RESPONSE_BYTES)
+            .connect_source(&import.source, &import.id, Purpose::Import)
             .await?;
         session
             .rows(
@@ -196,34 +208,41 @@ impl Replica {
         files::remove_file(&file).map_err(file_error("remove", &file))
     }
 
-    /// Ends the import's other sessions on the source, and drops its slot and those of an unfinished initial copy.
-    pub(super) async fn drop_source_slots(
+    /// Creates the import's slot. Returns a snapshot with exactly the commits that the slot omits, and the session that keeps it
+    /// valid (PostgreSQL manual, "Logical Decoding Concepts", "Exported Snapshots").
+    pub(super) async fn create_source_slot(
         &self,
-        remote: &Session,
-        id: &str,
-    ) -> Result<(), PostgresError> {
-        let row = self
-            .session()
-            .await?
-            .row(
-                "read the system identifier",
-                "SELECT system_identifier FROM pg_control_system()",
+        import: &DatabaseImport,
+    ) -> Result<(String, Session), PostgresError> {
+        let session = self
+            .connect_source(&import.source, &import.id, Purpose::Replication)
+            .await?;
+        session
+            .rows("configure the session", WRITER_SETTINGS)
+            .await?;
+
+        let create = format!(
+            "CREATE_REPLICATION_SLOT {} LOGICAL pgoutput EXPORT_SNAPSHOT",
+            identifier(&import.id)
+        );
+        let rows = session
+            .rows_within(
+                SETUP_TIMEOUT,
+                "create the source's replication slot",
+                &create,
             )
             .await?;
-        let subscriber = field::<i64>(&row, 0).unwrap_or_default().cast_unsigned();
+        let snapshot = rows
+            .first()
+            .and_then(|row| field::<String>(row, 2))
+            .ok_or_else(|| {
+                PostgresError::State("the source has exported no snapshot".to_owned())
+            })?;
 
-        // PostgreSQL manual, "Replication Slot Management", gives the names of table synchronization slots.
-        let id = literal(id);
-        let sql = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = {id} AND pid <> pg_backend_pid();
-             SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
-             FROM pg_replication_slots
-             WHERE database = current_database() AND (slot_name = {id} OR slot_name ~ '^pg_[0-9]+_sync_[0-9]+_{subscriber}$')"
-        );
-        repeat_until_empty(remote, "drop the source's replication slots", &sql).await
+        Ok((snapshot, session))
     }
 
-    /// Removes the import's slots, publication and schema from its source, and unseals that unless the unit serves.
+    /// Removes the import's slot, publication and schema from its source, and unseals that unless the unit serves.
     pub async fn release_source(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
         let remote = self.source_session(import).await?;
         let keeps_seal = import.stage == DatabaseImportStage::Switched;
@@ -239,7 +258,7 @@ impl Replica {
         }
 
         self.stop_subscription().await?;
-        self.drop_source_slots(&remote, &import.id).await?;
+        drop_source_slot(&remote, &import.id).await?;
         if is_claimed(&remote, &import.id).await? {
             unpublish(&remote).await?;
             remote

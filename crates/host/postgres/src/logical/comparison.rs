@@ -45,13 +45,10 @@ pub(crate) async fn checksums(
     session: &Session,
     table: &Table,
 ) -> Result<Checksums, PostgresError> {
-    // PostgreSQL keeps this hash function stable across versions, because hash partitioning depends on it.
     let sql = format!(
-        "SELECT hash & {}, count(*), sum(hash) FROM (
-            SELECT hashtextextended(textin(record_out(ROW({}))) COLLATE \"C\", 0) FROM {} OFFSET 0
-         ) AS hashes (hash) GROUP BY 1",
+        "SELECT hash & {}, count(*), sum(hash) FROM (SELECT {} FROM {} OFFSET 0) AS hashes (hash) GROUP BY 1",
         BUCKETS - 1,
-        table.columns,
+        table.row_hash,
         table.own_rows()
     );
     let rows = session

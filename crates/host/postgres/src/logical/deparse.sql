@@ -22,6 +22,8 @@ $$;
 -- Parsing its own output can change how a server prints a statement, for example by flattening nested ANDs.
 CREATE FUNCTION pg_temp.is_equivalent(expected text, actual text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
+    -- The monitor and a cutover could deadlock on the same rule.
+    PERFORM pg_advisory_xact_lock(1684826985, 101);
     FOR round IN 1..3 LOOP
         expected := pg_temp.deparse(expected);
         EXIT WHEN expected = actual;

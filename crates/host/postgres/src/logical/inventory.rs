@@ -168,6 +168,40 @@ async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i1
     field(&row, 0).ok_or_else(|| PostgresError::State("the system catalogs are empty".to_owned()))
 }
 
+/// Identifies the present state of both databases' catalogs.
+pub(super) async fn comparison_token(
+    publisher: &Session,
+    subscriber: &Session,
+    privileges: Privileges,
+) -> Result<String, PostgresError> {
+    let versions = tokio::try_join!(
+        catalog_version(publisher, privileges),
+        catalog_version(subscriber, privileges)
+    )?;
+    Ok(format!("schemas {versions:?} {privileges:?}"))
+}
+
+/// Describes the objects in which two databases differ, unless a comparison with this token has succeeded. Changes nothing.
+pub(super) async fn schema_differences(
+    publisher: &Session,
+    subscriber: &Session,
+    privileges: Privileges,
+    token: &str,
+) -> Result<Vec<String>, PostgresError> {
+    if subscriber
+        .exists("find the last comparison", &marker_sql(token))
+        .await?
+    {
+        return Ok(Vec::new());
+    }
+
+    let (expected, actual) = tokio::try_join!(
+        Box::pin(inventory(publisher, privileges)),
+        Box::pin(inventory(subscriber, privileges))
+    )?;
+    Box::pin(differences(subscriber, &expected, &actual)).await
+}
+
 /// Fails with the objects in which two databases differ. The publisher's SQL is parsed in the subscriber's session, which must
 /// not be a superuser's.
 ///
@@ -178,23 +212,11 @@ pub(crate) async fn compare_schemas(
     subscriber: &Session,
     privileges: Privileges,
 ) -> Result<(), PostgresError> {
-    let versions = tokio::try_join!(
-        catalog_version(publisher, privileges),
-        catalog_version(subscriber, privileges)
-    )?;
-    let token = format!("schemas {versions:?} {privileges:?}");
-    if subscriber
-        .exists("find the last comparison", &marker_sql(&token))
-        .await?
-    {
-        return Ok(());
-    }
-
-    let (expected, actual) = tokio::try_join!(
-        Box::pin(inventory(publisher, privileges)),
-        Box::pin(inventory(subscriber, privileges))
-    )?;
-    let found = Box::pin(differences(subscriber, &expected, &actual)).await?;
+    let token = comparison_token(publisher, subscriber, privileges).await?;
+    let found = Box::pin(schema_differences(
+        publisher, subscriber, privileges, &token,
+    ))
+    .await?;
     if !found.is_empty() {
         return Err(PostgresError::State(format!(
             "the schemas differ: {}",

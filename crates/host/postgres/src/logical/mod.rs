@@ -3,6 +3,7 @@
 //! The subscriber's agent does the work, through a maintenance session on each side. The publisher only publishes.
 
 pub(crate) mod comparison;
+pub(crate) mod divergence;
 pub(crate) mod dump;
 pub(crate) mod inventory;
 pub(crate) mod preflight;

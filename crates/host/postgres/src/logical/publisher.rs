@@ -81,8 +81,24 @@ pub(crate) async fn publish(session: &Session) -> Result<(), PostgresError> {
     session.rows("publish the tables", "COMMIT").await.map(drop)
 }
 
-/// Fails if a table was created, or a partition truncated, after the publication.
+/// Creating a large object is no schema change, so a publisher cannot forbid it.
+pub(crate) async fn check_no_large_objects(session: &Session) -> Result<(), PostgresError> {
+    if session
+        .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
+        .await?
+    {
+        return Err(PostgresError::Diverged(
+            "the database has large objects, which logical replication does not copy; store them as bytea".to_owned(),
+        ));
+    }
+
+    Ok(())
+}
+
+/// Fails with [`PostgresError::Diverged`] if a table or a large object was created, or a partition truncated, after the publication.
 pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresError> {
+    check_no_large_objects(session).await?;
+
     let truncated: Vec<String> = session
         .column("find truncated partitions", TRUNCATED_PARTITIONS)
         .await?;
@@ -101,7 +117,7 @@ pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresErr
 
     match omitted.first() {
         None => Ok(()),
-        Some(table) => Err(PostgresError::State(format!(
+        Some(table) => Err(PostgresError::Diverged(format!(
             "{table} is not published; run the operation again"
         ))),
     }

@@ -43,8 +43,8 @@ pub(crate) fn relations_sql() -> String {
 pub(crate) struct Table {
     /// Quoted, with its schema.
     pub(crate) name: String,
-    /// Quoted, separated by commas, and sorted by name, because a dump can reorder inherited columns.
-    pub(crate) columns: String,
+    /// SQL: a 64-bit hash of a row.
+    pub(crate) row_hash: String,
     is_partitioned: bool,
 }
 
@@ -59,9 +59,8 @@ impl Table {
 /// The application's tables, by name.
 pub(crate) async fn tables(session: &Session) -> Result<Vec<Table>, PostgresError> {
     let sql = format!(
-        "SELECT c.oid::regclass::text, relkind = 'p', (SELECT string_agg(format('\"%s\"', replace(attname, '\"', '\"\"')), ', ' ORDER BY attname)
-            FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)
-         FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
+        "SELECT c.oid::regclass::text, relkind = 'p', ({}) FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
+        include_str!("row_hash.sql"),
         relations_sql()
     );
     let rows = session.rows("list the tables", &sql).await?;
@@ -69,7 +68,7 @@ pub(crate) async fn tables(session: &Session) -> Result<Vec<Table>, PostgresErro
     let tables = rows.iter().map(|row| Table {
         name: field(row, 0).unwrap_or_default(),
         is_partitioned: flag(row, 1),
-        columns: field(row, 2).unwrap_or_default(),
+        row_hash: field(row, 2).unwrap_or_default(),
     });
     Ok(tables.collect())
 }

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::SlotRange;
 use dujiang_api::hooks::SplitHooks;
 use dujiang_api::validation::join;
+use dujiang_api::{SlotRange, tolerant};
 use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
@@ -31,6 +31,8 @@ use crate::state::Upstream;
 /// Not a valid host name, so the subscriber never counts for the publisher's sync set.
 const APPLICATION_NAME: &str = "-transfer-";
 pub(crate) const PASSWORD_FILE: &str = "publisher.pgpass";
+/// Lets the agent reach the publisher between the steps of an operation.
+const PUBLISHER_FILE: &str = "publisher.json";
 /// The control plane repeats a task ever more rarely, and would otherwise notice the end of a copy late.
 const PROGRESS_WAIT: Duration = Duration::from_secs(15);
 const PROGRESS_POLL: Duration = Duration::from_millis(100);
@@ -46,13 +48,30 @@ pub(crate) async fn major_version(session: &Session) -> Result<u32, PostgresErro
     Ok(field(&row, 0).unwrap_or_default())
 }
 
-/// Creates a disabled subscription and its slot, in a superuser's session.
+/// What a new subscription receives first.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Start {
+    /// A copy of all rows, through a new slot.
+    Copy,
+    /// The next change, through a new slot.
+    NewSlot,
+    /// The changes that an existing slot has retained.
+    ExistingSlot,
+}
+
+/// Creates a disabled subscription, in a superuser's session.
 pub(crate) async fn subscribe(
     session: &Session,
     connection: &str,
     slot: &str,
-    copy_data: bool,
+    start: Start,
 ) -> Result<(), PostgresError> {
+    let start = match start {
+        Start::Copy => "copy_data = true",
+        Start::NewSlot => "copy_data = false",
+        Start::ExistingSlot => "copy_data = false, create_slot = false",
+    };
+
     // The password is in a file, and the owner has the tables' privileges without being their owner.
     let options = if major_version(session).await? >= 16 {
         ", password_required = false, run_as_owner = true"
@@ -60,7 +79,7 @@ pub(crate) async fn subscribe(
         ""
     };
     let create = format!(
-        "CREATE SUBSCRIPTION {NAME} CONNECTION {} PUBLICATION {NAME} WITH (enabled = false, slot_name = {}, copy_data = {copy_data}{options})",
+        "CREATE SUBSCRIPTION {NAME} CONNECTION {} PUBLICATION {NAME} WITH (enabled = false, slot_name = {}, {start}{options})",
         literal(connection),
         literal(slot)
     );
@@ -128,7 +147,7 @@ impl Replica {
         copy_privileges(&remote, &local).await?;
 
         let connection = self.publisher_conninfo(publisher)?;
-        subscribe(&local, &connection, NAME, true).await?;
+        subscribe(&local, &connection, NAME, Start::Copy).await?;
         local
             .rows(
                 "start the subscription",
@@ -194,8 +213,21 @@ impl Replica {
         Ok(executable_sql(&installation.run(dump).await?, local_major))
     }
 
-    /// Writes the password file, and returns the connection string that refers to it.
+    /// The unit to which this one has subscribed.
+    pub(super) fn publisher(&self) -> Result<Publisher, PostgresError> {
+        let file = self.files.dir().join(PUBLISHER_FILE);
+        let json = std::fs::read(&file).map_err(file_error("read", &file))?;
+        tolerant::from_slice(&json)
+            .map_err(|_| PostgresError::State(format!("{} is damaged", file.display())))
+    }
+
+    /// Records the publisher, writes the password file, and returns the connection string that refers to that.
     fn publisher_conninfo(&self, publisher: &Publisher) -> Result<String, PostgresError> {
+        self.settings.installation.write_private(
+            &self.files.dir().join(PUBLISHER_FILE),
+            &serde_json::json!(publisher).to_string(),
+        )?;
+
         let file = self.files.dir().join(PASSWORD_FILE);
         let password = &publisher.replication_password.0;
         self.settings
@@ -245,8 +277,11 @@ impl Replica {
             .rows_within(SETUP_TIMEOUT, "drop the subscription", &drop)
             .await?;
 
-        let file = self.files.dir().join(PASSWORD_FILE);
-        files::remove_file(&file).map_err(file_error("remove", &file))
+        for name in [PASSWORD_FILE, PUBLISHER_FILE] {
+            let file = self.files.dir().join(name);
+            files::remove_file(&file).map_err(file_error("remove", &file))?;
+        }
+        Ok(())
     }
 
     /// Removes both ends of logical replication, as far as they exist.
@@ -282,7 +317,13 @@ impl Replica {
     pub async fn prepare_reverse(&self, publisher: &Publisher) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
         self.unsubscribe(&session).await?;
-        subscribe(&session, &self.publisher_conninfo(publisher)?, NAME, false).await
+        subscribe(
+            &session,
+            &self.publisher_conninfo(publisher)?,
+            NAME,
+            Start::NewSlot,
+        )
+        .await
     }
 
     /// Starts the replication that [`Self::prepare_reverse`] has prepared, and releases the WAL of the opposite one.

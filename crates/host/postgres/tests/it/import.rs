@@ -11,7 +11,8 @@ use dujiang_api::database_import::{
     DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
     ExternalDatabaseTls,
 };
-use dujiang_postgres::{Installation, PostgresError, Replica};
+use dujiang_database::replication::ReplicationState;
+use dujiang_postgres::{DivergenceMonitor, Installation, PostgresError, Replica};
 use dujiang_service::ports::free_address;
 use nix::sys::signal::Signal;
 use tokio_postgres::{Client, Config, NoTls};
@@ -25,6 +26,8 @@ use crate::support::{Node, set, settings, temp_dir, wait_for};
 const PASSWORD: &str = "a:b\\c d";
 const CLOSE_FENCE: &str =
     "DELETE FROM dujiang.slots; INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')";
+const SLOT_EXISTS: &str =
+    "EXISTS (SELECT FROM pg_replication_slots WHERE confirmed_flush_lsn IS NOT NULL)";
 const IS_RELEASED: &str =
     "NOT EXISTS (TABLE pg_replication_slots) AND NOT EXISTS (TABLE pg_publication)
     AND NOT EXISTS (TABLE pg_event_trigger) AND to_regnamespace('dujiang') IS NULL";
@@ -192,6 +195,23 @@ async fn assert_writes(client: &Client, count: u32) {
     assert_holds(client, "NOT EXISTS (SELECT FROM public.violations())").await;
 }
 
+/// Without a key, a commit that is in both the snapshot and the slot would show as a surplus row.
+async fn copy_during_writes(replica: &Replica, import: &DatabaseImport, source: &Client) {
+    run(source, &["CREATE TABLE ticks (at timestamptz)"]).await;
+    let write = async {
+        while source
+            .batch_execute("INSERT INTO ticks SELECT now() FROM pg_sleep(0.005)")
+            .await
+            .is_ok()
+        {}
+    };
+
+    tokio::select! {
+        copied = Box::pin(replica.copy_import(import, false)) => drop(copied.unwrap()),
+        () = write => panic!("the source has rejected a write"),
+    }
+}
+
 #[tokio::test]
 async fn online_import_and_its_rollback_keep_every_write() {
     let dir = temp_dir();
@@ -220,11 +240,11 @@ async fn online_import_and_its_rollback_keep_every_write() {
         .unwrap();
     assert_holds(&source, IS_RELEASED).await;
 
-    // An import that ends during the initial copy also has slots for single tables.
+    // An import that ends during the initial copy has a slot, but no subscription.
     run(&admin, &[CLOSE_FENCE]).await;
     tokio::select! {
         copied = Box::pin(replica.copy_import(&import, false)) => drop(copied.unwrap()),
-        () = wait_until(&admin, "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'i')") => {}
+        () = wait_until(&source, SLOT_EXISTS) => {}
     }
     let stage = Box::pin(replica.recover_import(&import)).await.unwrap();
     assert_eq!(stage, DatabaseImportStage::Abandoned);
@@ -232,7 +252,7 @@ async fn online_import_and_its_rollback_keep_every_write() {
     assert_holds(&source, IS_RELEASED).await;
 
     let keeper = server.connect("keeper", "shop").await.unwrap();
-    Box::pin(replica.copy_import(&import, false)).await.unwrap();
+    Box::pin(copy_during_writes(replica, &import, &keeper)).await;
     Box::pin(replica.compare_import(&import)).await.unwrap();
     Box::pin(replica.prepare_import_cutover(&import))
         .await
@@ -327,6 +347,19 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
     Box::pin(replica.prepare_import_cutover(&import))
         .await
         .unwrap();
+
+    let keeper = server.connect("keeper", "shop").await.unwrap();
+    run(&keeper, &["SELECT lo_create(7)"]).await;
+    let status = Box::pin(replica.import_status(&import, &mut DivergenceMonitor::default()))
+        .await
+        .unwrap();
+    assert_eq!(status.state, ReplicationState::Diverged);
+    assert_fails(
+        Box::pin(replica.prepare_import_cutover(&import)).await,
+        "large objects",
+    );
+    run(&keeper, &["SELECT lo_unlink(7)"]).await;
+
     for _ in 0..2 {
         Box::pin(replica.take_over_import(&import)).await.unwrap();
     }

@@ -4,7 +4,7 @@ use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::replication::ReplicationState;
 use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
-use dujiang_postgres::{ROLE_REPLICATION, Replica};
+use dujiang_postgres::{DivergenceMonitor, ROLE_REPLICATION, Replica};
 use tokio_postgres::Client;
 
 use crate::drift::{run, sqlstate, wait_until};
@@ -16,6 +16,9 @@ const EVERY_OBJECT: &str = include_str!("every_object.sql");
 const EXPRESSIONS: &str =
     "CREATE TABLE terms (a numeric DEFAULT (1 + 2) * 3, b numeric DEFAULT 1::numeric / 2);
     CREATE VIEW pairs AS SELECT x.a FROM terms AS x, terms AS y";
+const DDL_TRIGGER: &str = "CREATE TABLE ddl (statement text PRIMARY KEY);
+    CREATE FUNCTION run_ddl() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE NEW.statement; RETURN NULL; END';
+    CREATE TRIGGER run AFTER INSERT ON ddl FOR EACH ROW EXECUTE FUNCTION run_ddl()";
 
 /// A statement of the application, and what the preflight says about its result.
 const OBSTACLES: &[(&str, &str)] = &[
@@ -232,7 +235,7 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     source.replica.open_admission().await.unwrap();
     let app = source.connect().await.unwrap();
     let admin = target.connect_as("dujiang").await.unwrap();
-    run(&app, &[EVERY_OBJECT, EXPRESSIONS]).await;
+    run(&app, &[EVERY_OBJECT, EXPRESSIONS, DDL_TRIGGER]).await;
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
     let catch_up = || Box::pin(target.replica.catch_up_with(&publisher));
@@ -247,8 +250,25 @@ async fn changed_copy_and_stopped_replication_are_reported() {
         .unwrap();
     assert_eq!(slot.state, ReplicationState::Streaming);
     assert!(slot.lag_bytes.is_some());
-    let report = target.replica.replication_report().await.unwrap();
-    assert_eq!(report.subscription, Some(ReplicationState::Streaming));
+
+    for (statement, expected) in [
+        ("SELECT lo_create(7)", ReplicationState::Diverged),
+        ("SELECT lo_unlink(7)", ReplicationState::Streaming),
+        (
+            "INSERT INTO ddl VALUES ('CREATE INDEX late ON terms (a)')",
+            ReplicationState::Diverged,
+        ),
+        (
+            "INSERT INTO ddl VALUES ('DROP INDEX late')",
+            ReplicationState::Streaming,
+        ),
+    ] {
+        run(&app, &[statement]).await;
+        let report = Box::pin(DivergenceMonitor::default().report(&target.replica))
+            .await
+            .unwrap();
+        assert_eq!(report.subscription, Some(expected), "{statement}");
+    }
 
     run(&app, &["TRUNCATE open_alarms"]).await;
     let error = catch_up().await.unwrap_err().chain();

@@ -12,7 +12,7 @@ use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{Durability, Phase};
 use dujiang_api::unit::{
-    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED,
+    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED, WAVES_MATCH,
 };
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
@@ -406,7 +406,8 @@ fn notes(status: &Status) -> Vec<Cell> {
                     Tone::Bad,
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
-                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED => {
+                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED
+                | WAVES_MATCH => {
                     add(Tone::Bad, format!("{unit}: {reason}"));
                 }
                 _ => {}
@@ -438,6 +439,7 @@ fn notes(status: &Status) -> Vec<Cell> {
     for warning in isolation_warnings(status)
         .into_iter()
         .chain(version_warnings(status))
+        .chain(unknown_unit_warnings(status))
     {
         add(Tone::Warning, warning);
     }
@@ -452,6 +454,20 @@ fn notes(status: &Status) -> Vec<Cell> {
     }
 
     notes
+}
+
+/// The databases that are newer than the backup from which the store was restored.
+fn unknown_unit_warnings(status: &Status) -> impl Iterator<Item = String> {
+    let affected = status
+        .hosts
+        .iter()
+        .filter(|(_, host)| !host.unknown_units.is_empty());
+    affected.map(|(name, host)| {
+        format!(
+            "host {name} has files of {}, which the restored store lacks, and whose imports may have left their sources sealed or with a replication slot; create those units again, or remove their directories",
+            format::join(&host.unknown_units)
+        )
+    })
 }
 
 /// An upgrade that is not concluded, and the hosts that violate the version skew rule.

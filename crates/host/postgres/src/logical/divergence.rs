@@ -1,0 +1,93 @@
+//! Runs the checks of a cutover while a subscription streams, so that its state does not promise more than a cutover would accept.
+//!
+//! PostgreSQL replicates neither large objects, nor the DDL of triggers, nor `ALTER ROLE ... SET`, and reports no error for them.
+
+use dujiang_database::replication::{ReplicationReport, ReplicationState};
+use tokio::time::Instant;
+
+use super::inventory::{Privileges, comparison_token, schema_differences};
+use super::publisher::check_published;
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::Session;
+
+/// The pause after a comparison, as a multiple of its duration. Temporary tables can change the catalogs all the time.
+const PAUSE_FACTOR: u32 = 10;
+
+#[derive(Debug)]
+struct Comparison {
+    token: String,
+    is_equal: bool,
+    repeat_after: Instant,
+}
+
+/// Compares the schemas of one replication whenever a catalog has changed on either side.
+#[derive(Debug, Default)]
+pub struct DivergenceMonitor {
+    last: Option<Comparison>,
+}
+
+impl DivergenceMonitor {
+    /// The state of a subscription that streams. The subscriber's session must not be a superuser's.
+    pub(crate) async fn state(
+        &mut self,
+        publisher: &Session,
+        subscriber: &Session,
+        privileges: Privileges,
+    ) -> Result<ReplicationState, PostgresError> {
+        match check_published(publisher).await {
+            Err(PostgresError::Diverged(_)) => return Ok(ReplicationState::Diverged),
+            result => result?,
+        }
+
+        let started = Instant::now();
+        if self
+            .last
+            .as_ref()
+            .is_none_or(|last| started >= last.repeat_after)
+        {
+            let token = comparison_token(publisher, subscriber, privileges).await?;
+            let is_equal = match &self.last {
+                Some(last) if last.token == token => last.is_equal,
+                _ => Box::pin(schema_differences(
+                    publisher, subscriber, privileges, &token,
+                ))
+                .await?
+                .is_empty(),
+            };
+
+            let repeat_after = Instant::now() + started.elapsed() * PAUSE_FACTOR;
+            self.last = Some(Comparison {
+                token,
+                is_equal,
+                repeat_after,
+            });
+        }
+
+        Ok(if self.last.as_ref().is_some_and(|last| last.is_equal) {
+            ReplicationState::Streaming
+        } else {
+            ReplicationState::Diverged
+        })
+    }
+
+    /// [`Replica::replication_report`], in which a subscription streams only if a cutover would accept its copy.
+    pub async fn report(&mut self, replica: &Replica) -> Result<ReplicationReport, PostgresError> {
+        let mut report = replica.replication_report().await?;
+        if report.subscription == Some(ReplicationState::Streaming) {
+            let state = Box::pin(self.examine(replica)).await;
+            report.subscription = Some(state.unwrap_or(ReplicationState::Unknown));
+        } else {
+            self.last = None;
+        }
+
+        Ok(report)
+    }
+
+    async fn examine(&mut self, replica: &Replica) -> Result<ReplicationState, PostgresError> {
+        let publisher = replica.connect_publisher(&replica.publisher()?).await?;
+        let subscriber = replica.maintenance_session().await?;
+        self.state(&publisher, &subscriber, Privileges::Compared)
+            .await
+    }
+}
