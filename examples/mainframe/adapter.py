@@ -173,6 +173,8 @@ class Handler(BaseHTTPRequestHandler):
                         raise
                     return {"outcome": "rejected", "code": rejection.code, "detail": "rejected by the legacy system"}
                 return {"outcome": "external" if core.requests[account, key][2] else "applied"}
+            case "GET", "migration", member, "state" if member in MEMBERS:
+                return {"state": "sealed" if member in core.sealed else "open"}
             case "PUT", "migration", member, "state" if member in MEMBERS:
                 (core.sealed.add if request()["state"] == "sealed" else core.sealed.discard)(member)
                 return {"pending": core.pending[member]}

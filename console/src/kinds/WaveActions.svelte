@@ -1,4 +1,4 @@
-<!-- Toolbar button of a wave: cut over, or fall back. -->
+<!-- Toolbar button of a wave: cut over, fall back, or recover. -->
 <script lang="ts">
   import type { WaveStatus } from '../api/generated';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
@@ -7,7 +7,7 @@
 
   let { resource }: { resource: Resource } = $props();
 
-  const WORKFLOWS: Partial<Record<WaveStatus['phase'], string>> = { planned: 'migrate-wave', returned: 'migrate-wave', migrated: 'fall-back' };
+  const WORKFLOWS: Partial<Record<WaveStatus['phase'], string>> = { planned: 'migrate-wave', returned: 'migrate-wave', migrated: 'fall-back', interrupted: 'recover-wave' };
 
   const wave = $derived(idOf(resource.metadata));
   const { uid, generation } = $derived(resource.metadata);

@@ -89,6 +89,7 @@ export const messages = {
     'emergency-rollout': 'Emergency rollout',
     rollback: 'Roll back',
     'migrate-wave': 'Cut over',
+    'recover-wave': 'Recover the wave',
     'fall-back': 'Fall back',
     'lift-hold': 'Resume automatic promotion',
   },

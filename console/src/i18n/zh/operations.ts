@@ -89,6 +89,7 @@ export const messages = {
     'emergency-rollout': '紧急发布',
     rollback: '回滚',
     'migrate-wave': '切换上线',
+    'recover-wave': '恢复迁移批次',
     'fall-back': '回退',
     'lift-hold': '恢复自动晋级',
   },

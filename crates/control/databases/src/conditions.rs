@@ -14,7 +14,7 @@ pub(crate) fn fault<'a>(unit: &'a Unit, kind: &str) -> Option<&'a str> {
 }
 
 /// Sets a condition to `False` for a reason, or removes it. Writes only a change.
-pub(crate) async fn set_fault(
+pub async fn set_fault(
     cluster: &Cluster,
     unit: &Unit,
     kind: &str,

@@ -13,6 +13,7 @@ use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, Target, export};
 use dujiang_workflow::{Progress, Step};
 
+use crate::imports::require_consistent;
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{FallBack, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
@@ -172,6 +173,7 @@ impl Workflow for FallbackWorkflow {
             )
             .await?;
             require_no_restore(ctx, &wave.spec.application)?;
+            require_consistent(app, &wave).await?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }

@@ -45,6 +45,17 @@ pub enum WavePhase {
     FallingBack,
     /// The legacy system again.
     Returned,
+    /// Unknown, and possibly neither: a restore has made the record and the application disagree. It needs a recovery.
+    Interrupted,
+    /// That recovery is running.
+    Recovering,
+}
+
+impl WavePhase {
+    /// Whether an operation is changing which system serves.
+    pub(crate) fn is_running(self) -> bool {
+        matches!(self, Self::Migrating | Self::FallingBack | Self::Recovering)
+    }
 }
 
 /// The status of a wave.
@@ -112,12 +123,10 @@ impl Kind for WaveSpec {
         );
         errors.check("spec.mapping", mapping.validate());
 
-        let is_same = |other: &Self| (&other.source, &other.selector) == (source, selector);
-        if let Some(other) = others
-            .list::<Self>()
-            .iter()
-            .find(|other| is_same(&other.spec))
-        {
+        if let Some(other) = others.list::<Self>().iter().find(|other| {
+            other.spec.selector == *selector
+                && (other.spec.source == *source || other.spec.application == *application)
+        }) {
             errors.add(
                 "spec.selector",
                 format!("the wave {} already has it", other.name()),
@@ -126,17 +135,14 @@ impl Kind for WaveSpec {
 
         if let Some(old) = old {
             errors.require(
-                is_same(&old.spec) && old.spec.application == *application,
+                (&old.spec.source, &old.spec.selector, &old.spec.application)
+                    == (source, selector, application),
                 "spec",
                 "only the mapping can change",
             );
 
-            let is_running = matches!(
-                old.status.phase,
-                WavePhase::Migrating | WavePhase::FallingBack
-            );
             errors.require(
-                !is_running || old.spec == new.spec,
+                !old.status.phase.is_running() || old.spec == new.spec,
                 "spec.mapping",
                 format!("cannot change while {} runs", old.status.operation),
             );
@@ -152,7 +158,7 @@ impl Kind for WaveSpec {
 
     fn check_deletion(wave: &Object<Self>) -> Result<(), Problem> {
         match wave.status.phase {
-            WavePhase::Planned | WavePhase::Returned => Ok(()),
+            WavePhase::Planned | WavePhase::Returned | WavePhase::Interrupted => Ok(()),
             WavePhase::Migrated => Err(Problem::new(
                 Code::Rejected,
                 "the wave is migrated, and a fallback needs its record",
@@ -185,6 +191,15 @@ params! {
         /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
         pub uid: String,
         /// Its `metadata.generation`, which binds the approval to one mapping.
+        pub generation: u64,
+    }
+    /// Gives an interrupted wave to the system that has its latest data. It requires approval.
+    RecoverWave = "recover-wave", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
+        /// The name of the wave.
+        pub wave: String,
+        /// Its `metadata.uid`.
+        pub uid: String,
+        /// Its `metadata.generation`.
         pub generation: u64,
     }
 }

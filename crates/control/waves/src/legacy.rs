@@ -16,10 +16,16 @@ pub(crate) struct Legacy {
 }
 
 /// Whether the legacy system serves a wave.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum LegacyState {
     Open,
     Sealed,
+}
+
+#[derive(Deserialize)]
+struct CurrentState {
+    state: LegacyState,
 }
 
 #[derive(Deserialize)]
@@ -34,6 +40,12 @@ struct ExtractResponse {
 }
 
 impl Legacy {
+    pub(crate) async fn state(&self) -> Result<LegacyState, Error> {
+        let path = format!("/migration/{}/state", self.selector);
+        let current: CurrentState = self.adapter.call(Method::GET, &path, &()).await?;
+        Ok(current.state)
+    }
+
     /// Returns the number of the wave's outgoing transfers that can still be returned to it.
     pub(crate) async fn set_state(&self, state: LegacyState) -> Result<u64, Error> {
         let body = json!({"state": format!("{state:?}").to_lowercase()});

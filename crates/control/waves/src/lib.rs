@@ -4,15 +4,20 @@
 //! wave, and the application refuses an import that is not live. At most one of them therefore accepts a request.
 
 mod fallback;
+mod imports;
 mod jobs;
 mod kind;
 mod legacy;
 mod migrate;
+mod monitor;
+mod recover;
 mod restores;
 mod session;
 
 use dujiang_apiserver::Extensions;
-pub use kind::{FallBack, MigrateWave, WavePhase, WaveProgress, WaveSpec, WaveStatus};
+use dujiang_cluster::controller::Settings;
+pub use imports::IMPORT_PREFIX;
+pub use kind::{FallBack, MigrateWave, RecoverWave, WavePhase, WaveProgress, WaveSpec, WaveStatus};
 
 /// Adds the service to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions) {
@@ -21,6 +26,10 @@ pub fn register(extensions: &mut Extensions) {
     extensions
         .workflows
         .register::<fallback::FallbackWorkflow>();
+    extensions.workflows.register::<recover::RecoverWorkflow>();
+    extensions.controller(Settings::new("waves"), |app| {
+        monitor::WaveMonitor(app.clone())
+    });
     extensions.admission.push(Box::new(restores::KeepCutovers));
     extensions.state(jobs::Jobs::default());
 }

@@ -12,6 +12,7 @@ use dujiang_migration::{Error, Scope, load};
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 
+use crate::imports::{import_name, require_consistent};
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
@@ -57,11 +58,6 @@ impl MigrateStep {
 }
 
 pub(crate) struct MigrateWorkflow;
-
-/// Each attempt has an import of its own.
-fn import_name(wave: &str, operation_uid: &str) -> String {
-    format!("{wave}-{operation_uid:.8}")
-}
 
 impl Workflow for MigrateWorkflow {
     type Params = MigrateWave;
@@ -139,11 +135,11 @@ impl Workflow for MigrateWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let app = &ctx.app.clone();
-        let import = import_name(&params.wave, &operation.metadata.uid);
         if step == MigrateStep::Start {
             let mut wave =
                 require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
-            wave.status.import = import;
+            require_consistent(app, &wave).await?;
+            wave.status.import = import_name(&wave.spec.selector, &operation.metadata.uid);
             require_no_restore(ctx, &wave.spec.application)?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
@@ -151,6 +147,7 @@ impl Workflow for MigrateWorkflow {
 
         let wave = app.require::<WaveSpec>(&params.wave).await?;
         let application = &wave.spec.application;
+        let import = import_name(&wave.spec.selector, &operation.metadata.uid);
         let session = Session::open(app, &wave.spec, &import).await?;
         if matches!(
             step,
@@ -225,7 +222,7 @@ impl Workflow for MigrateWorkflow {
 
     async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
         let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
-        let import = import_name(&params.wave, &ctx.operation_uid);
+        let import = import_name(&wave.spec.selector, &ctx.operation_uid);
         match step {
             MigrateStep::Start if wave.status.import == import => {
                 set_phase(ctx, wave, WavePhase::Planned)

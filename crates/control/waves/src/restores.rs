@@ -48,10 +48,7 @@ impl AdmissionStep for KeepCutovers {
         let application = ApplicationSpec::key(restore.application.as_str());
         for wave in reader.referring::<WaveSpec>(&application) {
             let name = wave.name();
-            if matches!(
-                wave.status.phase,
-                WavePhase::Migrating | WavePhase::FallingBack
-            ) {
+            if wave.status.phase.is_running() {
                 return Err(rejected(format!(
                     "the cutover of the wave {name} is running; wait for it, or cancel it"
                 )));

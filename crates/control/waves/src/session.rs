@@ -7,7 +7,7 @@ use dujiang_api::backend::BackendSpec;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Code, Kind as _, Object};
+use dujiang_api::{AppId, Code, Kind as _, Object};
 use dujiang_apiserver::error::{ApiError, ApiResult, chain};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::{App, issue_application_token};
@@ -137,6 +137,66 @@ fn adapter(app: &App, address: IpAddr, backend: &BackendSpec) -> ApiResult<Endpo
     Ok(Endpoints::new(client, vec![url], None))
 }
 
+/// The client of one import in an application. Sends nothing.
+pub(crate) async fn target(app: &App, name: &AppId, import: &str) -> ApiResult<Target> {
+    let application = app.require::<ApplicationSpec>(name.as_str()).await?;
+    let access = application
+        .spec
+        .hooks
+        .as_ref()
+        .and_then(|hooks| hooks.import.as_ref());
+    let access = access.ok_or_else(|| {
+        rejected(format!(
+            "{name} has no import API; declare spec.hooks.import"
+        ))
+    })?;
+
+    let token = match &access.token_file {
+        Some(file) => read_token_file(file.as_ref()).map_err(|error| {
+            rejected(format!("spec.hooks.import.token_file: {}", chain(&error)))
+        })?,
+        None => issue_application_token(
+            app,
+            &application,
+            &access.token.request("dujiang-migration"),
+        )?,
+    };
+
+    let client = anonymous_http_client(app.trust.ca().certificate())
+        .map_err(ApiError::internal)?
+        .https_only(false)
+        .connect_timeout(CONNECT_TIMEOUT);
+    let cache = app.cache();
+    let mut hosts = app.hosts_nearest_first();
+    hosts.sort_by_key(|host| {
+        host.name()
+            .parse()
+            .is_ok_and(|name| !app.is_reporting(&name))
+    });
+
+    let gateways = hosts.iter().filter_map(|host| {
+        Some(
+            host.spec
+                .gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway),
+        )
+    });
+    let gateways = Endpoints::new(
+        client
+            .timeout(GATEWAY_TIMEOUT)
+            .build()
+            .map_err(ApiError::internal)?,
+        gateways.collect(),
+        Some(token),
+    );
+
+    let units = cache
+        .units
+        .values()
+        .filter(|unit| unit.spec.application == *name)
+        .map(|unit| unit.spec.slots.clone());
+    Target::new(gateways, units.collect(), import).map_err(failed)
+}
+
 /// Connections to both systems, for one import of a wave.
 pub(crate) struct Session {
     pub(crate) spec: WaveSpec,
@@ -148,30 +208,7 @@ impl Session {
     /// Sends nothing. Fails with the remedy if either side is not configured.
     pub(crate) async fn open(app: &App, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
         let name = &spec.application;
-        let application = app
-            .require::<ApplicationSpec>(spec.application.as_str())
-            .await?;
-        let access = application
-            .spec
-            .hooks
-            .as_ref()
-            .and_then(|hooks| hooks.import.as_ref());
-        let access = access.ok_or_else(|| {
-            rejected(format!(
-                "{name} has no import API; declare spec.hooks.import"
-            ))
-        })?;
-
-        let token = match &access.token_file {
-            Some(file) => read_token_file(file.as_ref()).map_err(|error| {
-                rejected(format!("spec.hooks.import.token_file: {}", chain(&error)))
-            })?,
-            None => issue_application_token(
-                app,
-                &application,
-                &access.token.request("dujiang-migration"),
-            )?,
-        };
+        let target = target(app, name, import).await?;
 
         let source = app.require::<ExternalSystemSpec>(&spec.source).await?.spec;
         let backend = source
@@ -184,40 +221,7 @@ impl Session {
             ))
         })?;
 
-        let client = anonymous_http_client(app.trust.ca().certificate())
-            .map_err(ApiError::internal)?
-            .https_only(false)
-            .connect_timeout(CONNECT_TIMEOUT);
         let adapter = adapter(app, source.address.into(), &backend)?;
-        let cache = app.cache();
-        let mut hosts = app.hosts_nearest_first();
-        hosts.sort_by_key(|host| {
-            host.name()
-                .parse()
-                .is_ok_and(|name| !app.is_reporting(&name))
-        });
-
-        let gateways = hosts.iter().filter_map(|host| {
-            Some(
-                host.spec
-                    .gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway),
-            )
-        });
-        let gateways = Endpoints::new(
-            client
-                .timeout(GATEWAY_TIMEOUT)
-                .build()
-                .map_err(ApiError::internal)?,
-            gateways.collect(),
-            Some(token),
-        );
-
-        let units = cache
-            .units
-            .values()
-            .filter(|unit| unit.spec.application == *name)
-            .map(|unit| unit.spec.slots.clone());
-        let target = Target::new(gateways, units.collect(), import).map_err(failed)?;
         Ok(Self {
             spec: spec.clone(),
             legacy: Legacy {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::SlotRange;
 use dujiang_api::import::{
     BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState,
-    ImportStatus, ImportTotals, ImportVerdict, RecordBatch, RecordType,
+    ImportStatus, ImportTotals, ImportVerdict, OpenImport, RecordBatch, RecordType,
 };
 use dujiang_routing::slot_of;
 use futures_util::future::{join_all, try_join_all};
@@ -106,6 +106,17 @@ impl Target {
     /// The application's record types, in the order of loading.
     pub async fn types(&self) -> Result<Vec<RecordType>, Error> {
         self.gateways.call(Method::GET, &self.prefix(0), &()).await
+    }
+
+    /// For each unit, all imports that it has not unloaded, by name.
+    pub async fn open_imports(&self) -> Result<Vec<BTreeMap<String, OpenImport>>, Error> {
+        let mut units = Vec::new();
+        for unit in 0..self.units.len() {
+            let path = format!("{}/_open", self.prefix(unit));
+            units.push(self.gateways.call(Method::GET, &path, &()).await?);
+        }
+
+        Ok(units)
     }
 
     /// Changes the import's state in every unit.

@@ -99,7 +99,13 @@ pub(super) fn is_suspended(method: &Method, route: &str, scope: Scope) -> bool {
         scope,
         Scope::Clearing | Scope::LegacyCredits | Scope::ImportsRead | Scope::Approve
     );
-    !(method.is_safe() || is_exempt || route.ends_with("/discrepancies/{discrepancy}/resolution"))
+
+    // Officers cannot enter the lost postings of an interrupted wave before it has ended. No other can begin meanwhile.
+    let ends_wave = route.ends_with("/{import}") || route.ends_with("/{import}/unload");
+    !(method.is_safe()
+        || is_exempt
+        || ends_wave
+        || route.ends_with("/discrepancies/{discrepancy}/resolution"))
 }
 
 /// The response to a suspended request. It is not final: the request may be the retry of one that took effect.

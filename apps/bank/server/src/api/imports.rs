@@ -35,6 +35,7 @@ pub(crate) fn router() -> Router<Arc<ApiState>> {
     };
     Router::new()
         .route("/v1/imports/{key}", get(describe))
+        .route("/v1/imports/{key}/_open", get(list_open))
         .route(
             "/v1/imports/{key}/{import}",
             get(bodiless(|| Action::Status)).put(change),
@@ -73,6 +74,19 @@ pub(crate) fn router() -> Router<Arc<ApiState>> {
 
 async fn describe(_: Access) -> Json<Vec<RecordType>> {
     Json(record_types::describe())
+}
+
+async fn list_open(access: Access) -> Response {
+    Ok(Json(access.whole_unit()?.read(&ListOpen).await?))
+}
+
+struct ListOpen;
+
+impl TransactionBody for ListOpen {
+    type Output = Box<RawValue>;
+    async fn run(&self, tx: &Transaction) -> Result<Box<RawValue>, Failure> {
+        encode(&lifecycle::open_imports(tx).await?)
+    }
 }
 
 async fn change(access: Access, path: ImportPath, write: KeyedWrite<ImportChange>) -> Response {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{ImportState, ImportStatus, ImportVerdict, RecordBatch};
+use dujiang_api::import::{ImportState, ImportStatus, ImportVerdict, OpenImport, RecordBatch};
 use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::fallback;
@@ -16,6 +16,7 @@ const ENTER: &str = "SELECT booking_day(), set_config('bank.is_importing', 'on',
 const PROGRESS: &str = "
     SELECT state, revision, is_reconciled, unreconciled_delta, is_final, state = 'loading' AND current_on < day AS is_outdated
     FROM imports, business_day WHERE import_id = $1";
+const OPEN: &str = "SELECT import_id, state, is_final FROM imports WHERE NOT is_unloaded";
 const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
 const UPSERT: &str = "
     INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
@@ -30,7 +31,8 @@ const RECORD_VERDICT: &str = "
         ) THEN current_on ELSE day END
     FROM business_day WHERE import_id = $1";
 const IS_BUSY: &str = "
-    SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up";
+    SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up
+    UNION ALL SELECT WHERE has_open_gap()";
 /// Before the cutover, ended holds count too: each one in the extract would otherwise hide a surplus open one.
 const COUNTS: &str = "
     SELECT CASE WHEN blocks & 3 = 0 THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
@@ -212,7 +214,7 @@ pub(crate) async fn change(
     {
         return Err(Failure::rejected(
             Code::Rejected,
-            "end-of-day processing or the cleanup of a split is running; retry afterwards",
+            "end-of-day processing or the cleanup of a split is running, or a restore has left a gap; retry afterwards",
         ));
     }
 
@@ -247,6 +249,22 @@ pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatu
     }
 
     Ok(status)
+}
+
+/// The imports that have not been unloaded, by name.
+pub(crate) async fn open_imports(
+    tx: &Transaction,
+) -> Result<BTreeMap<String, OpenImport>, Failure> {
+    let mut imports = BTreeMap::new();
+    for row in tx.query(OPEN, &[]).await? {
+        let import = OpenImport {
+            state: enum_from_text(row.try_get("state")?)?,
+            is_final: row.try_get("is_final")?,
+        };
+        imports.insert(row.try_get("import_id")?, import);
+    }
+
+    Ok(imports)
 }
 
 /// The number of stored records by type. A source with fewer has lost some; customers and requests outlive an import.

@@ -184,7 +184,10 @@ impl Scope {
             ) => Self::Approve,
             (
                 "GET",
-                "imports/{key}" | "imports/{key}/{import}" | "imports/{key}/{import}/counts",
+                "imports/{key}"
+                | "imports/{key}/_open"
+                | "imports/{key}/{import}"
+                | "imports/{key}/{import}/counts",
             )
             | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => {
                 Self::ImportsRead

@@ -73,6 +73,36 @@ impl Systems {
         self.is_sealed
     }
 
+    /// Leaves both systems as a lost cutover would. Only the one that `is_migrated` names has every change.
+    pub(crate) fn interrupt(
+        &mut self,
+        state: ImportState,
+        is_final: bool,
+        is_sealed: bool,
+        is_migrated: bool,
+    ) {
+        let name = "wave-all-lost";
+        self.imports.clear();
+        self.import(&Method::PUT, name, &[], &json!({"state": "loading"}));
+
+        let import = self.imports.get_mut(name).unwrap();
+        import.status.state = state;
+        import.status.is_reconciled = is_final;
+        import.quantity = Some(if is_migrated { self.acknowledged } else { 0 });
+        self.legacy_quantity = if is_migrated { 0 } else { self.acknowledged };
+        self.is_sealed = is_sealed;
+    }
+
+    fn open_imports(&self) -> Value {
+        let mut open = json!({});
+        for (name, Import { status, quantity }) in &self.imports {
+            if quantity.is_some() || status.state == ImportState::Loading {
+                open[name] = json!({"state": status.state, "is_final": status.is_reconciled});
+            }
+        }
+        open
+    }
+
     /// A customer's request to each system that would accept one.
     fn serve_customers(&mut self) {
         let live = self
@@ -192,6 +222,9 @@ async fn respond(
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let segments: Vec<&str> = uri.path().split('/').skip(1).collect();
     let reply = match &segments[..] {
+        ["migration", _, "state"] if method == Method::GET => {
+            Some(json!({"state": if systems.is_sealed { "sealed" } else { "open" }}))
+        }
         ["migration", _, "state"] => {
             systems.is_sealed = body["state"] == "sealed";
             Some(json!({"pending": 0}))
@@ -221,6 +254,7 @@ async fn respond(
         ["v1", "imports", _] => Some(
             json!([{"name": "item", "key": ["sku"], "route_by": "sku", "numbers": ["quantity"]}]),
         ),
+        ["v1", "imports", _, "_open"] => Some(systems.open_imports()),
         ["v1", "imports", _, name, action @ ..] => systems.import(&method, name, action, &body),
         _ => None,
     };

@@ -1,6 +1,7 @@
 //! Fault injection into the cutover of a wave and its fallback, while customers keep changing its record.
 
 use async_trait::async_trait;
+use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
 use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
@@ -20,6 +21,7 @@ const WAVE: &str = "/v1/waves/first";
 cases! { setup:
     fall_back => "fall-back",
     migrate_wave => "migrate-wave",
+    recover_wave => "recover-wave",
 }
 
 struct WaveCase {
@@ -65,6 +67,11 @@ async fn setup(kind: &str) -> WaveCase {
         .put("/v1/externalsystems/legacy", &json!({"spec": system}))
         .await;
 
+    if kind == "recover-wave" {
+        fake.systems()
+            .interrupt(ImportState::Held, true, true, true);
+    }
+
     let wave =
         json!({"application": "shop", "source": "legacy", "selector": "all", "mapping": mapping()});
     let metadata = server.put(WAVE, &json!({"spec": wave})).await["metadata"].take();
@@ -108,8 +115,14 @@ impl Case for WaveCase {
     }
 
     async fn verify(&mut self, operation: &Operation) {
-        let is_migrated = self.effect().await == Some(json!("migrated"));
-        assert_eq!(self.fake.systems().check(), is_migrated, "{operation:?}");
+        let phase = self.effect().await.unwrap();
+        if phase != "interrupted" {
+            assert_eq!(
+                self.fake.systems().check(),
+                phase == "migrated",
+                "{operation:?}"
+            );
+        }
     }
 }
 
@@ -200,5 +213,47 @@ async fn systems_on_different_business_days_are_not_switched() {
             "{operations}"
         );
         assert_eq!(case.fake.systems().check(), kind == "fall-back");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_wave_is_reported_and_goes_to_the_system_with_its_changes() {
+    let case = Box::pin(setup("migrate-wave")).await;
+    let server = &case.server;
+
+    for (state, is_final, is_sealed, expected) in [
+        (ImportState::Loading, false, true, "planned"),
+        (ImportState::Held, false, true, "planned"),
+        (ImportState::Held, true, false, "planned"),
+        (ImportState::Live, true, true, "migrated"),
+        (ImportState::Sealed, true, true, "migrated"),
+        (ImportState::Sealed, true, false, "planned"),
+        (ImportState::Live, true, false, "interrupted"),
+    ] {
+        case.fake
+            .systems()
+            .interrupt(state, is_final, is_sealed, expected == "migrated");
+        server.app().events.trigger("waves", "shop");
+        server.pass(TIME_STEP).await;
+        server.settle().await;
+        assert_eq!(case.effect().await.unwrap(), "interrupted");
+        assert!(
+            server
+                .get("/v1/units")
+                .await
+                .to_string()
+                .contains("wave recover first")
+        );
+
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": "recover-wave", "params": case.params}));
+        approve_as_another(server, request.send().await.unwrap()).await;
+        case.hosts.until_replicated(server).await;
+
+        assert_eq!(case.effect().await.unwrap(), expected, "{state}");
+        if expected != "interrupted" {
+            assert_eq!(case.fake.systems().check(), expected == "migrated");
+        }
     }
 }

@@ -219,12 +219,19 @@ impl Import {
 
     /// Keeps these commands from changing the import of a wave, whose workflow alone decides about it.
     async fn require_own(&self, client: &Client) -> Result<(), Failure> {
+        if self.name.starts_with(dujiang_waves::IMPORT_PREFIX) {
+            return Err(
+                Failure::failed(format!("the name {} belongs to a wave", self.name))
+                    .hint("cancel its operation, fall back, or recover it"),
+            );
+        }
+
         match client
             .resources::<WaveSpec>()
             .list(None)
             .await?
             .iter()
-            .find(|wave| wave.status.import == self.name || wave.name() == self.name)
+            .find(|wave| wave.name() == self.name)
         {
             Some(wave) => {
                 Err(

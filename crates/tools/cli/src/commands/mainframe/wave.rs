@@ -8,7 +8,7 @@ use dujiang_api::{AppId, Kind as _};
 use dujiang_client::Method;
 use dujiang_install::Failure;
 use dujiang_migration::Mapping;
-use dujiang_waves::{FallBack, MigrateWave, WaveProgress, WaveSpec};
+use dujiang_waves::{FallBack, MigrateWave, RecoverWave, WaveProgress, WaveSpec};
 use serde_json::{Value, json};
 
 use super::report;
@@ -49,6 +49,9 @@ pub(super) enum Command {
     /// Request the return to the legacy system; another user must approve it
     #[command(after_help = "Example:\n  dujiang mainframe wave fall-back emei")]
     FallBack(Request),
+    /// Request the end of a cutover that a restore has interrupted; another user must approve it
+    #[command(after_help = "Example:\n  dujiang mainframe wave recover emei")]
+    Recover(Request),
     /// Show the progress, totals and breaks of a wave's latest operation
     #[command(after_help = "Example:\n  dujiang mainframe wave status emei")]
     Status {
@@ -102,6 +105,7 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             }
         }
         Command::Start(Request { name, options })
+        | Command::Recover(Request { name, options })
         | Command::FallBack(Request { name, options }) => {
             let metadata = context.call(waves.get(name))?.metadata;
             let wave = name.clone();
@@ -109,6 +113,11 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             let generation = metadata.generation;
             let spec = match command {
                 Command::Start(_) => OperationSpec::new(&MigrateWave {
+                    wave,
+                    uid,
+                    generation,
+                }),
+                Command::Recover(_) => OperationSpec::new(&RecoverWave {
                     wave,
                     uid,
                     generation,
@@ -122,50 +131,53 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
 
             operations::start(&spec, options, context)
         }
-        Command::Status { name, output } => {
-            let status = context.call(waves.get(name))?.status;
-            let mut operation = None;
-            if !status.operation.is_empty() {
-                operation = context.call(
-                    client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)),
-                )?;
-            }
-
-            let result = operation.as_ref().and_then(|operation| {
-                serde_json::from_value::<WaveProgress>(operation.status.result.clone()?).ok()
-            });
-            if *output == Format::Json {
-                return output::json(&json!({"status": status, "progress": result}));
-            }
-
-            output::line(format_args!(
-                "{name} is {}",
-                json!(status.phase).as_str().unwrap_or_default()
-            ))?;
-
-            let (Some(operation), result) = (operation, result.unwrap_or_default()) else {
-                return Ok(());
-            };
-
-            let step = operation
-                .status
-                .step
-                .as_ref()
-                .map(|step| format!(", step {} {}", step.name, result.activity));
-            output::line(format_args!(
-                "{} {}{}",
-                operation.name(),
-                operations::state(&operation),
-                step.unwrap_or_default()
-            ))?;
-            if let Some(reason) = &operation.status.abort {
-                output::line(format_args!("reason: {reason}"))?;
-            }
-            if result.reconciliation.counts.is_empty() {
-                return report::print_breaks(&result.breaks);
-            }
-
-            report::print_reconciliation(&result.reconciliation, &result.breaks)
-        }
+        Command::Status { name, output } => print_status(name, *output, context),
     }
+}
+
+fn print_status(name: &str, output: Format, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    let waves = client.resources::<WaveSpec>();
+    let status = context.call(waves.get(name))?.status;
+    let mut operation = None;
+    if !status.operation.is_empty() {
+        operation = context
+            .call(client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)))?;
+    }
+
+    let result = operation.as_ref().and_then(|operation| {
+        serde_json::from_value::<WaveProgress>(operation.status.result.clone()?).ok()
+    });
+    if output == Format::Json {
+        return output::json(&json!({"status": status, "progress": result}));
+    }
+
+    output::line(format_args!(
+        "{name} is {}",
+        json!(status.phase).as_str().unwrap_or_default()
+    ))?;
+
+    let (Some(operation), result) = (operation, result.unwrap_or_default()) else {
+        return Ok(());
+    };
+
+    let step = operation
+        .status
+        .step
+        .as_ref()
+        .map(|step| format!(", step {} {}", step.name, result.activity));
+    output::line(format_args!(
+        "{} {}{}",
+        operation.name(),
+        operations::state(&operation),
+        step.unwrap_or_default()
+    ))?;
+    if let Some(reason) = &operation.status.abort {
+        output::line(format_args!("reason: {reason}"))?;
+    }
+    if result.reconciliation.counts.is_empty() {
+        return report::print_breaks(&result.breaks);
+    }
+
+    report::print_reconciliation(&result.reconciliation, &result.breaks)
 }

@@ -1,0 +1,114 @@
+//! What an application itself has of its waves. After a restore, that can differ from their records (ADR 0116).
+
+use std::collections::BTreeMap;
+
+use dujiang_api::import::{ImportState, OpenImport};
+use dujiang_api::{AppId, Object};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+
+use crate::kind::{WavePhase, WaveSpec};
+use crate::legacy::LegacyState;
+use crate::session::{failed, rejected, target};
+
+/// Starts the name of each import that belongs to a wave.
+pub const IMPORT_PREFIX: &str = "wave-";
+
+/// Each attempt has an import of its own. Its name identifies the customers even if the wave's record is lost.
+pub(crate) fn import_name(selector: &str, operation_uid: &str) -> String {
+    format!("{IMPORT_PREFIX}{selector}-{operation_uid:.8}")
+}
+
+/// A wave's import that some unit has not unloaded.
+pub(crate) struct Import {
+    pub(crate) name: String,
+    pub(crate) selector: String,
+    /// `None` for a unit that has unloaded it, or never had it.
+    units: Vec<Option<OpenImport>>,
+}
+
+impl Import {
+    pub(crate) fn is_live(&self) -> bool {
+        self.all(|unit| unit.state == ImportState::Live)
+    }
+
+    fn all(&self, condition: fn(OpenImport) -> bool) -> bool {
+        self.units.iter().all(|unit| unit.is_some_and(condition))
+    }
+
+    /// The state in which it must end, or `None` if both systems may have changes of their own.
+    ///
+    /// The legacy system is never restored, so its seal decides. A unit can have lost the switch to `live`, but not the final
+    /// reconciliation, which is archived first.
+    pub(crate) fn outcome(&self, legacy: LegacyState) -> Option<ImportState> {
+        let may_have_served = self.all(|unit| {
+            unit.state.permits(ImportState::Live)
+                && (unit.state != ImportState::Held || unit.is_final)
+        });
+        let permits = |next: ImportState| {
+            self.units
+                .iter()
+                .flatten()
+                .all(|unit| unit.state.permits(next))
+        };
+
+        match legacy {
+            LegacyState::Sealed if may_have_served => Some(ImportState::Live),
+            LegacyState::Open if permits(ImportState::Returned) => Some(ImportState::Returned),
+            _ => permits(ImportState::Discarded).then_some(ImportState::Discarded),
+        }
+    }
+}
+
+/// Asks every unit of an application for the imports of its waves.
+pub(crate) async fn list(app: &App, application: &AppId) -> ApiResult<Vec<Import>> {
+    let client = target(app, application, IMPORT_PREFIX).await?;
+    let units = client.open_imports().await.map_err(failed)?;
+
+    let mut imports = BTreeMap::new();
+    for name in units.iter().flat_map(BTreeMap::keys) {
+        if let Some((selector, _)) = name
+            .strip_prefix(IMPORT_PREFIX)
+            .and_then(|rest| rest.rsplit_once('-'))
+        {
+            imports.entry(name).or_insert_with(|| Import {
+                name: name.clone(),
+                selector: selector.to_owned(),
+                units: units.iter().map(|unit| unit.get(name).copied()).collect(),
+            });
+        }
+    }
+
+    Ok(imports.into_values().collect())
+}
+
+/// Whether the record of a wave without a running operation describes its imports.
+pub(crate) fn is_consistent(wave: &Object<WaveSpec>, imports: &[Import]) -> bool {
+    let own: Vec<&Import> = imports
+        .iter()
+        .filter(|import| import.selector == wave.spec.selector)
+        .collect();
+    match (wave.status.phase, own.as_slice()) {
+        (WavePhase::Planned | WavePhase::Returned, []) => true,
+        (WavePhase::Migrated, [import]) => import.name == wave.status.import && import.is_live(),
+        _ => false,
+    }
+}
+
+/// What to tell an operator about a wave that is not consistent.
+pub(crate) fn remedy(wave: &Object<WaveSpec>) -> String {
+    let name = wave.name();
+    format!(
+        "the wave {name} differs from its record, and its requests may be held; run `dujiang mainframe wave recover {name}`"
+    )
+}
+
+/// A cutover from an outdated record could seal the system that serves, or open the other one.
+pub(crate) async fn require_consistent(app: &App, wave: &Object<WaveSpec>) -> ApiResult<()> {
+    let imports = Box::pin(list(app, &wave.spec.application)).await?;
+    if is_consistent(wave, &imports) {
+        Ok(())
+    } else {
+        Err(rejected(remedy(wave)))
+    }
+}

@@ -1,0 +1,122 @@
+//! The controller that compares the records of waves with the imports in their application, and reports differences.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::Kind as _;
+use dujiang_api::Object;
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::{Phase, Unit, UnitSpec, WAVES_MATCH};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_databases::set_fault;
+
+use crate::imports::{self, Import, is_consistent, remedy};
+use crate::kind::{WavePhase, WaveSpec};
+
+/// One comparison serves all changes of an application's units within this time.
+const CHANGE_DELAY: Duration = Duration::from_secs(2);
+
+/// Its keys are the ids of applications. Only a restore causes a difference, and every restore changes the units.
+pub(crate) struct WaveMonitor(pub(crate) App);
+
+#[async_trait]
+impl Controller for WaveMonitor {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().applications.keys());
+        }
+        for wave in event.versions::<WaveSpec>() {
+            queue.add(&wave.spec.application);
+        }
+        for unit in event.versions::<UnitSpec>() {
+            queue.add_after(&unit.spec.application, CHANGE_DELAY);
+        }
+
+        if let Some(operation) = event.written::<OperationSpec>()
+            && operation.status.state.is_finished()
+            && let Some(wave) = cluster.cache().get::<WaveSpec>(&operation.spec.target.name)
+        {
+            queue.add(&wave.spec.application);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let key = ApplicationSpec::key(id);
+        let waves: Vec<&Object<WaveSpec>> = cache.referring::<WaveSpec>(&key).collect();
+        let units: Vec<&Unit> = cache
+            .referring::<UnitSpec>(&key)
+            .filter(|unit| !unit.spec.slots.is_empty())
+            .collect();
+
+        if let Some(wave) = waves.iter().find(|wave| wave.status.phase.is_running()) {
+            if cache
+                .operations
+                .values()
+                .all(|operation| operation.name() != wave.status.operation)
+            {
+                interrupt(cluster, wave).await?;
+            }
+            return Ok(Action::Done);
+        }
+
+        let has_import_api = cache
+            .get::<ApplicationSpec>(id)
+            .filter(|application| application.metadata.deleted_at.is_none())
+            .and_then(|application| application.spec.hooks.as_ref())
+            .is_some_and(|hooks| hooks.import.is_some());
+        let was_restored =
+            cache.restored.is_some() || units.iter().any(|unit| unit.status.activation.is_some());
+        let serves = units
+            .iter()
+            .all(|unit| unit.status.phase == Phase::Serving && unit.status.closed.is_none());
+        let is_due = has_import_api && serves && (was_restored || !waves.is_empty());
+        let Some(first) = units.first().filter(|_| is_due) else {
+            return Ok(Action::Done);
+        };
+
+        let imports = Box::pin(imports::list(&self.0, &first.spec.application)).await?;
+        let mut fault = unrecorded(&waves, &imports);
+        for wave in waves {
+            if !is_consistent(wave, &imports) {
+                interrupt(cluster, wave).await?;
+                fault = Some(remedy(wave));
+            }
+        }
+
+        for unit in units {
+            set_fault(cluster, unit, WAVES_MATCH, fault.as_deref()).await?;
+        }
+        Ok(Action::Done)
+    }
+}
+
+/// Fails if an operation has changed the wave since it was read.
+async fn interrupt(cluster: &Cluster, wave: &Object<WaveSpec>) -> ApiResult<()> {
+    if wave.status.phase == WavePhase::Interrupted {
+        return Ok(());
+    }
+
+    let mut wave = wave.clone();
+    wave.status.phase = WavePhase::Interrupted;
+    cluster.save(wave).await.map(drop)
+}
+
+/// Describes an unfinished import whose wave has no record.
+fn unrecorded(waves: &[&Object<WaveSpec>], imports: &[Import]) -> Option<String> {
+    let lost = imports.iter().find(|import| {
+        !import.is_live()
+            && waves
+                .iter()
+                .all(|wave| wave.spec.selector != import.selector)
+    })?;
+
+    Some(format!(
+        "the cutover of {} was interrupted, and its requests may be held; plan a wave with that selector, and run `dujiang mainframe wave recover`",
+        lost.selector
+    ))
+}

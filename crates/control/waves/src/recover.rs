@@ -1,0 +1,203 @@
+//! The `recover-wave` workflow: completes or aborts a cutover whose operation was lost (ADR 0116).
+//!
+//! Each step derives the outcome from both systems again, and no partial switch changes that outcome.
+
+use dujiang_access::Action;
+use dujiang_api::import::ImportState;
+use dujiang_api::operation::Operation;
+use dujiang_apiserver::App;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_databases::barrier;
+use dujiang_workflow::{Progress, Step};
+
+use crate::imports::{self, IMPORT_PREFIX};
+use crate::kind::{RecoverWave, WavePhase, WaveSpec};
+use crate::legacy::{Legacy, LegacyState};
+use crate::migrate::HELD_TIMEOUT_S;
+use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
+use crate::session::{
+    APPROVAL_TTL, Session, failed, rejected, require_no_other, require_wave, set_phase, target,
+};
+
+const READY: [WavePhase; 1] = [WavePhase::Interrupted];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecoverStep {
+    Start,
+    Check,
+    Archive,
+    RecordBarrier,
+    Switch,
+    Release,
+}
+
+/// What becomes of a wave's imports.
+struct Plan {
+    legacy: Legacy,
+    /// The one that serves. Without it, the legacy system does.
+    live: Option<String>,
+    /// The others, each with its final state.
+    ended: Vec<(String, ImportState)>,
+}
+
+impl Plan {
+    async fn observe(app: &App, spec: &WaveSpec) -> ApiResult<Self> {
+        let legacy = Session::open(app, spec, IMPORT_PREFIX).await?.legacy;
+        let seal = legacy.state().await.map_err(failed)?;
+        let mut imports = imports::list(app, &spec.application).await?;
+        imports.retain(|import| import.selector == spec.selector);
+        if imports.is_empty() && seal == LegacyState::Sealed {
+            return Err(rejected(
+                "the legacy system has sealed the wave, but the application has no import of it; restore the application that took it over",
+            ));
+        }
+
+        let mut plan = Self {
+            legacy,
+            live: None,
+            ended: Vec::new(),
+        };
+        for import in imports {
+            match import.outcome(seal) {
+                Some(ImportState::Live) if plan.live.is_none() => plan.live = Some(import.name),
+                Some(state) if state != ImportState::Live => plan.ended.push((import.name, state)),
+                _ => {
+                    return Err(rejected(format!(
+                        "the import {} contradicts the legacy system's seal, so both may have changes of their own; reconcile them, and correct the seal",
+                        import.name
+                    )));
+                }
+            }
+        }
+
+        Ok(plan)
+    }
+
+    async fn apply(&self, app: &App, spec: &WaveSpec) -> ApiResult<()> {
+        let mut ended = Vec::new();
+        for (name, state) in &self.ended {
+            let import = target(app, &spec.application, name).await?;
+            import.set_state(*state).await.map_err(failed)?;
+            ended.push(import);
+        }
+
+        if let Some(name) = &self.live {
+            let import = target(app, &spec.application, name).await?;
+            import.set_state(ImportState::Live).await.map_err(failed)?;
+        } else {
+            self.legacy
+                .set_state(LegacyState::Open)
+                .await
+                .map_err(failed)?;
+        }
+
+        for import in ended {
+            import.unload().await.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct RecoverWorkflow;
+
+impl Workflow for RecoverWorkflow {
+    type Params = RecoverWave;
+    type Step = RecoverStep;
+
+    const STEPS: &'static [Step<RecoverStep>] = &[
+        Step::new(RecoverStep::Start, "start"),
+        Step::new(RecoverStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
+        Step::new(RecoverStep::Archive, "archive").timeout_s(HELD_TIMEOUT_S),
+        Step::new(RecoverStep::RecordBarrier, "record-barrier").point_of_no_return(),
+        Step::new(RecoverStep::Switch, "switch"),
+        Step::new(RecoverStep::Release, "release"),
+    ];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &RecoverWave) -> ApiResult<Admission> {
+        let spec = require_wave(
+            &ctx.app,
+            &params.wave,
+            (&params.uid, params.generation),
+            &READY,
+        )
+        .await?
+        .spec;
+        require_no_other(ctx)?;
+        require_no_restore(ctx, &spec.application)?;
+
+        let summary = format!(
+            "end the interrupted cutover of {} between {} and {}",
+            spec.selector, spec.source, spec.application
+        );
+        Ok(Admission::new(summary).approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RecoverWave,
+        step: RecoverStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let app = &ctx.app.clone();
+        let mut wave = app.require::<WaveSpec>(&params.wave).await?;
+        let application = &wave.spec.application.clone();
+
+        match step {
+            RecoverStep::Start => {
+                require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
+                operation.name().clone_into(&mut wave.status.operation);
+                set_phase(ctx, wave, WavePhase::Recovering).map(|()| Progress::Done)
+            }
+            RecoverStep::Check => {
+                Box::pin(Plan::observe(app, &wave.spec)).await?;
+                barrier::check(ctx, operation, application).await
+            }
+            RecoverStep::Archive => archive_reconciled(ctx, operation, &wave).await,
+            RecoverStep::RecordBarrier => {
+                Ok(barrier::await_recorded(ctx, operation, application).await)
+            }
+            RecoverStep::Switch => {
+                require_no_restore(ctx, application)?;
+                let plan = Box::pin(Plan::observe(app, &wave.spec)).await?;
+                Box::pin(plan.apply(app, &wave.spec)).await?;
+                set_barrier(ctx, operation, &wave).await
+            }
+            RecoverStep::Release => {
+                let live = Box::pin(Plan::observe(app, &wave.spec)).await?.live;
+                let phase = if live.is_some() {
+                    WavePhase::Migrated
+                } else {
+                    WavePhase::Planned
+                };
+                let server = if live.is_some() {
+                    application.as_str()
+                } else {
+                    wave.spec.source.as_str()
+                };
+                let reason = format!("{server} serves the wave");
+
+                wave.status.import = live.unwrap_or_default();
+                let progress = release(ctx, operation, wave, phase).await?;
+                if progress == Progress::Done {
+                    operation.status.log("switched", reason, app.now());
+                }
+                Ok(progress)
+            }
+        }
+    }
+
+    async fn undo(ctx: &mut Context, params: &RecoverWave, step: RecoverStep) -> ApiResult<()> {
+        match ctx.app.resources.get::<WaveSpec>(&params.wave).await? {
+            Some(wave)
+                if step == RecoverStep::Start && wave.status.phase == WavePhase::Recovering =>
+            {
+                set_phase(ctx, wave, WavePhase::Interrupted)
+            }
+            _ => Ok(()),
+        }
+    }
+}
