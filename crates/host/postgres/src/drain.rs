@@ -22,7 +22,7 @@ pub struct Drained {
 impl Replica {
     /// Waits until the sidecars have disconnected, which they do between transactions once their unit is being sealed.
     ///
-    /// Returns `None` if a client is still at work after the `drain_ms_max` of the timing profile. A server that does not
+    /// Returns `None` if a client is still active after the `drain_ms_max` of the timing profile. A server that does not
     /// respond counts as drained, because leaving it is then more urgent than its transactions.
     pub async fn drain_sidecars(&self) -> Option<Drained> {
         if !self.settings.has_sidecars {

@@ -1,7 +1,5 @@
 //! Imports blocks of current accounts, such as legal freezes.
 
-use std::collections::HashMap;
-
 use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::Money;
 use dujiang_bank_domain::parties::state::{AccountState, Block};
@@ -10,6 +8,7 @@ use jiff::civil::Date;
 
 use super::error::RecordError;
 use super::record::{Parsed, Record, Records, accepted, column, decimal, fields};
+use super::rows::{describe_found, read_map};
 use crate::common::business_day::open_day;
 use crate::common::rows::currency_of;
 
@@ -115,13 +114,7 @@ pub(super) async fn load(
         return Ok(());
     }
 
-    let mut currencies = HashMap::<String, String>::new();
-    for row in tx
-        .query(ACCOUNTS, &[&column(&rows, |block| &block.account)])
-        .await?
-    {
-        currencies.insert(row.try_get("account")?, row.try_get("currency")?);
-    }
+    let currencies = read_map(tx, ACCOUNTS, &column(&rows, |block| block.account.clone())).await?;
     let rows = accepted(rows, result, |block| match currencies.get(&block.account) {
         Some(currency) if currency == block.currency => Ok(block),
         _ => Err(RecordError::UnsuitableAccount),
@@ -151,14 +144,10 @@ pub(super) async fn lookup(
     let accounts = records.keys(|record| record.account(records.import, "account"));
     let references = records.keys(|record| record.text("reference"));
 
-    let mut found = Vec::with_capacity(accounts.len());
-    for row in tx.query(STORED, &[&accounts, &references]).await? {
-        let Some(is_lifted) = row.try_get::<_, Option<bool>>("is_lifted")? else {
-            found.push(None);
-            continue;
-        };
-
-        let currency = currency_of(&row)?;
+    let rows = tx.query(STORED, &[&accounts, &references]).await?;
+    describe_found(&rows, "customer", |row| {
+        let is_lifted: bool = row.try_get("is_lifted")?;
+        let currency = currency_of(row)?;
         let minor: i64 = row.try_get("minor")?;
         let last_day: Option<Date> = row.try_get("until_day")?;
         let (state, released) = if is_lifted {
@@ -166,7 +155,7 @@ pub(super) async fn lookup(
         } else {
             (DEFAULT_STATE, 0)
         };
-        found.push(Some(fields([
+        Ok(fields([
             ("customer", row.try_get("customer")?),
             ("account", row.try_get("legacy_number")?),
             ("reference", row.try_get("note")?),
@@ -180,8 +169,6 @@ pub(super) async fn lookup(
                 last_day.map(|day| day.to_string()).unwrap_or_default(),
             ),
             ("state", state.to_owned()),
-        ])));
-    }
-
-    Ok(found)
+        ]))
+    })
 }

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::error::RecordError;
 use super::record::{Parsed, Record, Records, accepted, column, decimal, digest, fields};
+use super::rows::read_map;
 use crate::common::clock::now_in_china;
 use crate::common::rows::currency_of;
 
@@ -100,14 +101,7 @@ pub(super) async fn load(
         return Ok(());
     }
 
-    let mut currencies = HashMap::<String, String>::new();
-    for row in tx
-        .query(ACCOUNTS, &[&column(&rows, |hold| &hold.account)])
-        .await?
-    {
-        currencies.insert(row.try_get("account")?, row.try_get("currency")?);
-    }
-
+    let currencies = read_map(tx, ACCOUNTS, &column(&rows, |hold| hold.account.clone())).await?;
     let mut terms = HashMap::<Uuid, (i64, Date, bool)>::new();
     for (id, row) in stored(tx, &column(&rows, |hold| hold.id)).await? {
         terms.insert(

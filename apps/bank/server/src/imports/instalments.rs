@@ -8,6 +8,7 @@ use jiff::civil::Date;
 
 use super::error::RecordError;
 use super::record::{Records, accepted, column, decimal, fields};
+use super::rows::describe_found;
 use crate::common::rows::currency_of;
 
 const UPSERT: &str = "
@@ -110,23 +111,16 @@ pub(super) async fn lookup(
         .map(|(_, record)| record.date("due").ok())
         .collect();
 
-    let mut found = Vec::with_capacity(accounts.len());
-    for row in tx.query(SCHEDULED, &[&accounts, &days]).await? {
-        let Some(number) = row.try_get::<_, Option<String>>("legacy_number")? else {
-            found.push(None);
-            continue;
-        };
-
-        let currency = currency_of(&row)?;
-        found.push(Some(fields([
+    let rows = tx.query(SCHEDULED, &[&accounts, &days]).await?;
+    describe_found(&rows, "legacy_number", |row| {
+        let currency = currency_of(row)?;
+        Ok(fields([
             ("customer", row.try_get("customer")?),
-            ("loan", number),
+            ("loan", row.try_get("legacy_number")?),
             ("due", row.try_get::<_, Date>("day")?.to_string()),
             ("principal", decimal(row.try_get("principal")?, currency)),
             ("interest", decimal(row.try_get("interest")?, currency)),
             ("currency", currency.to_string()),
-        ])));
-    }
-
-    Ok(found)
+        ]))
+    })
 }

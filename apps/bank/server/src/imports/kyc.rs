@@ -2,8 +2,6 @@
 //!
 //! An import changes only a record that it has created alone. Any other stays as it is, so that a difference becomes a break.
 
-use std::collections::HashMap;
-
 use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::parties::party::{KycDocument, Name, PartyKind};
 use dujiang_bank_domain::parties::{Party, PartyId};
@@ -15,6 +13,7 @@ use tokio_postgres::types::Json;
 
 use super::error::RecordError;
 use super::record::{Parsed, Record, Records, accepted, column, fields};
+use super::rows::{describe_found, read_map};
 use crate::common::business_day::open_day;
 use crate::common::errors::internal_error;
 use crate::operations::customers::claims::IdentityClaim;
@@ -131,18 +130,6 @@ fn parse<'a>(record: Record<'a>, name: &str, today: Date) -> Parsed<ImportedKyc<
     Ok(kyc)
 }
 
-/// The second column of a query by its first.
-async fn read_map(
-    tx: &Transaction,
-    sql: &'static str,
-    keys: &[String],
-) -> Result<HashMap<String, String>, Failure> {
-    let rows = tx.query(sql, &[&keys]).await?;
-    rows.iter()
-        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-        .collect()
-}
-
 pub(super) async fn load(
     tx: &Transaction,
     records: &Records<'_>,
@@ -172,14 +159,11 @@ pub(super) async fn lookup(
     records: &Records<'_>,
 ) -> Result<Vec<Option<Fields>>, Failure> {
     let rows = tx.query(STORED, &[&records.keys(Record::customer)]).await?;
-    rows.iter().map(describe).collect()
+    describe_found(&rows, "customer", describe)
 }
 
-fn describe(row: &Row) -> Result<Option<Fields>, Failure> {
-    let Some(Json(details)) = row.try_get::<_, Option<Json<DocumentBody>>>("details")? else {
-        return Ok(None);
-    };
-
+fn describe(row: &Row) -> Result<Fields, Failure> {
+    let Json(details) = row.try_get::<_, Json<DocumentBody>>("details")?;
     let document = details
         .check(row.try_get("day")?)
         .map_err(Failure::Rejected)?;
@@ -198,7 +182,7 @@ fn describe(row: &Row) -> Result<Option<Fields>, Failure> {
         record.extend(day.map(|day| (name.to_owned(), day.to_string())));
     }
 
-    Ok(Some(record))
+    Ok(record)
 }
 
 fn claim(record: Record<'_>) -> Parsed<IdentityClaim> {

@@ -21,3 +21,4 @@ mod position;
 pub(crate) mod record;
 pub(crate) mod record_types;
 mod reservations;
+mod rows;

@@ -108,7 +108,7 @@ impl Workflow for MoveWorkflow {
     }
 }
 
-/// Has the replicas prepare the move while the unit still serves (ADR 0105). Returns false while they are at work.
+/// Has the replicas prepare the move while the unit still serves (ADR 0105). Returns false until they are ready.
 ///
 /// That only shortens the hold, so the move goes on if a task fails or its host is unreachable.
 async fn prepare(cluster: &Cluster, params: &Move, operation: &Operation) -> ApiResult<bool> {

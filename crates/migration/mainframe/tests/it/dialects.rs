@@ -12,7 +12,9 @@ use crate::peers::iconv;
 use crate::support::{Dataset, hex, layout, selecting, with_tables};
 
 fn refusal(copybook: &str, ccsid: u16, options: &CodecOptions) -> String {
-    Dataset::of(layout(copybook).unwrap(), ccsid, options).unwrap_err()
+    Dataset::of(layout(copybook).unwrap(), ccsid, options)
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]

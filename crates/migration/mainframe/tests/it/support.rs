@@ -2,8 +2,8 @@
 
 use data_encoding::HEXUPPER;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject, TableSize,
-    decode, encode,
+    CodePage, Codec, CodecError, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject,
+    TableSize, decode, encode,
 };
 use serde_json::Value;
 
@@ -41,9 +41,13 @@ impl Dataset {
         Self::of(layout(copybook).unwrap(), ccsid, options).unwrap()
     }
 
-    pub(crate) fn of(layout: Layout, ccsid: u16, options: &CodecOptions) -> Result<Self, String> {
+    pub(crate) fn of(
+        layout: Layout,
+        ccsid: u16,
+        options: &CodecOptions,
+    ) -> Result<Self, CodecError> {
         let code_page = CodePage::load(ccsid).unwrap();
-        let codec = Codec::new(layout, code_page, options).map_err(|error| error.to_string())?;
+        let codec = Codec::new(layout, code_page, options)?;
         let framing = Framing::new(RecordFormat::Fixed(codec.record_length()));
 
         Ok(Self { codec, framing })

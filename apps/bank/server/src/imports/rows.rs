@@ -1,0 +1,33 @@
+//! Reads the stored rows that imported records are checked against or compared with.
+
+use std::collections::HashMap;
+
+use dujiang_api::import::Fields;
+use dujiang_sdk::{Failure, Transaction};
+use tokio_postgres::Row;
+
+/// The second column of a query by its first.
+pub(super) async fn read_map(
+    tx: &Transaction,
+    sql: &'static str,
+    keys: &[String],
+) -> Result<HashMap<String, String>, Failure> {
+    let rows = tx.query(sql, &[&keys]).await?;
+    rows.iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .collect()
+}
+
+/// Describes the rows of an outer join from a lookup's keys. Where the text column `marker` is null, nothing is stored.
+pub(super) fn describe_found(
+    rows: &[Row],
+    marker: &str,
+    describe: impl Fn(&Row) -> Result<Fields, Failure>,
+) -> Result<Vec<Option<Fields>>, Failure> {
+    rows.iter()
+        .map(|row| {
+            let found: Option<&str> = row.try_get(marker)?;
+            found.map(|_| describe(row)).transpose()
+        })
+        .collect()
+}
