@@ -29,7 +29,8 @@ const READ_UNPRIVILEGED: &str = "
 const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nspacl,
     ARRAY(SELECT (proname, proargtypes, prosrc, provolatile, prosecdef, proconfig, proowner, proacl)::text
         FROM pg_proc WHERE pronamespace = n.oid
-        AND proname IN ('enter', 'commit_counter', 'track_commits', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged',
+        AND proname IN ('enter', 'track_commits', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged',
+            'counter_time', 'next_counter', 'replicated_snapshot', 'prove_commits_since',
             'reject_reader_ddl', 'revoke_public_writes', 'custom_settings', 'serialized_settings', 'integer_at') ORDER BY oid),
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text

@@ -32,6 +32,7 @@ pub(crate) const PINNED: &[&str] = &[
     "ssl_key_file",
     "ssl_min_protocol_version",
     "synchronous_commit",
+    "track_commit_timestamp",
     "wal_keep_size",
     "wal_level",
     "wal_receiver_status_interval",

@@ -103,21 +103,25 @@ BEGIN
 END
 $$;
 
--- The commit proof (ADR 0103). For a session with a replication origin, PostgreSQL records two values at every commit:
+-- The commit proof (ADR 0103, ADR 0115). For a session with a replication origin, PostgreSQL records two values at every commit:
 -- the end of the commit record, and a number that the session has chosen before, here called its commit counter. Only
--- a superuser can change either. There are more origins than connections (origins.rs).
+-- a superuser can change either. A counter rises only after a proof, so every commit with a lower one is replicated.
+-- There are more origins than connections (origins.rs).
 DO $$ BEGIN
     PERFORM pg_replication_origin_create(name)
     FROM generate_series(1, 352) AS number, concat('dujiang_session_', number) AS name
     WHERE pg_replication_origin_oid(name) IS NULL;
 END $$;
 
--- The counter of the session's last commit. It runs after every read through a sidecar, so it has no wrapper.
-CREATE FUNCTION dujiang.commit_counter(flush boolean) RETURNS pg_lsn
-    LANGUAGE internal STRICT AS 'pg_replication_origin_session_progress';
+-- A counter is a time in microseconds, which tells origins apart. It is also the timestamp of its commits, so a transaction ID leads to it.
+CREATE FUNCTION dujiang.counter_time(counter pg_lsn) RETURNS timestamptz LANGUAGE sql STABLE
+    AS $$ SELECT timestamptz 'epoch' + (counter - '0/0'::pg_lsn)::bigint * interval '1 microsecond' $$;
 
--- Gives the session an origin, and returns its counter, which any later commit raises.
-CREATE FUNCTION dujiang.track_commits() RETURNS pg_lsn
+CREATE FUNCTION dujiang.next_counter(counter pg_lsn) RETURNS pg_lsn LANGUAGE sql
+    AS $$ SELECT greatest(counter + 1, '0/0'::pg_lsn + extract(epoch FROM clock_timestamp()) * 1000000) $$;
+
+-- Gives the session an origin. It keeps that origin's counter, because the last session may have left a commit unproven.
+CREATE FUNCTION dujiang.track_commits() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     number integer := 0;
@@ -132,15 +136,14 @@ BEGIN
             NULL;
         END;
     END LOOP;
-    counter := pg_replication_origin_session_progress(false);
-    -- Counters start far apart, so that a counter identifies its origin.
-    PERFORM pg_replication_origin_xact_setup(coalesce(counter + 1, (to_hex(pg_backend_pid()) || '/0')::pg_lsn), now());
-    RETURN counter;
+    IF number > 0 THEN
+        counter := coalesce(pg_replication_origin_session_progress(false), dujiang.next_counter(NULL));
+        PERFORM pg_replication_origin_xact_setup(counter, dujiang.counter_time(counter));
+    END IF;
 END
 $$;
 
--- The last statement before the COMMIT of a write. It refuses a commit that would be visible before it is replicated,
--- and saves the counter for after_commit.
+-- The last statement before the COMMIT of a write. It refuses a commit that would be visible before it is replicated.
 -- DJ002: as above. DJ003: synchronous_standby_names is not a value that the agent has set.
 CREATE FUNCTION dujiang.before_commit() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -148,8 +151,7 @@ BEGIN
     IF current_setting('synchronous_commit') <> 'on' THEN
         RAISE EXCEPTION 'synchronous_commit must be on' USING ERRCODE = 'DJ002';
     END IF;
-    PERFORM set_config('dujiang.commit_counter', concat(dujiang.track_commits()), false)
-    FROM dujiang.sync_sets
+    PERFORM dujiang.track_commits() FROM dujiang.sync_sets
     WHERE names = current_setting('synchronous_standby_names') AND statement_timestamp() <= valid_until;
     IF NOT FOUND THEN
         RAISE EXCEPTION 'synchronous_standby_names is overridden' USING ERRCODE = 'DJ003';
@@ -157,23 +159,19 @@ BEGIN
 END
 $$;
 
--- Returns the counter once the sync set has flushed the session's commits since the counter was `proven`. It does not
--- trust PostgreSQL's own wait, which a setting can skip, and a cancellation or a reload can end.
+-- Returns once the sync set has flushed the session's commits, and the WAL up to `commit_end`. It does not trust
+-- PostgreSQL's own wait, which a setting can skip, and a cancellation or a reload can end.
 -- DJ004: a commit is not proven to be on the sync set; its outcome is unknown.
-CREATE FUNCTION dujiang.after_commit(
-    proven pg_lsn DEFAULT nullif(current_setting('dujiang.commit_counter', true), '')::pg_lsn
-) RETURNS pg_lsn
+CREATE FUNCTION dujiang.after_commit(commit_end pg_lsn DEFAULT NULL) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- This also flushes an asynchronous commit, which could not be sent otherwise.
-    counter pg_lsn := pg_replication_origin_session_progress(true);
-    commit_end pg_lsn;
+    -- This also flushes an asynchronous commit, which could not be sent otherwise. It is 0/0 if track_commits was cancelled.
+    counter pg_lsn := coalesce(pg_replication_origin_session_progress(true), '0/0');
 BEGIN
-    IF counter IS NULL OR counter = proven THEN
-        RETURN counter;
+    SELECT greatest(commit_end, max(local_lsn)) INTO commit_end FROM pg_show_replication_origin_status() WHERE remote_lsn = counter;
+    IF commit_end = '0/0' THEN
+        RETURN;
     END IF;
-    SELECT max(local_lsn), pg_replication_origin_xact_setup(counter + 1, now()) INTO commit_end
-    FROM pg_show_replication_origin_status() WHERE remote_lsn = counter;
     -- The pauses grow from 1 ms and add up to about four seconds.
     FOR attempt IN 1..180 LOOP
         IF EXISTS (SELECT FROM dujiang.sync_sets WHERE valid_until = 'infinity' AND required_acks <= (
@@ -181,13 +179,48 @@ BEGIN
             FROM pg_stat_get_wal_senders() AS sender, pg_stat_get_activity(sender.pid)
             WHERE application_name = ANY (members) AND flush_lsn >= commit_end
         )) THEN
-            RETURN counter;
+            counter := dujiang.next_counter(counter);
+            PERFORM pg_replication_origin_xact_setup(counter, dujiang.counter_time(counter));
+            RETURN;
         END IF;
         -- An older snapshot would not show that a sync set has been replaced.
         EXIT WHEN current_setting('transaction_isolation') <> 'read committed';
         PERFORM pg_sleep(attempt * 0.00025), pg_stat_clear_snapshot();
     END LOOP;
     RAISE EXCEPTION 'the sync set has not flushed WAL up to %', commit_end USING ERRCODE = 'DJ004';
+END
+$$;
+
+-- Returns the current snapshot, once the sync set has every commit that is visible in it and has an origin. `proven` is an earlier
+-- result. It does not wait for a commit that PostgreSQL still hides. Call it in a transaction of its own.
+CREATE FUNCTION dujiang.replicated_snapshot(proven text) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    -- It follows every read, so the case without a new commit changes neither role nor settings.
+    RETURN CASE WHEN pg_catalog.texteq(pg_catalog.pg_current_snapshot()::pg_catalog.text, proven) THEN proven
+        ELSE dujiang.prove_commits_since(proven::pg_catalog.pg_snapshot) END;
+END
+$$;
+
+CREATE FUNCTION dujiang.prove_commits_since(proven pg_snapshot) RETURNS text LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    snapshot CONSTANT pg_snapshot := pg_current_snapshot();
+    first_id CONSTANT bigint := pg_snapshot_xmax(proven)::text;
+    next_id CONSTANT bigint := pg_snapshot_xmax(snapshot)::text;
+    commit_end pg_lsn;
+BEGIN
+    -- The origins whose current counter has a newly visible commit. The second column flushes asynchronous ones.
+    SELECT max(local_lsn), count(pg_replication_origin_progress(external_id, true)) INTO commit_end
+    FROM pg_show_replication_origin_status()
+    -- Waiting for all is faster than examining that many transactions.
+    WHERE CASE WHEN next_id - first_id > 20000 THEN true ELSE dujiang.counter_time(remote_lsn) = ANY (ARRAY(
+        SELECT pg_xact_commit_timestamp(id::xid)
+        FROM (SELECT pg_snapshot_xip(proven) UNION ALL SELECT generate_series(first_id, next_id - 1)::text::xid8) AS ended (id)
+        WHERE pg_xact_status(id) = 'committed')) END;
+    IF commit_end IS NOT NULL THEN
+        PERFORM dujiang.after_commit(commit_end);
+    END IF;
+    RETURN snapshot;
 END
 $$;
 
@@ -205,5 +238,5 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.commit_counter, dujiang.track_commits, dujiang.before_commit,
-    dujiang.after_commit, dujiang.is_replicated TO PUBLIC;
+GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.track_commits, dujiang.before_commit,
+    dujiang.after_commit, dujiang.replicated_snapshot, dujiang.prove_commits_since, dujiang.is_replicated TO PUBLIC;

@@ -146,32 +146,69 @@ async fn sync_set_override_blocks_acknowledgements() {
     wait_until(app, "current_setting('synchronous_standby_names') <> ''").await;
 }
 
+/// Proves what is visible, as a sidecar does, and advances `proven`.
+async fn prove_visible(client: &Client, proven: &mut String) -> Result<(), String> {
+    let row = client
+        .query_one("SELECT dujiang.replicated_snapshot($1)", &[&*proven])
+        .await
+        .map_err(|error| error.code().unwrap().code().to_owned())?;
+    *proven = row.get(0);
+    Ok(())
+}
+
 #[tokio::test]
-async fn proof_covers_exactly_the_commits_of_its_session() {
+async fn proof_covers_exactly_the_visible_commits() {
     let dir = temp_dir();
-    let Pair { a, b, app, .. } = &Box::pin(pair(dir.path())).await;
+    let Pair {
+        a, b, admin, app, ..
+    } = &Box::pin(pair(dir.path())).await;
     let reader = &a.connect().await.unwrap();
     // At this level the proof fails without waiting.
     let setup = [
         "SET default_transaction_isolation = 'repeatable read'",
-        "SELECT set_config('dujiang.commit_counter', concat(dujiang.track_commits()), false)",
+        "SELECT dujiang.track_commits()",
     ];
     let hidden = "CREATE FUNCTION hidden() RETURNS text LANGUAGE sql
         AS $$ INSERT INTO t VALUES (1) RETURNING set_config('synchronous_commit', 'off', true) $$";
-    let prove = "SELECT dujiang.after_commit()";
+    let waiting = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let mut proven = "3:3:".to_owned();
     run(app, &[hidden]).await;
+    run(app, &setup).await;
     run(reader, &setup).await;
+    assert_eq!(write(app, "").await, Ok(()));
     b.replica.detach().await.unwrap();
+
+    // A waiting commit is hidden. The first one follows a proven commit, and the second the cancelled first.
+    for expected in [Ok(()), Err("DJ004".to_owned())] {
+        let (cancelled, ()) =
+            tokio::join!(write(app, "SAVEPOINT s; INSERT INTO t VALUES (2)"), async {
+                wait_until(admin, &format!("EXISTS (SELECT {waiting})")).await;
+                run(admin, &["SELECT pg_current_xact_id()"]).await;
+                assert_eq!(prove_visible(reader, &mut proven).await, expected);
+                run(
+                    admin,
+                    &[&format!("SELECT pg_cancel_backend(pid) {waiting}")],
+                )
+                .await;
+            });
+        assert_eq!(cancelled.unwrap_err(), "DJ004");
+    }
 
     for sql in [
         "SELECT hidden()",
         "DECLARE at_commit CURSOR WITH HOLD FOR SELECT hidden()",
         "DO $$ BEGIN PERFORM hidden(); COMMIT; END $$",
     ] {
-        run(app, &setup).await;
-        run(app, &[prove, sql]).await;
-        assert_eq!(sqlstate(app, prove).await.unwrap_err(), "DJ004", "{sql}");
-        run(reader, &["TABLE t", prove]).await;
+        let before = reader
+            .query_one("SELECT pg_current_snapshot()::text", &[])
+            .await;
+        proven = before.unwrap().get(0);
+        run(app, &[sql]).await;
+
+        for session in [app, reader] {
+            let result = prove_visible(session, &mut proven).await;
+            assert_eq!(result.unwrap_err(), "DJ004", "{sql}");
+        }
     }
 
     let escape = "SELECT pg_replication_origin_session_reset()";

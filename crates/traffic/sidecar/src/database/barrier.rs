@@ -1,6 +1,6 @@
-//! Proves that everything committed so far on a primary is on its sync set.
+//! Proves that every commit that is visible on a primary is on its sync set.
 //!
-//! It uses a session of its own, for the commits that cannot be proven in their client's session. One proof serves all
+//! It uses a session of its own, for the responses that are not proven in their client's session. One proof serves all
 //! transactions that ended before it began.
 
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use tokio::sync::Mutex;
 
 use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
-use super::wire::Fatal;
+use super::snapshot::ProvenSnapshot;
+use super::wire::{Fatal, invalid};
 use crate::context::Context;
 
 /// Longest wait for the sync set; longer than its reconfiguration after the loss of a standby.
@@ -29,9 +30,6 @@ const SETTINGS: [[&str; 2]; 9] = [
     ["statement_timeout", "0"],
     ["synchronous_commit", "on"],
 ];
-const IS_REPLICATED: &str = "SELECT dujiang.is_replicated()";
-/// WAL is replicated in order, so a replicated commit proves all earlier ones.
-const EMPTY_WRITE: &str = "SELECT pg_logical_emit_message(true, 'dujiang', '')";
 
 /// Opens a session for the sidecar's own statements.
 pub(super) async fn open_own_session(
@@ -42,17 +40,10 @@ pub(super) async fn open_own_session(
     Box::pin(ServerSession::open(context, primary, options.as_bytes())).await
 }
 
-/// Returns once everything that has been committed on the primary is on its sync set.
-pub(super) async fn replicate(session: &mut ServerSession) -> Result<(), Fatal> {
-    if session.query(IS_REPLICATED).await? != [["t"]] {
-        session.commit(EMPTY_WRITE).await?;
-    }
-    Ok(())
-}
-
 pub(super) struct Barrier {
     pub(super) context: Arc<Context>,
     pub(super) primary: Primary,
+    pub(super) snapshot: ProvenSnapshot,
     /// The number of proofs that have begun.
     begun: AtomicU64,
     state: Mutex<ProofState>,
@@ -60,16 +51,17 @@ pub(super) struct Barrier {
 
 #[derive(Default)]
 struct ProofState {
-    session: Option<ServerSession>,
+    session: Option<Box<ServerSession>>,
     /// The number of the last proof that succeeded.
     proven: u64,
 }
 
 impl Barrier {
-    pub(super) fn new(context: Arc<Context>, primary: Primary) -> Self {
+    pub(super) fn new(context: Arc<Context>, primary: Primary, snapshot: ProvenSnapshot) -> Self {
         Self {
             context,
             primary,
+            snapshot,
             begun: AtomicU64::new(0),
             state: Mutex::default(),
         }
@@ -80,12 +72,14 @@ impl Barrier {
     pub(super) async fn connect(&self) -> Result<(), Fatal> {
         let mut state = self.state.lock().await;
         if state.session.is_none() {
-            state.session = Some(open_own_session(&self.context, &self.primary).await?);
+            state.session = Some(Box::new(
+                open_own_session(&self.context, &self.primary).await?,
+            ));
         }
         Ok(())
     }
 
-    /// Returns once every commit that precedes this call is replicated. Cancel-safe.
+    /// Returns once every commit that was visible before this call is replicated. Cancel-safe.
     pub(super) async fn wait(&self) -> Result<(), Fatal> {
         let needed = self.begun.load(Ordering::SeqCst) + 1;
         let prove = async {
@@ -94,18 +88,20 @@ impl Barrier {
                 return Ok(());
             }
 
+            // The sessions whose responses have already arrived join this proof.
+            tokio::task::yield_now().await;
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             // A session is kept only after a success, because it is otherwise in an unknown state.
             let mut kept = state.session.take();
             if let Some(session) = &mut kept
-                && replicate(session).await.is_err()
+                && self.check(session).await.is_err()
             {
                 // The application can terminate any session of its role.
                 kept = None;
             }
             if kept.is_none() {
-                let session = open_own_session(&self.context, &self.primary).await?;
-                replicate(kept.insert(session)).await?;
+                let session = Box::new(open_own_session(&self.context, &self.primary).await?);
+                self.check(kept.insert(session)).await?;
             }
 
             *state = ProofState {
@@ -124,5 +120,17 @@ impl Barrier {
         tokio::time::timeout(PROOF_TIMEOUT, prove)
             .await
             .map_err(timed_out)?
+    }
+
+    async fn check(&self, session: &mut ServerSession) -> Result<(), Fatal> {
+        let call = self.snapshot.check(session.checks.function);
+        let rows = session.exchange(&call).await?;
+        let result = rows.first().and_then(|row| row.first());
+        let result = result.ok_or_else(|| invalid("the check returned no snapshot"))?;
+
+        if self.snapshot.advance(result) {
+            self.context.commits.notify_one();
+        }
+        Ok(())
     }
 }

@@ -23,6 +23,7 @@ use super::protocol::{
 use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
 use super::session_state::{ObservedState, not_restored};
+use super::snapshot::ProvenSnapshot;
 use super::wire::{
     CANCEL_REQUEST, Fatal, GSS_REQUEST, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid,
     strings,
@@ -50,6 +51,8 @@ struct Endpoint {
     context: Arc<Context>,
     /// A barrier, and its server session, end with the last client session of their epoch.
     barriers: Mutex<HashMap<(UnitId, Epoch), Weak<Barrier>>>,
+    /// Those of the last primary of each unit. They outlast barriers, because some programs connect for every request.
+    snapshots: Mutex<HashMap<UnitId, (Primary, ProvenSnapshot)>>,
     cancel_targets: CancelTargets,
 }
 
@@ -57,6 +60,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     let endpoint = Arc::new(Endpoint {
         context,
         barriers: Mutex::default(),
+        snapshots: Mutex::default(),
         cancel_targets: CancelTargets::default(),
     });
     accept(listener, |stream| endpoint.clone().serve_client(stream)).await;
@@ -399,6 +403,18 @@ impl Endpoint {
         Ok((barrier, session))
     }
 
+    fn snapshot(&self, primary: &Primary) -> ProvenSnapshot {
+        let mut snapshots = lock(&self.snapshots);
+        let snapshot = snapshots
+            .remove(&primary.unit)
+            .filter(|(known, _)| known == primary)
+            .map(|(_, snapshot)| snapshot)
+            .unwrap_or_default();
+
+        snapshots.insert(primary.unit.clone(), (primary.clone(), snapshot.clone()));
+        snapshot
+    }
+
     fn barrier(&self, primary: Primary) -> Arc<Barrier> {
         let mut barriers = lock(&self.barriers);
         let key = (primary.unit.clone(), primary.epoch);
@@ -409,8 +425,10 @@ impl Endpoint {
             .get(&key)
             .and_then(Weak::upgrade)
             .filter(|barrier| barrier.primary == primary);
-        let barrier =
-            barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));
+        let barrier = barrier.unwrap_or_else(|| {
+            let snapshot = self.snapshot(&primary);
+            Arc::new(Barrier::new(self.context.clone(), primary, snapshot))
+        });
         barriers.insert(key, Arc::downgrade(&barrier));
         barrier
     }

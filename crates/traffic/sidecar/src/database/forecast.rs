@@ -1,10 +1,9 @@
 //! Predicts from a client's SQL which requests end a transaction, so that their proof can be pipelined behind them.
 //!
-//! A prediction only saves a round trip. Whether the session's own commits need a proof follows from the server's messages.
+//! A prediction only chooses where a check runs. Which responses need one follows from the server's messages.
 
 use std::collections::HashMap;
 
-use super::functions::calls_unknown_function;
 use super::protocol::frontend;
 use super::wire::{Message, strings};
 
@@ -18,10 +17,6 @@ const NAME_BYTES_MAX: usize = 63;
 enum Statement {
     Read,
     Write,
-    /// A query that may write, in a function or a `WITH` clause, which its command tag does not show.
-    NestedWrite,
-    /// The same within unknown statements.
-    UnknownWrite,
     Begin,
     Commit,
     Rollback,
@@ -30,8 +25,8 @@ enum Statement {
 
 const KEYWORDS: [(&str, Statement); 15] = [
     ("SELECT", Statement::Read),
-    ("WITH", Statement::Read),
-    ("EXECUTE", Statement::NestedWrite),
+    ("WITH", Statement::Write),
+    ("EXECUTE", Statement::Write),
     ("SET", Statement::Read),
     ("SHOW", Statement::Read),
     ("INSERT", Statement::Write),
@@ -62,11 +57,7 @@ impl Statement {
         match known {
             // AND CHAIN and TO SAVEPOINT leave a transaction open.
             Some((_, Self::Commit | Self::Rollback)) if !rest.is_empty() => Self::Unknown,
-            Some((_, Self::Read)) if !rest.contains(&b';') && has_nested_write(sql) => {
-                Self::NestedWrite
-            }
             Some((_, statement)) if !rest.contains(&b';') => *statement,
-            _ if has_nested_write(sql) => Self::UnknownWrite,
             _ => Self::Unknown,
         }
     }
@@ -79,11 +70,6 @@ fn mentions(sql: &[u8], words: &[&str]) -> bool {
             .iter()
             .any(|word| found.eq_ignore_ascii_case(word.as_bytes()))
     })
-}
-
-fn has_nested_write(sql: &[u8]) -> bool {
-    calls_unknown_function(sql)
-        || mentions(sql, &["WITH"]) && mentions(sql, &["INSERT", "UPDATE", "DELETE", "MERGE"])
 }
 
 /// The kind of transaction that a request is expected to end.
@@ -103,8 +89,6 @@ pub(super) struct Forecast {
     ending: Option<Ending>,
     /// Whether the client has asked for results of the current request before its end.
     is_flushed: bool,
-    /// Set by a statement that may write without showing it, and cleared by the reader.
-    pub(super) has_nested_write: bool,
     /// Whether the session may have made `DEFERRABLE` its default.
     pub(super) may_defer: bool,
 }
@@ -129,7 +113,7 @@ impl Forecast {
             frontend::BIND => {
                 let _portal = field();
                 let statement = self.prepared.get(field()).copied();
-                self.run(statement.unwrap_or(Statement::UnknownWrite));
+                self.run(statement.unwrap_or(Statement::Unknown));
             }
             frontend::CLOSE => {
                 if let Some(name) = field().strip_prefix(b"S") {
@@ -168,23 +152,18 @@ impl Forecast {
     }
 
     fn run(&mut self, statement: Statement) {
-        self.has_nested_write |=
-            matches!(statement, Statement::NestedWrite | Statement::UnknownWrite);
         self.in_block = match statement {
             // Flushed results must not wait for this statement, as they would for a pipelined check.
             _ if self.is_flushed => None,
-            Statement::Read | Statement::Write | Statement::NestedWrite => self.in_block,
+            Statement::Read | Statement::Write => self.in_block,
             Statement::Begin => self.in_block.and(Some(true)),
             Statement::Commit | Statement::Rollback => self.in_block.and(Some(false)),
-            Statement::UnknownWrite | Statement::Unknown => None,
+            Statement::Unknown => None,
         };
         self.ending = self.ending.max(match statement {
-            Statement::Read => Some(Ending::Read),
-            Statement::Write | Statement::NestedWrite | Statement::Commit => Some(Ending::Write),
-            Statement::Begin
-            | Statement::Rollback
-            | Statement::UnknownWrite
-            | Statement::Unknown => None,
+            Statement::Read | Statement::Rollback => Some(Ending::Read),
+            Statement::Write | Statement::Commit => Some(Ending::Write),
+            Statement::Begin | Statement::Unknown => None,
         });
     }
 }

@@ -7,13 +7,13 @@ mod barrier;
 mod cancellation;
 mod endpoint;
 mod forecast;
-mod functions;
 mod outbox;
 mod proof;
 mod protocol;
 mod relay;
 mod server;
 mod session_state;
+mod snapshot;
 mod tracker;
 mod wire;
 

@@ -25,7 +25,7 @@ use postgres_protocol::escape::escape_literal;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
-use super::barrier::{open_own_session, replicate};
+use super::barrier::open_own_session;
 use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::wire::Fatal;
@@ -42,6 +42,10 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// The longest error response whose detail is recorded.
 const PROBLEM_BYTES_MAX: usize = 2_048;
+
+const IS_REPLICATED: &str = "SELECT dujiang.is_replicated()";
+/// WAL is replicated in order, so a replicated commit proves all earlier ones, also those of sessions without an origin.
+const EMPTY_WRITE: &str = "SELECT pg_logical_emit_message(true, 'dujiang', '')";
 
 const SETTINGS: Settings = Settings {
     is_batched: |_| false,
@@ -111,8 +115,7 @@ struct Shared<'a> {
 impl Shared<'_> {
     fn local_primary(&self, unit: &UnitId) -> Option<Primary> {
         let routes = self.context.routes.borrow();
-        let is_local = routes.get(unit)?.is_local;
-        Primary::of(&routes, unit).filter(|_| is_local)
+        Primary::of(&routes, unit).filter(|primary| primary.is_local)
     }
 
     async fn forward_commits(&self) -> Infallible {
@@ -214,14 +217,21 @@ impl Backend for UnitRelay<'_> {
     }
 
     fn checkpoint(&self, request: String) -> BoxFuture<'_, Result<String, Fatal>> {
-        let sql = format!("SELECT outbox.checkpoint({})", escape_literal(&request));
+        // Without the proof, a reader that sees this commit would wait for the next one too.
+        let sql = format!(
+            "BEGIN; SELECT outbox.checkpoint({}); COMMIT; SELECT dujiang.after_commit()",
+            escape_literal(&request)
+        );
         Box::pin(async move { self.scalar(&sql).await })
     }
 
     fn replicate(&self) -> BoxFuture<'_, Result<(), Fatal>> {
         Box::pin(async move {
             let mut session = self.session.lock().await;
-            replicate(&mut session).await
+            if session.query(IS_REPLICATED).await? != [["t"]] {
+                session.commit(EMPTY_WRITE).await?;
+            }
+            Ok(())
         })
     }
 

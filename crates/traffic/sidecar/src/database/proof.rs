@@ -1,71 +1,61 @@
-//! Holds each response that implies a commit until a check in the same session has proven it (ADR 0103).
+//! Holds each response that ends a transaction until a check has proven all that it could read or write (ADR 0115).
 //!
 //! A check is a `FunctionCall` message, which is neither parsed nor planned, and leaves the client's prepared statements
 //! alone. It can run only between transactions. Wherever it cannot, or fails, the barrier proves the responses instead.
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::forecast::{Ending, Forecast};
-use super::protocol::{STATUS_IDLE, backend, frontend};
-use super::tracker::{Check, Tracker};
-use super::wire::{Message, frame};
+use super::protocol::{STATUS_IDLE, backend};
+use super::snapshot::ProvenSnapshot;
+use super::tracker::Tracker;
+use super::wire::Message;
 
 /// More responses than this do not wait for the end of their request.
 const HELD_BYTES_MAX: usize = 256 << 10;
-const BINARY_FORMAT: u16 = 1;
 
-/// What a session's checks need. `fence.sql` defines the functions and the counter.
+/// What a session's checks need.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct CommitTracking {
-    /// The OID of `dujiang.commit_counter`.
-    pub(super) commit_counter: u32,
-    /// The OID of `dujiang.after_commit`.
-    pub(super) after_commit: u32,
-    /// The counter of the last proven commit; 0 for none.
-    pub(super) proven: u64,
+pub(super) struct CheckSettings {
+    /// The OID of `dujiang.replicated_snapshot`.
+    pub(super) function: u32,
     /// Whether transactions may be `DEFERRABLE` by default, so that a check could wait for those of other sessions.
     pub(super) may_defer: bool,
+    /// Whether the primary is on this host. Concurrent reads then share the barrier's check, at the price of a round trip.
+    pub(super) is_local: bool,
 }
 
 /// The state of the proof in one server session. It performs no I/O.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Proof {
     pub(super) tracker: Tracker,
-    tracking: CommitTracking,
+    /// Set when a check finds that a transaction has ended, and cleared by the reader.
+    pub(super) has_new_commits: bool,
+    settings: CheckSettings,
+    snapshot: ProvenSnapshot,
     /// The responses that have not been passed on. Rows that arrive together with an unproven response wait too, because
     /// a client may take the row of a `RETURNING` for success.
     held: BytesMut,
     /// The position of the first unproven response in `held`.
     unproven_from: Option<usize>,
     /// The result of the running check.
-    counter: Option<u64>,
-    /// Whether the last check found a commit.
-    has_committed: bool,
-    /// Whether a statement has run whose tag does not tell if it has changed rows.
-    has_opaque_write: bool,
-    /// Whether the session has run anything since a check last confirmed its counter.
-    is_unchecked: bool,
-    /// Whether it had when the current transaction began, so that a new counter may be due to an earlier one.
-    began_unchecked: bool,
+    result: Option<Bytes>,
+    /// Whether the last request is a read that is left to the barrier.
+    is_shared: bool,
     needs_barrier: bool,
 }
 
 impl Proof {
-    pub(super) fn new(tracking: CommitTracking) -> Self {
+    pub(super) fn new(settings: CheckSettings, snapshot: ProvenSnapshot) -> Self {
         Self {
-            tracking,
+            settings,
+            snapshot,
             ..Self::default()
         }
     }
 
     pub(super) fn is_holding(&self) -> bool {
         self.unproven_from.is_some()
-    }
-
-    /// Increases whenever a check proves a commit.
-    pub(super) fn proven(&self) -> u64 {
-        self.tracking.proven
     }
 
     /// Appends a client's message to `requests`, and a check if the message is expected to end a transaction.
@@ -75,10 +65,6 @@ impl Proof {
         forecast: &mut Forecast,
         requests: &mut BytesMut,
     ) {
-        if self.tracker.is_idle() {
-            self.has_opaque_write = false;
-            self.began_unchecked = self.is_unchecked;
-        }
         if self.tracker.is_quiet() {
             forecast.correct(!self.tracker.is_idle());
         }
@@ -86,22 +72,11 @@ impl Proof {
         requests.extend_from_slice(&message.0);
 
         let ending = forecast.on_request(message);
-        self.has_opaque_write |= std::mem::take(&mut forecast.has_nested_write);
-        self.tracking.may_defer |= forecast.may_defer;
+        self.settings.may_defer |= forecast.may_defer;
+        self.is_shared = self.settings.is_local && ending == Some(Ending::Read);
 
-        if let Some(ending) = ending
-            && self.can_check()
-        {
-            // A SELECT can write too, and is then likely to do so again.
-            let is_write = ending == Ending::Write || self.has_committed;
-            self.send(
-                if is_write {
-                    Check::Replication
-                } else {
-                    Check::Counter
-                },
-                requests,
-            );
+        if ending.is_some() && self.can_check() {
+            self.send_check(requests);
         }
     }
 
@@ -114,27 +89,18 @@ impl Proof {
             backend::NOTIFICATION_RESPONSE | backend::PARAMETER_STATUS
         );
 
-        if let Some(check) = self.tracker.running_check().filter(|_| !is_asynchronous) {
+        if self.tracker.is_check_running() && !is_asynchronous {
             if kind == backend::FUNCTION_CALL_RESPONSE {
-                self.counter = decode_counter(message.body());
+                self.result = Some(message.function_result());
             } else if is_ready {
                 self.tracker.on_response(kind, message.body());
-                self.finish(check, message.body(), sendable);
+                self.finish_check(message.body(), sendable);
             }
         } else {
-            self.is_unchecked = true;
-            self.has_opaque_write |=
-                kind == backend::COMMAND_COMPLETE && matches!(message.body(), b"DO\0" | b"CALL\0");
-            // In a pipeline, the next transaction begins without a check in between.
-            self.began_unchecked |= is_ready && self.tracker.has_queued_requests();
-
-            let is_empty_write = self.tracker.is_empty_write();
             let implies_commit = self.tracker.on_response(kind, message.body());
-            // ON CONFLICT DO NOTHING reports success because of another session's commit, which must be proven too.
-            self.needs_barrier |= is_ready && implies_commit && is_empty_write;
 
             // A client that is told to go on must not find a check still running.
-            if implies_commit || self.tracker.running_check().is_some() {
+            if implies_commit || self.tracker.is_check_running() {
                 self.unproven_from.get_or_insert(self.held.len());
             }
             self.held.extend_from_slice(&message.0);
@@ -144,30 +110,25 @@ impl Proof {
         self.needs_barrier |= is_ready
             && self.is_holding()
             && !self.tracker.is_quiet()
-            && self.tracker.running_check().is_none();
+            && !self.tracker.is_check_running();
     }
 
     fn can_check(&self) -> bool {
-        self.tracker.is_reliable() && !self.tracking.may_defer
+        self.tracker.is_reliable() && !self.settings.may_defer && !self.is_shared
     }
 
-    fn finish(&mut self, check: Check, status: &[u8], sendable: &mut BytesMut) {
-        let Some(counter) = self.counter.take().filter(|_| status == STATUS_IDLE) else {
-            self.needs_barrier = self.is_holding();
-            return;
-        };
+    fn send_check(&mut self, requests: &mut BytesMut) {
+        requests.extend_from_slice(&self.snapshot.check(self.settings.function));
+        self.tracker.on_check();
+    }
 
-        self.has_committed = counter != self.tracking.proven;
-        if check == Check::Replication {
-            self.tracking.proven = counter;
-        }
-        self.is_unchecked = counter != self.tracking.proven;
-
-        // A write without a commit of its own has changed no row.
-        let may_be_empty = self.has_opaque_write && (!self.has_committed || self.began_unchecked);
-        self.needs_barrier |= may_be_empty && self.is_holding();
-        if !self.is_unchecked && !self.needs_barrier {
+    fn finish_check(&mut self, status: &[u8], sendable: &mut BytesMut) {
+        // A snapshot does not list its own transaction as running, so one from within a transaction proves nothing.
+        if let Some(result) = self.result.take().filter(|_| status == STATUS_IDLE) {
+            self.has_new_commits |= self.snapshot.advance(&result);
             self.release(sendable);
+        } else {
+            self.needs_barrier = self.is_holding();
         }
     }
 
@@ -183,7 +144,7 @@ impl Proof {
         }
 
         if self.tracker.is_idle() && self.can_check() {
-            self.send(Check::Replication, requests);
+            self.send_check(requests);
         }
         self.tracker.is_check_due()
     }
@@ -194,45 +155,11 @@ impl Proof {
         self.unproven_from = None;
         self.needs_barrier = false;
     }
-
-    fn send(&mut self, check: Check, requests: &mut BytesMut) {
-        let proven = self.tracking.proven.to_be_bytes();
-        let call = match check {
-            Check::Counter => function_call(self.tracking.commit_counter, &[u8::from(false)]),
-            Check::Replication => function_call(self.tracking.after_commit, &proven),
-        };
-
-        requests.extend_from_slice(&call);
-        self.tracker.on_check(check);
-    }
-}
-
-/// A `FunctionCall` message with one argument. The argument and the result are binary.
-fn function_call(function: u32, argument: &[u8]) -> BytesMut {
-    const ARGUMENTS: u16 = 1;
-
-    let mut body = Vec::new();
-    body.put_u32(function);
-    body.put_u16(ARGUMENTS);
-    body.put_u16(BINARY_FORMAT);
-    body.put_u16(ARGUMENTS);
-    body.put_u32(u32::try_from(argument.len()).unwrap_or(u32::MAX));
-    body.put_slice(argument);
-    body.put_u16(BINARY_FORMAT);
-
-    frame(Some(frontend::FUNCTION_CALL), &body)
-}
-
-/// Reads the `pg_lsn` after the length in a `FunctionCallResponse`. NULL is 0.
-fn decode_counter(body: &[u8]) -> Option<u64> {
-    match body.get(size_of::<u32>()..)? {
-        [] => Some(0),
-        value => value.try_into().ok().map(u64::from_be_bytes),
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::wire::frame;
     use super::*;
 
     fn kinds(buffer: &mut BytesMut) -> String {
@@ -244,11 +171,6 @@ mod tests {
     fn message(text: &str) -> Message {
         let (kind, body) = text.split_at(1);
         let body = match kind {
-            "V" => [
-                &[0, 0, 0, 8][..],
-                &body.parse::<u64>().unwrap().to_be_bytes(),
-            ]
-            .concat(),
             "Z" => body.as_bytes().to_vec(),
             "P" => format!("\0{body}\0").into_bytes(),
             _ => format!("{body}\0").into_bytes(),
@@ -259,8 +181,9 @@ mod tests {
 
     /// Plays packets from the client (`>`) and the server (`<`). Returns the types of the messages that each one causes to
     /// be sent, after `!` if it needs the barrier.
-    fn play(script: &str) -> String {
+    fn play(is_local: bool, script: &str) -> String {
         let mut proof = Proof::default();
+        proof.settings.is_local = is_local;
         let mut forecast = Forecast::default();
         let mut results = Vec::new();
 
@@ -292,7 +215,9 @@ mod tests {
             (">QSELECT|<D,CSELECT 1,ZI|<V0,ZI", "QF||DCZ"),
             (">PINSERT,B,E,S|<CINSERT 0 1,ZI|<N,A,V1,ZI", "PBESF||CZA"),
             (">QBEGIN|<CBEGIN,ZT|>QEND|<CCOMMIT,ZI|<V1,ZI", "Q|CZ|QF||CZ"),
-            (">QSELECT FROM a_view|<CSELECT 1,ZI,V1,ZI|<V1,ZI", "QF|F|CZ"),
+            (">QINSERT|<E|<ZI|<V1,ZI", "QF|||EZ"),
+            (">QROLLBACK|<CROLLBACK,ZI|<V1,ZI", "QF||CZ"),
+            (">QDO|<CDO,ZI|<V0,ZI", "Q|F|CZ"),
             (">QCOPY|<G|>d,c|<CCOPY 1,ZI|<V1,ZI", "Q|G|dc|F|CZ"),
             (">PCOPY,B,E,S|<G|>c,S|<CCOPY 1,ZI|<V1,ZI", "PBES|G|cS|F|CZ"),
             (">PSELECT,B,E,H|<CSELECT 1|>S|<ZI|<V0,ZI", "PBEH|C|SF||Z"),
@@ -301,22 +226,22 @@ mod tests {
             (">QSELECT f()|<CSELECT 1,ZI,V1,ZI", "QF|CZ"),
             (">F|<V0,ZI|<V1,ZI", "F|F|VZ"),
         ] {
-            assert_eq!(play(script), expected, "{script}");
+            assert_eq!(play(false, script), expected, "{script}");
         }
+    }
+
+    #[test]
+    fn local_reads_share_the_barrier() {
+        let script = ">QSELECT|<D,CSELECT 1,ZI|>QINSERT|<CINSERT 0 1,ZI|<V1,ZI";
+        assert_eq!(play(true, script), "Q|!DCZ|QF||CZ");
     }
 
     #[test]
     fn leaves_the_rest_to_the_barrier() {
         for (script, expected) in [
             (">QINSERT|<CINSERT 0 1,ZI|<E,ZI", "QF||!CZ"),
-            (">QINSERT|<CINSERT 0 0,ZI,V0,ZI", "QF|!CZ"),
-            (">QWITH a AS (INSERT)|<CSELECT 1,ZI|<V0,ZI", "QF||!CZ"),
-            (">QSELECT f()|<CSELECT 1,ZI,V0,ZI", "QF|!CZ"),
-            (">QDO|<CDO,ZI|<V0,ZI", "Q|F|!CZ"),
-            (
-                ">QROLLBACK|<CROLLBACK,ZI|>QCALL|<CCALL,ZI,V1,ZI",
-                "Q|CZ|QF|!CZ",
-            ),
+            (">QBEGIN|<CBEGIN,ZT|>QINSERT|<E,ZE", "Q|CZ|Q|!EZ"),
+            (">QINSERT|<CINSERT 0 1,ZI|<V1,ZT", "QF||!CZ"),
             (
                 ">QSET default_transaction_deferrable = on|<CSET,ZI",
                 "Q|!CZ",
@@ -324,18 +249,14 @@ mod tests {
             (">PSELECT,B,E,H,B,E,S|<CSELECT 1", "PBEHBES|!C"),
             (">QCOMMIT AND CHAIN|<CCOMMIT,ZT", "Q|!CZ"),
             (">PCOMMIT,B,E,H|<CCOMMIT", "PBEH|!C"),
-            (
-                ">QSELECT FROM a_view,QSELECT|<CSELECT 1,ZI,V1,ZI",
-                "QFQF|!CZ",
-            ),
             // After the error the server skips the query, so later responses cannot be matched with their requests.
             (
                 ">Px,QSELECT,S|<E,ZI|>QINSERT|<CINSERT 0 1,ZI",
-                "PQS|EZ|Q|!CZ",
+                "PQS|!EZ|Q|!CZ",
             ),
             (">PCOPY,B,E,c,S|<G,CCOPY 1", "PBEcS|!GC"),
         ] {
-            assert_eq!(play(script), expected, "{script}");
+            assert_eq!(play(false, script), expected, "{script}");
         }
     }
 }

@@ -48,19 +48,18 @@ pub(super) async fn relay(
     cancel_targets: &CancelTargets,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
-    let mut proof = Proof::new(server.tracking);
+    let mut proof = Proof::new(server.checks, barrier.snapshot.clone());
     let mut requests = BytesMut::new();
     let mut needs_flush = false;
     let mut has_terminated = false;
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
-        let proven = proof.proven();
         while let Some(message) = Message::take(&mut server.buffer)? {
             check_response(&message, &proof, &client.state)?;
             proof.on_response(&message, &mut client.sendable);
         }
-        if proof.proven() != proven {
+        if std::mem::take(&mut proof.has_new_commits) {
             barrier.context.commits.notify_one();
         }
         if !proof.advance(&mut requests, &mut client.sendable) {
@@ -141,12 +140,10 @@ async fn wait_for_barrier(
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<(), Fatal> {
     tokio::select! {
-        result = barrier.wait() => result.map_err(|error| unknown_outcome(&error.message))?,
-        _ = routes.wait_for(|routes| has_ended(routes, &barrier.primary)) => return Err(lost(false, FAILED_OVER)),
+        biased;
+        result = barrier.wait() => result.map_err(|error| unknown_outcome(&error.message)),
+        _ = routes.wait_for(|routes| has_ended(routes, &barrier.primary)) => Err(lost(false, FAILED_OVER)),
     }
-
-    barrier.context.commits.notify_one();
-    Ok(())
 }
 
 /// Fails if a server's message ends the session.

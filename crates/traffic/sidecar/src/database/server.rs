@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dujiang_api::bindings::{DRAIN_SESSION_NAME, DatabaseRoute};
 use dujiang_api::ownership::multirange;
-use dujiang_api::{Epoch, Lsn, UnitId};
+use dujiang_api::{Epoch, UnitId};
 use dujiang_pki::{AGENT_DATABASE_ROLE, Connector};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use super::proof::CommitTracking;
+use super::proof::CheckSettings;
 use super::protocol::{ENCRYPTION_ACCEPTED, authentication, backend, frontend, sqlstate};
 use super::wire::{Fatal, Message, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid};
 use crate::context::{Context, Routes};
@@ -28,6 +28,8 @@ pub(super) struct Primary {
     pub(super) unit: UnitId,
     pub(super) epoch: Epoch,
     pub(super) location: DatabaseRoute,
+    /// Whether it is on this host.
+    pub(super) is_local: bool,
 }
 
 impl Primary {
@@ -38,6 +40,7 @@ impl Primary {
             unit: unit.clone(),
             epoch: route.epoch,
             location: route.database.clone()?,
+            is_local: route.is_local,
         })
     }
 }
@@ -53,7 +56,7 @@ pub(super) struct ServerSession {
     pub(super) key: Bytes,
     /// Whether the agent was already draining the primary, and may therefore not wait for this session.
     pub(super) is_late: bool,
-    pub(super) tracking: CommitTracking,
+    pub(super) checks: CheckSettings,
 }
 
 impl ServerSession {
@@ -115,8 +118,8 @@ impl ServerSession {
         // The fence insists on `synchronous_commit`. The client may still choose any value, because the proof does not rely on it.
         let sql = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SELECT dujiang.enter({}, '{}');
-             SELECT 'dujiang.commit_counter'::pg_catalog.regproc::pg_catalog.oid,
-                'dujiang.after_commit'::pg_catalog.regproc::pg_catalog.oid, coalesce(dujiang.track_commits(), '0/0'),
+             SELECT dujiang.track_commits();
+             SELECT 'dujiang.replicated_snapshot'::pg_catalog.regproc::pg_catalog.oid,
                 pg_catalog.current_setting('default_transaction_deferrable'),
                 EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
                 WHERE application_name = '{DRAIN_SESSION_NAME}' AND usesysid = pg_catalog.to_regrole('{AGENT_DATABASE_ROLE}')); COMMIT",
@@ -125,17 +128,14 @@ impl ServerSession {
         );
 
         let rows = self.query(sql).await?;
-        let Some([commit_counter, after_commit, counter, deferrable, is_late]) =
-            rows.last().map(Vec::as_slice)
-        else {
+        let Some([function, deferrable, is_late]) = rows.last().map(Vec::as_slice) else {
             return Err(invalid("the fence returned no row").into());
         };
 
         self.is_late = is_late == "t";
-        self.tracking = CommitTracking {
-            commit_counter: parse(commit_counter)?,
-            after_commit: parse(after_commit)?,
-            proven: parse::<Lsn>(counter)?.0,
+        self.checks = CheckSettings {
+            function: parse(function)?,
+            is_local: primary.is_local,
             may_defer: deferrable == "on",
         };
         Ok(())
@@ -162,7 +162,7 @@ impl ServerSession {
             parameters: Vec::new(),
             key: Bytes::new(),
             is_late: false,
-            tracking: CommitTracking::default(),
+            checks: CheckSettings::default(),
         })
     }
 
@@ -222,15 +222,16 @@ impl ServerSession {
         Ok(rows)
     }
 
-    /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL
+    /// Sends messages that end with one `Query`, `Sync` or `FunctionCall`. A warning counts as an error, because it is how PostgreSQL
     /// reports a commit that was not replicated.
-    async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
+    pub(super) async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
         self.send(messages).await?;
         let mut rows = Vec::new();
         loop {
             let message = Message::read(&mut self.stream, &mut self.buffer).await?;
             match message.kind() {
                 backend::DATA_ROW => rows.push(message.columns()),
+                backend::FUNCTION_CALL_RESPONSE => rows.push(vec![message.function_result()]),
                 backend::ERROR_RESPONSE => return Err(Fatal::decode(message.body())),
                 backend::NOTICE_RESPONSE
                     if Fatal::decode(message.body())

@@ -4,24 +4,13 @@ use std::collections::VecDeque;
 
 use super::protocol::{STATUS_IDLE, backend, frontend};
 
-/// The command tags of the statements that change rows. Each ends with their number.
-const WRITE_TAGS: [&[u8]; 4] = [b"INSERT", b"UPDATE", b"DELETE", b"MERGE"];
-
-/// A request of the sidecar in a client's session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Check {
-    /// Reads the session's commit counter.
-    Counter,
-    /// Also waits until its commits are replicated.
-    Replication,
-}
-
 /// A message to which the server responds with `ReadyForQuery`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
     /// The client's, with its type.
     Client(u8),
-    Check(Check),
+    /// The sidecar's.
+    Check,
 }
 
 /// The protocol state of one session.
@@ -38,8 +27,6 @@ pub(super) struct Tracker {
     in_block: bool,
     /// Whether a command has completed outside a block, so that the next `ReadyForQuery` may imply its commit.
     may_autocommit: bool,
-    /// Whether the transaction's writes have changed a row; `None` without a write.
-    has_changed_rows: Option<bool>,
     /// Whether the server waits for the client to end a `COPY`.
     is_copying: bool,
     /// Whether a running `COPY` is assumed to consume a `Sync`, which it does unless it fails first.
@@ -68,12 +55,9 @@ impl Tracker {
         !self.is_ambiguous && !self.has_ignored_sync
     }
 
-    /// The check to which the server responds next.
-    pub(super) fn running_check(&self) -> Option<Check> {
-        match self.awaiting.front()? {
-            Request::Check(check) => Some(*check),
-            Request::Client(_) => None,
-        }
+    /// Whether the server responds to a check next.
+    pub(super) fn is_check_running(&self) -> bool {
+        self.awaiting.front() == Some(&Request::Check)
     }
 
     /// Whether a check is running, or follows the running request.
@@ -85,12 +69,7 @@ impl Tracker {
     pub(super) fn next_check(&self) -> Option<usize> {
         self.awaiting
             .iter()
-            .position(|request| matches!(request, Request::Check(_)))
-    }
-
-    /// Whether the transaction has run writes, none of which has changed a row.
-    pub(super) fn is_empty_write(&self) -> bool {
-        self.has_changed_rows == Some(false)
+            .position(|request| *request == Request::Check)
     }
 
     /// Whether the session can be closed without ending a transaction.
@@ -107,8 +86,8 @@ impl Tracker {
             || self.awaiting.is_empty() && self.in_transaction
     }
 
-    pub(super) fn on_check(&mut self, check: Check) {
-        self.awaiting.push_back(Request::Check(check));
+    pub(super) fn on_check(&mut self) {
+        self.awaiting.push_back(Request::Check);
     }
 
     /// Records a client's message.
@@ -143,9 +122,6 @@ impl Tracker {
                 self.in_transaction = body != STATUS_IDLE;
                 self.in_block = self.in_transaction;
                 self.is_copying = false;
-                if !self.in_transaction {
-                    self.has_changed_rows = None;
-                }
                 std::mem::take(&mut self.may_autocommit)
             }
             backend::COPY_IN_RESPONSE => {
@@ -162,7 +138,8 @@ impl Tracker {
             }
             backend::ERROR_RESPONSE => {
                 self.is_ambiguous |= self.has_ignored_sync;
-                false
+                // A unique violation shows another session's commit, and a procedure can commit before it fails.
+                true
             }
             _ => false,
         }
@@ -172,17 +149,9 @@ impl Tracker {
         self.has_ignored_sync = false;
         match tag {
             b"BEGIN\0" | b"START TRANSACTION\0" => self.in_block = true,
-            b"COMMIT\0" => self.in_block = false,
             // ROLLBACK TO SAVEPOINT has this tag too, which at worst costs a needless proof.
-            b"ROLLBACK\0" => {
-                self.in_block = false;
-                return false;
-            }
+            b"COMMIT\0" | b"ROLLBACK\0" => self.in_block = false,
             _ => {}
-        }
-
-        if WRITE_TAGS.iter().any(|write| tag.starts_with(write)) {
-            self.has_changed_rows = self.has_changed_rows.max(Some(!tag.ends_with(b" 0\0")));
         }
         self.may_autocommit |= !self.in_block;
 
@@ -239,7 +208,7 @@ mod tests {
             (">BESBES <C:SELECT <Z:I", &["C:SELECT", "Z:I"], false),
             (">BES <G >ddcS <C:COPY <Z:I", &["C:COPY", "Z:I"], true),
             (">Q <G >ddc <C:COPY <Z:I", &["C:COPY", "Z:I"], true),
-            (">Q <C:BEGIN <E <Z:E", &[], false),
+            (">Q <C:BEGIN <E <Z:E", &["E"], false),
         ] {
             let (tracker, found) = play(script);
             assert_eq!(

@@ -114,6 +114,12 @@ impl Message {
         }
     }
 
+    /// The value in a `FunctionCallResponse`. NULL is empty.
+    pub(super) fn function_result(&self) -> Bytes {
+        self.0
+            .slice(self.0.len().min(HEADER_BYTES + LENGTH_BYTES)..)
+    }
+
     /// The columns of a `DataRow`, which must be in text format. NULL is empty.
     pub(super) fn columns(&self) -> Vec<Bytes> {
         let mut columns = Vec::new();

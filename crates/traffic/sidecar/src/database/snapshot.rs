@@ -1,0 +1,50 @@
+//! The latest snapshot of a primary whose commits are all replicated, and the check that advances it (ADR 0115).
+
+use std::sync::{Arc, Mutex};
+
+use bytes::{BufMut as _, BytesMut};
+use dujiang_service::lock;
+
+use super::protocol::frontend;
+use super::wire::frame;
+
+/// No transaction is visible in it: 3 is the first ordinary transaction ID.
+const EMPTY_SNAPSHOT: &[u8] = b"3:3:";
+const TEXT_FORMAT: u16 = 0;
+
+/// A `pg_snapshot` as text. Clones share it. An outdated one only makes the next check examine more transactions.
+#[derive(Debug, Clone)]
+pub(super) struct ProvenSnapshot(Arc<Mutex<Vec<u8>>>);
+
+impl Default for ProvenSnapshot {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(EMPTY_SNAPSHOT.to_vec())))
+    }
+}
+
+impl ProvenSnapshot {
+    /// The `FunctionCall` message of a check. `function` is the OID of `dujiang.replicated_snapshot`.
+    pub(super) fn check(&self, function: u32) -> BytesMut {
+        const ARGUMENTS: u16 = 1;
+
+        let snapshot = lock(&self.0);
+        let mut body = Vec::new();
+        body.put_u32(function);
+        body.put_u16(ARGUMENTS);
+        body.put_u16(TEXT_FORMAT);
+        body.put_u16(ARGUMENTS);
+        body.put_u32(u32::try_from(snapshot.len()).unwrap_or(u32::MAX));
+        body.put_slice(&snapshot);
+        body.put_u16(TEXT_FORMAT);
+
+        frame(Some(frontend::FUNCTION_CALL), &body)
+    }
+
+    /// Stores the result of a check that ran between transactions. Returns whether any transaction has ended since the last.
+    pub(super) fn advance(&self, result: &[u8]) -> bool {
+        let mut snapshot = lock(&self.0);
+        let is_new = *snapshot != result;
+        result.clone_into(&mut snapshot);
+        is_new
+    }
+}
