@@ -13,8 +13,8 @@ use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, RESTORED, Unit, UnitSpe
 use dujiang_api::{AppId, Revision, SlotRange, UnitId};
 use dujiang_client::{Client, Error, Method};
 use dujiang_database::operation::{
-    BackupDatabase, FinalizeUpgrade, MigrateDatabase, MigrationPlan, RestoreApplication,
-    RollBackUpgrade, SplitUnit, UpgradeDatabase,
+    BackupDatabase, FORMER_HOSTS, FinalizeUpgrade, MigrateDatabase, MigrationPlan,
+    RestoreApplication, RollBackUpgrade, SplitUnit, UpgradeDatabase,
 };
 use dujiang_database::report::{BackupStatus, DatabaseView};
 use jiff::{SignedDuration, Timestamp};
@@ -280,6 +280,7 @@ impl Operator {
             source: None,
             without_replaced: false,
             keep_schema: false,
+            fenced: vec![FORMER_HOSTS.to_owned()],
         })
     }
 

@@ -12,6 +12,7 @@
   let time = $state('');
   let only = $state('');
   let source = $state('');
+  let fenced = $state('');
   let withoutReplaced = $state(false);
   let keepSchema = $state(false);
 
@@ -23,6 +24,7 @@
       source: source || null,
       without_replaced: withoutReplaced,
       keep_schema: keepSchema,
+      fenced: fenced.split(/[\s,，]+/).filter(Boolean),
     });
     navigate(pathTo('operations', operation.metadata.name));
   }
@@ -32,6 +34,7 @@
   <label>{t().backups.target}<input type="datetime-local" step="1" bind:value={time} /></label>
   <label>{t().backups.onlyUnit}<input autocapitalize="none" spellcheck="false" bind:value={only} /></label>
   <label>{t().backups.source}<input autocapitalize="none" spellcheck="false" bind:value={source} /></label>
+  <label>{t().backups.fenced}<input autocapitalize="none" spellcheck="false" bind:value={fenced} /></label>
   <label><input type="checkbox" bind:checked={withoutReplaced} />{t().backups.withoutReplaced}</label>
   <label><input type="checkbox" bind:checked={keepSchema} />{t().backups.keepSchema}</label>
 </FormDialog>

@@ -43,6 +43,7 @@ export const messages = {
     target: 'Recover to (empty for the end of the archive)',
     onlyUnit: 'Only this unit (empty for all)',
     source: 'From the application SCOPE/NAME (empty for this one)',
+    fenced: 'Hosts confirmed to be powered off (optional, comma-separated)',
     withoutReplaced: 'The current databases are damaged; do not read them',
     keepSchema: 'Do not apply the migrations that followed that time',
     copies: 'Copies',

@@ -17,6 +17,9 @@ use utoipa::ToSchema;
 
 use crate::series::RecoveryTarget;
 
+/// In [`RestoreApplication::fenced`]: the hosts that no longer belong to the platform.
+pub const FORMER_HOSTS: &str = "former-hosts";
+
 pub(crate) fn target(unit: &UnitId) -> Target {
     Target::new(UnitSpec::PLURAL, unit.as_str())
 }
@@ -72,6 +75,10 @@ params! {
         /// Does not apply the migrations that followed that time.
         #[serde(default)]
         pub keep_schema: bool,
+        /// The hosts that are confirmed to be powered off. The restore waits for the gateway of every other host.
+        /// `former-hosts` stands for all removed hosts, and for those of the platform before a rebuild.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub fenced: Vec<String>,
     }
     /// Reconciles a unit with the application's other units after a promotion without proof. The platform starts it.
     ReconcileUnit = "reconcile-unit", |params| target(&params.database), {

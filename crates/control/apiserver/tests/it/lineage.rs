@@ -294,11 +294,16 @@ async fn rehearsal_does_not_decide_the_next_rebuild() {
         .await;
     hosts.tick(&rehearsal).await;
 
-    let restore = json!({"type": "restore-application", "params": {"application": "shop"}});
-    let request = rehearsal
-        .request(Method::POST, "/v1/operations")
-        .json(&restore);
-    approve_as_another(&rehearsal, request.send().await.unwrap()).await;
+    let restore = |fenced: &[&str]| {
+        let params = json!({"application": "shop", "fenced": fenced});
+        rehearsal
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": "restore-application", "params": params}))
+            .send()
+    };
+    let refusal = restore(&[]).await.unwrap().text().await.unwrap();
+    assert!(refusal.contains("--fenced former-hosts"), "{refusal}");
+    approve_as_another(&rehearsal, restore(&["former-hosts"]).await.unwrap()).await;
     hosts.until_replicated(&rehearsal).await;
 
     let new = rebuild(&live, json!({})).await;

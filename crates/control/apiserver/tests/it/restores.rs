@@ -114,6 +114,51 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn silent_host_stops_a_restore_unless_it_is_fenced() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+
+    for (fenced, is_restored) in [("b", false), ("c", true)] {
+        let params = json!({"application": "shop", "fenced": [fenced]});
+        let operation = Box::pin(run_until(
+            &server,
+            &hosts,
+            "restore-application",
+            &params,
+            "seal",
+        ))
+        .await;
+        hosts.world.state().down.insert("c".parse().unwrap());
+        replace_leader(&mut server, &mut hosts).await;
+        hosts
+            .until(&server, "finished", &|cache| cache.operations.is_empty())
+            .await;
+
+        let cache = server.app().cache();
+        let events = &cache
+            .get::<OperationSpec>(operation.id())
+            .unwrap()
+            .status
+            .events;
+        let status = unit_status(&server);
+        assert_eq!(status.activation.is_some(), is_restored, "{events:?}");
+        assert!(
+            is_restored
+                || events
+                    .iter()
+                    .any(|event| event.reason.contains("gateways on c "))
+        );
+        assert!(status.closed.is_none());
+
+        hosts.world.state().down.clear();
+        hosts.until_replicated(&server).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reopens_only_once_the_repository_has_the_switch() {
     let mut server = TestServer::paused().await;
     let mut hosts = fake_hosts::with_unit(&server).await;

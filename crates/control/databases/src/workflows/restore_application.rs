@@ -11,9 +11,9 @@ use dujiang_database::operation::RestoreApplication;
 use dujiang_workflow::{Progress, Step};
 
 use super::barrier;
-use super::recovery::{Attempt, undo_close, undo_restore};
+use super::recovery::{Attempt, unconfirmed_gateways, undo_close, undo_restore};
 use super::restore_checks::{self, AFTER_REOPENING};
-use super::steps::{APPROVAL_TTL, COPY_TIMEOUT_S};
+use super::steps::{APPROVAL_TTL, CALL_INTERVAL, COPY_TIMEOUT_S, wait};
 use crate::recorder;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +94,16 @@ impl Workflow for RestoreApplicationWorkflow {
         step: RecoveryStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
+        // Safety needs only the last of these checks. The others avoid the copies and the outage of a restore that would fail it.
+        if matches!(
+            step,
+            RecoveryStep::Plan | RecoveryStep::Close | RecoveryStep::Confirm
+        ) && let Some(reason) = unconfirmed_gateways(&ctx.app, params)
+        {
+            ctx.retry_after = Some(CALL_INTERVAL);
+            return Ok(wait(operation, reason, ctx.app.now()));
+        }
+
         if matches!(step, RecoveryStep::Plan | RecoveryStep::Close) {
             Box::pin(recorder::check_writable(&ctx.app, &params.application)).await?;
         }

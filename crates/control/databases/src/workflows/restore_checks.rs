@@ -21,7 +21,7 @@ use dujiang_database::reconciliation::Purpose;
 use dujiang_database::recovery::check_alone;
 use dujiang_database::series::RecoveryTarget;
 
-use super::recovery::{Request, owners};
+use super::recovery::{Request, check_former_hosts, owners};
 use super::steps::{EXCLUSIVE, check_exclusive, check_unlinked};
 use crate::agents::rejected;
 use crate::lineage;
@@ -182,6 +182,10 @@ pub(super) async fn validate(
         units = BTreeMap::from([(only.clone(), unit)]);
     }
 
+    for unit in units.values() {
+        check_former_hosts(app, params, unit)?;
+    }
+
     let is_clone = params.source.is_some();
     Ok(Request {
         application: params.application.clone(),
@@ -288,12 +292,19 @@ pub(super) fn summary(params: &RestoreApplication) -> String {
         }
     };
 
+    let fenced = format!(
+        "the requester confirms that these hosts are powered off: {}",
+        params.fenced.join(", ")
+    );
     let mut parts = vec![
         action.as_str(),
         "all units are closed for the reconciliation",
     ];
     if params.without_replaced {
         parts.push("that does not read the replaced databases");
+    }
+    if !params.fenced.is_empty() {
+        parts.push(&fenced);
     }
     parts.push(if params.keep_schema {
         "later migrations are undone"

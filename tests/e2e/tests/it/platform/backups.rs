@@ -372,7 +372,7 @@ async fn rebuilds_platform_from_s3_and_secret() {
         accounts
     );
 
-    approved(&cluster, "app restore bank").await;
+    approved(&cluster, "app restore bank --fenced former-hosts").await;
     cluster.wait_healthy().await.unwrap();
     // The new store's generations are lower than those in the backups.
     json_of(&cluster, "unit split unit-1").await;

@@ -82,7 +82,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "operator" | "request" => json!("li"),
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
-        "command" | "hosts" | "without" => json!(["a"]),
+        "command" | "fenced" | "hosts" | "without" => json!(["a"]),
         "check" | "keep_schema" | "replace" | "without_replaced" | "without_source" => json!(false),
         "server" => json!({"database": {"address": "192.0.2.7:5432", "name": "a", "user": "a"},
             "encrypted_password": "a"}),

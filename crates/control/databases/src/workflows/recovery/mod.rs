@@ -3,6 +3,7 @@
 mod attempt;
 mod closing;
 mod copies;
+mod fencing;
 mod planning;
 mod state;
 mod switching;
@@ -10,4 +11,5 @@ mod switching;
 pub(super) use attempt::{Attempt, Job};
 pub(super) use closing::undo_close;
 pub(super) use copies::{delete_copies, undo_restore};
+pub(super) use fencing::{check_former_hosts, unconfirmed_gateways};
 pub(super) use planning::{Request, owners};

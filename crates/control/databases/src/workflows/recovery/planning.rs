@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::operation::Operation;
 use dujiang_api::parameters::major_version;
-use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::unit::Unit;
 use dujiang_api::{AppId, DcId, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
@@ -21,6 +21,7 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 
 use super::attempt::Attempt;
+use super::fencing::is_lost;
 use super::state::{Recovery, RestoredUnit};
 use crate::agents::{self, rejected};
 use crate::workflows::steps::CALL_INTERVAL;
@@ -66,7 +67,7 @@ impl Request {
         // The copy becomes the primary, so the unit keeps its home unless that has failed.
         let view = agents::view(app, unit);
         let is_test = self.purpose == Purpose::Test;
-        let is_lost = matches!(status.phase, Phase::Initializing | Phase::Electing);
+        let is_lost = is_lost(unit);
         let has_home =
             view.replicas.contains_key(&status.home) && (!is_lost || status.awaits_restore);
         let dc = if has_home && !is_test {

@@ -38,6 +38,10 @@ pub(super) struct RestoreArgs {
     /// Do not apply the migrations that followed that time
     #[arg(long)]
     keep_schema: bool,
+    /// Confirm that a host is powered off, and cannot deliver a discarded message; `former-hosts` stands for all removed
+    /// hosts, and for those before a rebuild
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    fenced: Vec<String>,
     #[command(flatten)]
     options: StartOptions,
 }
@@ -58,6 +62,7 @@ pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> 
         source,
         without_replaced: args.without_replaced,
         keep_schema: args.keep_schema,
+        fenced: args.fenced.clone(),
     };
     operations::start_with(
         &client,
