@@ -33,16 +33,20 @@ class Gateways:
     def call(self, method, path, body=None, key=None):
         """Repeats a request with the same key, at the next gateway, until its outcome is known."""
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json", "Idempotency-Key": key or str(uuid.uuid4())}
+        may_have_executed = False
         for address in itertools.cycle(random.sample(self.addresses, len(self.addresses))):
             connection = getattr(self.local, "connection", None) or http.client.HTTPSConnection(address, timeout=45, context=self.tls)
             try:
                 connection.request(method, path, body and json.dumps(body), headers)
                 response, self.local.connection = connection.getresponse(), connection
                 content = json.load(response)
-                if response.status < 500 and response.status not in (408, 429) and content.get("code") != "idempotency.in_progress":
+                is_transient = response.status >= 500 or response.status in (408, 429) or content.get("code") == "idempotency.in_progress"
+                # The adapter refunds a rejected credit, so an expired token must not hide an earlier attempt.
+                if not is_transient and not (may_have_executed and response.getheader("Idempotency-Outcome") == "unknown"):
                     return response.status, content
             except (OSError, http.client.HTTPException, ValueError):
                 pass
+            may_have_executed = True
             connection.close()
             self.local.connection = None
             time.sleep(0.1)

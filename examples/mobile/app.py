@@ -50,8 +50,9 @@ RECENT_PAYEES = "SELECT payee FROM transfers WHERE account = %s GROUP BY payee O
 class Problem(Exception):
     """An error response (RFC 9457)."""
 
-    def __init__(self, status, code, detail):
+    def __init__(self, status, code, detail, outcome=None):
         super().__init__(detail)
+        self.outcome = outcome
         self.document = {"status": status, "code": code, "detail": detail}
 
 
@@ -110,7 +111,7 @@ class Handler(BaseHTTPRequestHandler):
                 print("the database is unavailable:", error)
                 raise Problem(503, "mobile.database_unavailable", "the database is unavailable; retry") from error
         except Problem as problem:
-            self.respond(problem.document["status"], "application/problem+json", json.dumps(problem.document).encode())
+            self.respond(problem.document["status"], "application/problem+json", json.dumps(problem.document).encode(), problem.outcome)
         else:
             self.respond(status, "application/json", json.dumps(document).encode())
 
@@ -161,15 +162,18 @@ class Handler(BaseHTTPRequestHandler):
             print("the bank did not respond:", type(error).__name__)
             raise Problem(502, "mobile.bank_unavailable", "the bank did not respond; retry with the same Idempotency-Key") from error
         if response.status >= 300:
-            raise Problem(response.status, document.get("code"), document.get("detail") or document.get("title"))
+            detail = document.get("detail") or document.get("title")
+            raise Problem(response.status, document.get("code"), detail, response.getheader("Idempotency-Outcome"))
         return response.status, document
 
-    def respond(self, status, content_type, body):
+    def respond(self, status, content_type, body, outcome=None):
         self.send_response(status)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("Cache-Control", "no-store")
         self.send_header("Content-Security-Policy", PAGE_POLICY)
+        if outcome:
+            self.send_header("Idempotency-Outcome", outcome)
         if status == 401:
             self.send_header("WWW-Authenticate", "Bearer")
         self.end_headers()

@@ -77,7 +77,7 @@ error_codes! {
     /// The platform's error codes. A published code keeps its text and meaning.
     pub enum Code {
         RequestInvalid = "request.invalid", 400, "The request is not valid";
-        RequestIncomplete = "request.incomplete", 408, "The request was incomplete; this attempt was not executed";
+        RequestIncomplete = "request.incomplete", 408, "The request was incomplete; retry to learn the outcome";
         RequestTooLarge = "request.too_large", 413, "The request is too large";
         RouteUnknown = "route.unknown", 404, "The path does not exist";
         RouteTimeout = "route.timeout", 504, "The route's timeout has expired; the request may have been executed";
@@ -85,9 +85,9 @@ error_codes! {
         RoutingKeyMissing = "routing.key_missing", 400, "The request has no routing key";
         RoutingKeyInvalid = "routing.key_invalid", 422, "The routing key is not valid";
         SlotUnowned = "routing.slot_unowned", 503, "No unit owns the routing key's slot";
-        UnitMoved = "unit.moved", 503, "The unit has moved; this attempt was not executed";
-        UnitUnavailable = "unit.unavailable", 503, "The unit is unavailable; this attempt was not executed";
-        Overloaded = "unit.overloaded", 503, "The server is overloaded; this attempt was not executed";
+        UnitMoved = "unit.moved", 503, "The unit has moved; retry to learn the outcome";
+        UnitUnavailable = "unit.unavailable", 503, "The unit is unavailable; retry to learn the outcome";
+        Overloaded = "unit.overloaded", 503, "The server is overloaded; retry to learn the outcome";
         OutcomeUnknown = "outcome.unknown", 504, "The outcome is unknown; retry with the same Idempotency-Key";
         IdempotencyKeyMissing = "idempotency.key_missing", 400, "The request needs an Idempotency-Key";
         IdempotencyKeyReused = "idempotency.key_reused", 422, "The Idempotency-Key was used with another request";
@@ -97,7 +97,7 @@ error_codes! {
         TokenRequired = "token.required", 401, "An access token is required";
         TokenInvalid = "token.invalid", 401, "The access token is not valid";
         ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
-        RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; this attempt was not executed";
+        RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; retry to learn the outcome";
         SessionRequired = "session.required", 401, "Sign in first";
         /// Also returned for a disabled user.
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";
@@ -106,16 +106,16 @@ error_codes! {
         NotAdmitted = "session.not_admitted", 403, "The authenticated identity has no account on this platform";
         ProviderUnavailable = "session.provider_unavailable", 503, "The identity provider is unavailable";
         SessionLocked = "session.locked", 429, "Too many failed login attempts";
-        TooManyRequests = "session.too_many_requests", 429, "Too many requests; the request was not executed";
+        TooManyRequests = "session.too_many_requests", 429, "Too many requests; retry to learn the outcome";
         CsrfMissing = "session.csrf_missing", 403, "The CSRF token is missing or invalid";
         PasswordExpired = "password.expired", 403, "The one-time password must be changed first";
         PasswordWeak = "password.weak", 422, "The password is too weak";
         NotFound = "resource.not_found", 404, "The resource does not exist";
         AlreadyExists = "resource.already_exists", 409, "The resource already exists";
         RevisionConflict = "resource.revision_conflict", 412, "The resource was modified concurrently";
-        NotLeader = "control.not_leader", 503, "This control server is not the leader; the request was not executed";
+        NotLeader = "control.not_leader", 503, "This control server is not the leader; retry to learn the outcome";
         Compacted = "store.compacted", 410, "The revision has been compacted; restart the watch";
-        StoreUnavailable = "store.unavailable", 503, "The store is unavailable; the request was not executed";
+        StoreUnavailable = "store.unavailable", 503, "The store is unavailable; retry to learn the outcome";
         ArchiveUnavailable = "archive.unavailable", 502, "The archive is unavailable";
         MetricsUnavailable = "metrics.unavailable", 503, "Metrics and logs are unavailable";
         QuotaExceeded = "quota.exceeded", 409, "The request exceeds a quota";
@@ -126,6 +126,11 @@ error_codes! {
         Rejected = "operation.rejected", 409, "The operation was rejected by a safety rule";
         Internal = "internal", 500, "Internal server error";
     }
+}
+
+/// False for each HTTP status that a server may send without having looked up the request's idempotency key.
+pub fn is_final_status(status: u16) -> bool {
+    !matches!(status, 401 | 403 | 408 | 429 | 500..)
 }
 
 /// RFC 9457 problem details.
@@ -181,6 +186,12 @@ impl Problem {
     /// The code, unless it is an application's.
     pub fn platform_code(&self) -> Option<Code> {
         Code::parse(&self.code)
+    }
+
+    /// Whether this can be the outcome of a request, and not just of one attempt. If not, an earlier attempt with the same
+    /// idempotency key may have been executed, and a client must not report a failure.
+    pub fn is_final(&self) -> bool {
+        is_final_status(self.status) && self.code != Code::IdempotencyInProgress
     }
 
     /// Whether this attempt was certainly not executed and can be retried. An earlier attempt may have been.

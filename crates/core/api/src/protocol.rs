@@ -31,7 +31,8 @@ pub const HEADER_API_KEY: &str = "x-api-key";
 pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
 /// Header of a request that its sender repeats until it succeeds. Gateways refuse it unless the route deduplicates.
 pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
-/// Header of an outbox message with the sending unit and its epoch, as `UNIT/EPOCH`. Gateways refuse an epoch that has ended.
+/// Header of an outbox message with the sending unit and its epoch, as `UNIT/EPOCH`. Gateways refuse an epoch that has ended,
+/// and a unit that is closed.
 pub const HEADER_SENDER: &str = "dujiang-sender";
 /// Header with the Unix time in seconds after which the sender's gateway must not forward an outbox message.
 pub const HEADER_DEADLINE: &str = "dujiang-deadline";
@@ -44,6 +45,8 @@ pub const HEADER_PROGRAM_BUSY: &str = "dujiang-program-busy";
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Response header that marks the replay of an earlier response with the same idempotency key.
 pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
+/// Response header, with the value `unknown`, on an error that does not tell whether a write with this idempotency key was executed.
+pub const HEADER_IDEMPOTENCY_OUTCOME: &str = "idempotency-outcome";
 
 /// Precedes the leader's URL at the end of the detail of a follower's `not_leader` response.
 pub const LEADER_HINT: &str = "retry on the leader, ";

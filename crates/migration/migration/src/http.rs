@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
 use dujiang_api::error::chain;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
+use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response, StatusCode};
 use serde::Serialize;
@@ -40,7 +40,7 @@ impl Endpoints {
         }
     }
 
-    /// Returns the first response that is final: neither 5xx nor 429.
+    /// Returns the first response that a retry would not change.
     pub async fn send(
         &self,
         method: Method,
@@ -69,12 +69,7 @@ impl Endpoints {
             }
 
             let cause = match request.send().await {
-                Ok(response)
-                    if !response.status().is_server_error()
-                        && response.status() != StatusCode::TOO_MANY_REQUESTS =>
-                {
-                    return Ok(response);
-                }
+                Ok(response) if !is_transient(&response) => return Ok(response),
                 Ok(response) => {
                     defects += u32::from(response.status() == StatusCode::INTERNAL_SERVER_ERROR);
                     describe(response).await
@@ -153,4 +148,13 @@ async fn describe(response: Response) -> String {
         |_| format!("{path} responds with {status}"),
         |problem| problem.detail,
     )
+}
+
+fn is_transient(response: &Response) -> bool {
+    match response.status() {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
+        // An earlier attempt is still running.
+        StatusCode::CONFLICT => response.headers().contains_key(HEADER_IDEMPOTENCY_OUTCOME),
+        status => status.is_server_error(),
+    }
 }

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::protocol::{
-    HEADER_API_KEY, HEADER_CALLER, HEADER_DEADLINE, HEADER_SENDER, HEADER_SERVICE,
-};
+use dujiang_api::protocol::{HEADER_API_KEY, HEADER_CALLER, HEADER_DEADLINE, HEADER_SERVICE};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;
@@ -24,6 +22,7 @@ use crate::downstream::ClientState;
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
+use crate::revocation::check_sender;
 use crate::sanitize::{BAGGAGE, ValidRequest};
 use crate::trace::TraceContext;
 use crate::worker::{UnitView, View, Worker};
@@ -180,7 +179,7 @@ impl RequestContext<'_> {
             ));
         }
 
-        self.check_sender(&view.compiled, request)?;
+        check_sender(self.client, &view.compiled, request)?;
         let (owner, grant) = self.authorize(&view.compiled, request)?;
         let target = view
             .compiled
@@ -252,41 +251,6 @@ impl RequestContext<'_> {
         }
 
         Ok(())
-    }
-
-    /// Refuses an outbox message from an epoch that has ended. If its commit has survived, the unit's next relay repeats it.
-    fn check_sender(
-        &self,
-        table: &CompiledTable,
-        request: &ValidRequest<'_>,
-    ) -> Result<(), Problem> {
-        let caller = self.client.application.get();
-        if caller.is_none() && !self.client.is_gateway() {
-            return Ok(());
-        }
-        let Some(sender) = request.text(HEADER_SENDER) else {
-            return Ok(());
-        };
-
-        let (unit, epoch) = sender.split_once('/').unwrap_or_default();
-        let is_current = table.units.iter().any(|route| {
-            // An application learns nothing about the units of others.
-            route.unit.as_str() == unit
-                && caller.is_none_or(|id| {
-                    table.applications[route.application].id.as_str() == id.as_str()
-                })
-                && epoch
-                    .parse::<u64>()
-                    .is_ok_and(|epoch| epoch >= route.epoch.0)
-        });
-
-        if is_current {
-            Ok(())
-        } else {
-            Err(problem::unavailable(
-                "The message is not from its sender's current epoch.",
-            ))
-        }
     }
 
     /// An application's requests to itself, such as messages between its units, are background work and stay on the stable track.

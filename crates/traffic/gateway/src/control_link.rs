@@ -9,7 +9,7 @@ use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
 use dujiang_api::{HostId, Revision, tolerant};
 use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
-use dujiang_routing::{CompiledTable, Destination, RoutingTable};
+use dujiang_routing::{CompiledTable, Destination, Mode, RoutingTable};
 use dujiang_service::{control_servers, lock};
 use tokio::sync::watch;
 
@@ -119,6 +119,13 @@ impl ControlLink {
         lock(received).clone_from(&table);
 
         let table = self.complete(table);
+
+        // A restore relies on the report of a closure, so a restart must not return to the table before it.
+        let is_newer = table.version > lock(&self.in_use).version;
+        if is_newer && table.units.iter().any(|unit| unit.mode == Mode::Closed) {
+            self.write_cache(table.clone()).await;
+        }
+
         if self.publish(&table) {
             lock(&self.in_use).clone_from(&table);
             self.write_cache(table).await;

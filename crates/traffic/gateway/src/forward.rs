@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_api::error::{PROBLEM_MEDIA_TYPE, is_final_status};
 use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::boundary::is_internal_path;
@@ -18,7 +18,7 @@ use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
-use crate::response_body::{ResponseBody, problem_response};
+use crate::response_body::{ResponseBody, Undecided, problem_response};
 use crate::response_head::{Framing, ResponseHead};
 use crate::stats::{InFlight, Shard};
 use crate::upstream::{Connection, Exchange, ExchangeError, Upstream};
@@ -489,9 +489,9 @@ impl RequestContext<'_> {
     }
 }
 
-/// Whether a server may send this status without having looked up the request's idempotency key.
+/// Whether the status refuses one attempt, without saying that the outcome is unknown.
 pub(crate) fn is_refusal(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 401 | 403 | 408 | 429 | 500..=503)
+    !is_final_status(status.as_u16()) && status != StatusCode::GATEWAY_TIMEOUT
 }
 
 /// Whether a sidecar reports that its program has not responded.
@@ -518,9 +518,13 @@ fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
 fn classify(
     outgoing: &UpstreamRequest<'_>,
     may_resend: bool,
-    response: Response<ResponseBody>,
+    mut response: Response<ResponseBody>,
     problem: Problem,
 ) -> AttemptResult {
+    if !problem.is_final() {
+        response.extensions_mut().insert(Undecided);
+    }
+
     let replayable = outgoing.payload.is_replayable();
     let retryable = replayable && may_resend;
     match problem.platform_code() {

@@ -87,9 +87,11 @@ async fn serve_stream(
         translate_headers(&mut request);
         proxy::serve(worker, stream.state.clone(), request).await?
     } else {
-        problem_response(&problem::overloaded(
+        let mut refusal = problem_response(&problem::overloaded(
             "The gateway has too many open streams.",
-        ))
+        ));
+        proxy::mark_unknown_outcome(&request.into_parts().0, &mut refusal);
+        refusal
     };
 
     Ok(response.map(|body| StreamBody { body, stream }))

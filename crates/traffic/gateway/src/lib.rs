@@ -47,6 +47,7 @@ mod proxy;
 mod response_body;
 mod response_head;
 mod response_journal;
+mod revocation;
 mod sanitize;
 mod shedding;
 mod spool;

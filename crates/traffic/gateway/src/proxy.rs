@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
+use dujiang_api::error::is_final_status;
 use dujiang_api::protocol::{
-    HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_SERVICE,
-    HEADER_WRITTEN, UPGRADE_TUNNEL, scoped_key,
+    HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME,
+    HEADER_IDEMPOTENCY_REPLAYED, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_WRITTEN, UPGRADE_TUNNEL,
+    scoped_key,
 };
 use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
@@ -23,8 +25,9 @@ use crate::downstream::ClientState;
 use crate::forward::AttemptResult;
 use crate::limits::SLOW;
 use crate::payload::{Payload, PayloadError};
-use crate::response_body::{ResponseBody, problem_response};
+use crate::response_body::{ResponseBody, Undecided, problem_response};
 use crate::response_journal::JournalEntry;
+use crate::revocation::revoked;
 use crate::sanitize::{FORWARDED_FOR, FORWARDED_PROTO, Origin, Scheme, ValidRequest, line};
 use crate::trace::{self, TraceContext};
 use crate::worker::Worker;
@@ -76,8 +79,29 @@ pub(crate) async fn serve(
         context.stats.key_scope = response.headers_mut().remove(HEADER_KEY_SCOPE);
     }
 
+    mark_unknown_outcome(&parts, &mut response);
     context.record(&parts, response.status());
     Ok(response)
+}
+
+/// Marks an error that does not rest on the record of the write's idempotency key, and may therefore follow its execution.
+pub(crate) fn mark_unknown_outcome(
+    request: &request::Parts,
+    response: &mut Response<ResponseBody>,
+) {
+    let is_undecided = !is_final_status(response.status().as_u16())
+        || response.extensions().get::<Undecided>().is_some();
+
+    if is_undecided
+        && !request.method.is_safe()
+        && request.headers.contains_key(HEADER_IDEMPOTENCY_KEY)
+        && !response.headers().contains_key(HEADER_IDEMPOTENCY_REPLAYED)
+    {
+        response.headers_mut().insert(
+            HEADER_IDEMPOTENCY_OUTCOME,
+            HeaderValue::from_static("unknown"),
+        );
+    }
 }
 
 /// The address of the client for which a DMZ gateway sends a request, with port 0.
@@ -108,28 +132,32 @@ impl RequestContext<'_> {
             Ok(route) => route,
             Err(problem) => return self.reject_unread(&problem, &body),
         };
-        let mut response = if request.is_grpc() {
-            Box::pin(self.forward_grpc(request, &route, body)).await
-        } else {
-            match self.read_payload(&route, body).await {
-                Ok(payload) => {
-                    self.forward(&mut self.outgoing(request, &route, payload))
-                        .await
-                }
-                Err(error) => self.bad_payload(error),
-            }
-        };
-
-        if let Some((application, (grant, _))) = route.application().zip(route.grant())
-            && (request.is_grpc()
-                || response.status() == StatusCode::SWITCHING_PROTOCOLS
-                || response.body().size_hint().exact().is_none())
-        {
-            self.client.grant.replace(Some(Box::new(StreamGrant {
+        let granted = route.application().zip(route.grant());
+        let grant = granted.map(|(application, (grant, _))| {
+            Box::new(StreamGrant {
                 application: application.id.clone(),
                 grant: grant.clone(),
                 path: request.parts.uri.path().to_owned(),
-            })));
+            })
+        });
+
+        let worker = self.worker;
+        let client = self.client;
+        let result = tokio::select! {
+            biased;
+            refusal = revoked(worker, client, request, grant.as_deref()) => Err(refusal),
+            response = self.respond(request, &route, body) => Ok(response),
+        };
+        let mut response = match result {
+            Ok(response) => response,
+            Err(refusal) => return self.abandon(request, &refusal),
+        };
+
+        if request.is_grpc()
+            || response.status() == StatusCode::SWITCHING_PROTOCOLS
+            || response.body().size_hint().exact().is_none()
+        {
+            self.client.grant.replace(grant);
         }
 
         if let Some(sunset) = route
@@ -140,6 +168,40 @@ impl RequestContext<'_> {
         }
 
         response
+    }
+
+    async fn respond(
+        &mut self,
+        request: &ValidRequest<'_>,
+        route: &Route,
+        body: Incoming,
+    ) -> Response<ResponseBody> {
+        if request.is_grpc() {
+            return Box::pin(self.forward_grpc(request, route, body)).await;
+        }
+
+        match self.read_payload(route, body).await {
+            Ok(payload) => {
+                self.forward(&mut self.outgoing(request, route, payload))
+                    .await
+            }
+            Err(error) => self.bad_payload(error),
+        }
+    }
+
+    /// Responds to a request that was revoked in flight.
+    fn abandon(&self, request: &ValidRequest<'_>, refusal: &Problem) -> Response<ResponseBody> {
+        self.client.linger();
+        if request.is_grpc() {
+            // Another task relays the caller's messages, until its stream is reset.
+            self.client.close();
+        }
+
+        if self.stats.attempts == 0 || request.is_read() {
+            problem_response(refusal)
+        } else {
+            problem_response(&problem::unknown(&refusal.detail))
+        }
     }
 
     async fn read_payload(&self, route: &Route, body: Incoming) -> Result<Payload, PayloadError> {

@@ -210,11 +210,17 @@ impl Body for ResponseBody {
     }
 }
 
+/// Extension of an error response that says nothing about earlier attempts, whatever its status.
+#[derive(Clone, Copy)]
+pub(crate) struct Undecided;
+
 /// Builds an error response.
 pub(crate) fn problem_response(problem: &Problem) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::buffered(document(problem)));
     *response.status_mut() =
         StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    // A gateway looks up no idempotency key.
+    response.extensions_mut().insert(Undecided);
 
     let headers = response.headers_mut();
     headers.insert(

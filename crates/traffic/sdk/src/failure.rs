@@ -191,7 +191,7 @@ impl Failure {
             Self::Rejected(problem) | Self::NotExecuted { problem, .. } => problem,
             Self::Conflict(_) | Self::LockTimeout(_) => Self::contended().into_problem(),
             Self::Unknown { reason, .. } => Problem::new(Code::OutcomeUnknown, reason),
-            Self::Internal { .. } => Problem::new(Code::Internal, "this attempt was not executed"),
+            Self::Internal { .. } => Problem::new(Code::Internal, "retry to learn the outcome"),
         }
     }
 }

@@ -141,7 +141,7 @@ impl BulkTransfer {
             let from = self.from.as_deref().map_or(Ok(default_payer), |number| payers.get(number))?;
             access.require(from.slot()).map_err(|_| {
                 let detail =
-                    "the payer belongs to another unit; send the transfer in a request for that unit";
+                    "the payer belongs to another unit; send the transfer with the same key in a request for that unit, which may already have executed it";
                 Problem::new(BankCode::AccountInOtherUnit, detail)
             })?;
             request.to_instruction(access, &access.scoped_key(key), from)

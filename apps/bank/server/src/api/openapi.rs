@@ -64,8 +64,14 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
 
 fn add_error_responses(operation: &mut Operation) {
     for (status, description) in [
-        ("4XX", "Rejected"),
-        ("5XX", "Not executed, or the outcome is unknown"),
+        (
+            "4XX",
+            "Rejected. With `Idempotency-Outcome: unknown`, an earlier attempt may have been executed",
+        ),
+        (
+            "5XX",
+            "The outcome is unknown; retry with the same Idempotency-Key",
+        ),
     ] {
         let problem = Content::new(Some(Ref::from_schema_name("Problem")));
         let response = ResponseBuilder::new()

@@ -30,7 +30,9 @@ use crate::engine::payee::Payee;
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::posting::PostingState;
 use crate::operations::payments::files::{EndedPostings, FileDates, RegisterFile, ScheduleFile};
-use crate::operations::payments::status::{awaiting_approval, ended, payment_status, scheduled};
+use crate::operations::payments::status::{
+    awaiting_approval, ended, is_undecided, payment_status, scheduled,
+};
 
 /// File size limit: about 5,000 transfers, or one second of work.
 const BYTES_MAX: usize = 4 << 20;
@@ -150,8 +152,8 @@ pub(super) async fn initiate(
 /// Fails if a transfer's key could not be looked up. A report would call it pending although an earlier request may have
 /// executed it.
 fn require_known_statuses(responses: &[Result<Submission, Problem>]) -> Result<(), Rejection> {
-    let is_unknown =
-        |problem: &Problem| problem.is_not_executed() || problem.code == Code::OutcomeUnknown;
+    // Backpressure applies only to a key that was found to be unused.
+    let is_unknown = |problem: &Problem| is_undecided(problem) && problem.code != Code::RateLimited;
     if responses
         .iter()
         .any(|response| response.as_ref().is_err_and(is_unknown))
@@ -231,10 +233,22 @@ async fn parse_file(
     // A sender must not occupy a `MsgId` of someone else's account.
     accounts.retain(|account| !denials.contains_key(account));
 
+    let excluded: BTreeSet<_> = file
+        .instructions
+        .iter()
+        .filter_map(|instruction| {
+            debtors
+                .get(domestic_number(&instruction.debtor_account))
+                .ok()
+        })
+        .filter(|debtor| !accounts.contains(debtor))
+        .collect();
+
     let digest = Sha256::digest(&bytes);
     let earliest = next_day_after(&file, Date::MIN);
     let receipt = RegisterFile {
         accounts: &accounts,
+        excluded: &excluded,
         message_id: &file.message_id,
         digest: &digest,
         earliest,

@@ -66,10 +66,15 @@ pub trait HttpRequest:
         };
 
         match problem.platform_code() {
-            Some(Code::OutcomeUnknown | Code::IdempotencyInProgress | Code::Internal) => unknown(),
+            Some(
+                Code::OutcomeUnknown
+                | Code::RouteTimeout
+                | Code::IdempotencyInProgress
+                | Code::Internal,
+            ) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
             _ => Outcome::Rejected {
-                transient: problem.is_not_executed() || matches!(status, 401 | 429 | 503),
+                transient: !problem.is_final(),
                 code: problem.code,
             },
         }

@@ -59,6 +59,7 @@ async fn sheds_only_the_unit_with_a_standing_queue() {
         (response.code(), response.header("retry-after")),
         (Some(Code::RateLimited), Some("1"))
     );
+    assert_eq!(response.header("idempotency-outcome"), Some("unknown"));
     for received in instance.requests() {
         assert_ne!(received.header("idempotency-key"), Some(key.as_str()));
     }
@@ -87,5 +88,24 @@ async fn refused_retry_does_not_hide_an_unanswered_attempt() {
         let mut client = RawClient::connect(fixture.clients()).await;
         let response = client.request(&post("/pay", "c1", Some("k"), "x")).await;
         assert_eq!(response.status, expected, "{refusal:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_record_of_a_key_decides_its_outcome() {
+    for (code, outcome) in [
+        (Code::RateLimited, Some("unknown")),
+        (Code::TokenInvalid, Some("unknown")),
+        (Code::Internal, Some("unknown")),
+        (Code::IdempotencyInProgress, Some("unknown")),
+        (Code::IdempotencyDiscarded, None),
+        (Code::QuotaExceeded, None),
+    ] {
+        let instance = Instance::start(move |_, _| Action::Problem(code)).await;
+        let fixture = Fixture::start(table(1, &[instance.address])).await;
+
+        let mut client = RawClient::connect(fixture.clients()).await;
+        let response = client.request(&post("/pay", "c1", Some("k"), "x")).await;
+        assert_eq!(response.header("idempotency-outcome"), outcome, "{code}");
     }
 }

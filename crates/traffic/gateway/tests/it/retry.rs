@@ -7,7 +7,7 @@ use dujiang_api::protocol::{
     HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_PROGRAM_ERROR, HEADER_SENDER,
 };
 use dujiang_api::{Code, Problem};
-use dujiang_routing::RoutingTable;
+use dujiang_routing::{Mode, RoutingTable};
 use tokio::sync::Semaphore;
 
 use crate::support::{
@@ -372,5 +372,29 @@ async fn message_needs_a_current_epoch_and_deadline() {
         let mut client = RawClient::connect_mesh_as("dc/a/application/shop", mesh).await;
         assert_eq!(client.request(&message).await.status, status, "{sender}");
     }
+    assert_eq!(instance.requests().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closing_a_unit_stops_its_messages_in_flight() {
+    let instance = fails_once(Action::Wait(Arc::new(Semaphore::new(0)))).await;
+    let fixture = Fixture::start(table(1, &[instance.address])).await;
+    let header = format!("\r\n{HEADER_SENDER}: unit-2/1\r\n\r\n");
+    let message = post("/pay", &customer(true), Some("k"), "x").replace("\r\n\r\n", &header);
+    let send = || async {
+        let mesh = fixture.gateway().addresses().mesh;
+        let mut client = RawClient::connect_mesh_as("dc/a/application/shop", mesh).await;
+        client.request(&message).await.code()
+    };
+
+    let (in_flight, ()) = tokio::join!(send(), async {
+        wait_until("the message is sent", || instance.requests().len() == 1).await;
+        let mut closed = table(2, &[instance.address]);
+        closed.units[1].mode = Mode::Closed;
+        fixture.publish(closed).await;
+    });
+
+    assert_eq!(in_flight, Some(Code::OutcomeUnknown));
+    assert_eq!(send().await, Some(Code::UnitUnavailable));
     assert_eq!(instance.requests().len(), 1);
 }

@@ -91,7 +91,8 @@ async fn start_sidecar(
     port.await.unwrap()
 }
 
-/// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`.
+/// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`. `/upload` meets it
+/// before and after it reads the body, and never responds.
 async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
     let service = service_fn(move |request: Request<Incoming>| {
         let gate = gate.clone();
@@ -100,6 +101,16 @@ async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
             if head.uri.path() == "/slow" {
                 gate.wait().await;
                 gate.wait().await;
+            }
+
+            if head.uri.path() == "/upload" {
+                // A reset of the stream drops this future.
+                tokio::spawn(async move {
+                    gate.wait().await;
+                    drop(body.collect().await);
+                    gate.wait().await;
+                });
+                return std::future::pending().await;
             }
 
             let mut response = Response::new(body);
@@ -176,8 +187,12 @@ impl Services {
         request.send().await.unwrap()
     }
 
-    /// Opens a stream that never ends, and checks its first message. The response has the headers that the callee has seen.
-    async fn grpc(&self, extra_header: &str) -> Response<Incoming> {
+    /// Opens a stream that never ends.
+    async fn open_stream(
+        &self,
+        path: &str,
+        extra_header: &str,
+    ) -> hyper::Result<Response<Incoming>> {
         let stream = TokioIo::new(TcpStream::connect(&self.address).await.unwrap());
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
@@ -186,11 +201,19 @@ impl Services {
         spawn_local(connection);
 
         let messages = stream::iter([Ok::<_, Infallible>("order")]).chain(stream::pending());
-        let request = Request::post(format!("http://{}/shop.Orders/Add", self.authority))
+        let request = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
             .header(extra_header, "1")
             .body(Body::from_stream(messages));
-        let mut response = sender.send_request(request.unwrap()).await.unwrap();
+        sender.send_request(request.unwrap()).await
+    }
+
+    /// Checks the first message of a stream. The response has the headers that the callee has seen.
+    async fn grpc(&self, extra_header: &str) -> Response<Incoming> {
+        let mut response = self
+            .open_stream("/shop.Orders/Add", extra_header)
+            .await
+            .unwrap();
         let first = response.body_mut().frame().await.unwrap().unwrap();
         assert_eq!(first.into_data().unwrap(), "order");
         assert_eq!(response.headers()["dujiang-caller"], "front");
@@ -301,7 +324,13 @@ async fn direct_calls_keep_the_rules_of_the_gateway() {
 
         let mut revoked = table(4, services.instance);
         shop(&mut revoked).grants.clear();
-        services.fixture.publish(revoked).await;
+        let (unanswered, ()) =
+            tokio::join!(services.open_stream("/upload", "idempotency-key"), async {
+                services.gate.wait().await;
+                services.fixture.publish(revoked).await;
+                services.gate.wait().await;
+            });
+        assert!(!unanswered.is_ok_and(|response| response.status() == 200));
         for open in [direct, indirect] {
             assert!(open.into_body().collect().await.is_err());
         }

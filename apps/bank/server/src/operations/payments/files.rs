@@ -29,6 +29,10 @@ const FIND: &str = "
     SELECT digest, first_day, last_day, due_through(),
         received_at < now() - interval '30 days' AND $3::date < due_through() - 28 AS expired
     FROM payment_files WHERE account = ANY ($1) AND message_id = $2 ORDER BY digest = $4, received_at LIMIT 1";
+/// Whether this file was accepted for one of the accounts `$4`, or for one of `$1` before a split took any of `$4` away.
+const WAS_INCLUDED: &str = "
+    SELECT FROM payment_files WHERE account = ANY ($1::text[] || $4::text[]) AND message_id = $2 AND digest = $3 AND (account = ANY ($4)
+        OR EXISTS (SELECT FROM splits, unnest($4) AS number WHERE at > received_at AND account_slot(number) <@ lost))";
 const ENDED: &str = "
     SELECT posting, kind, reason FROM postings WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[])))
         AND posting_state(state, posting) <> 'in_transit'";
@@ -109,6 +113,8 @@ impl TransactionBody for ScheduleFile<'_> {
 pub(crate) struct RegisterFile<'a> {
     /// The sending account and the debtor accounts, for each of which a `MsgId` identifies one file.
     pub(crate) accounts: &'a BTreeSet<AccountNumber>,
+    /// The debtor accounts whose transfers are rejected without a lookup: those of other units, and those denied to the sender.
+    pub(crate) excluded: &'a BTreeSet<AccountNumber>,
     /// The file's `MsgId`.
     pub(crate) message_id: &'a str,
     /// SHA-256 of the file.
@@ -122,14 +128,25 @@ impl TransactionBody for RegisterFile<'_> {
     type Output = Result<FileDates, MessageErrors>;
     async fn run(&self, tx: &Transaction) -> Result<Result<FileDates, MessageErrors>, Failure> {
         let accounts: Vec<String> = self.accounts.iter().map(ToString::to_string).collect();
+        let excluded: Vec<String> = self.excluded.iter().map(ToString::to_string).collect();
         let calls = [
+            BoundStatement::new(
+                WAS_INCLUDED,
+                &[&accounts, &self.message_id, &self.digest, &excluded],
+            ),
             BoundStatement::new(RECEIVE, &[&accounts, &self.message_id, &self.digest]),
             BoundStatement::new(
                 FIND,
                 &[&accounts, &self.message_id, &self.earliest, &self.digest],
             ),
         ];
-        let [_, found] = tx.batch(&calls).await?;
+        let [included, _, found] = tx.batch(&calls).await?;
+        if !included.is_empty() {
+            let detail = "this file was processed before, but a debtor account has since moved to another unit, or is now denied to the sender; \
+                          its transfers may have been executed, so read that account's statement";
+            return Err(Failure::rejected(Code::OutcomeUnknown, detail));
+        }
+
         let row = found
             .first()
             .ok_or_else(|| Failure::internal("the registered payment file is missing"))?;

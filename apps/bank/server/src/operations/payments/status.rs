@@ -84,16 +84,7 @@ pub(crate) fn awaiting_approval(path: &str) -> Outcome {
 
 /// True if the instruction may still execute: its outcome is unknown or the failure is retryable.
 pub(crate) fn is_undecided(problem: &Problem) -> bool {
-    let unknown = [
-        Code::OutcomeUnknown,
-        Code::IdempotencyInProgress,
-        Code::Internal,
-        Code::RateLimited,
-    ];
-    problem.is_not_executed()
-        || problem
-            .platform_code()
-            .is_some_and(|code| unknown.contains(&code))
+    !problem.is_final() && problem.code != Code::Forbidden
 }
 
 fn rejected(problem: &Problem) -> Outcome {
@@ -166,6 +157,7 @@ mod tests {
             (Problem::new(Code::UnitMoved, ""), Status::Pending),
             (Problem::new(Code::Overloaded, ""), Status::Pending),
             (Problem::new(Code::OutcomeUnknown, ""), Status::Pending),
+            (Problem::new(BankCode::GapOpen, ""), Status::Pending),
             (Problem::new(Code::Internal, ""), Status::Pending),
             (
                 Problem::new(BankCode::AccountInOtherUnit, ""),

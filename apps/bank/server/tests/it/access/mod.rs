@@ -42,12 +42,20 @@ async fn bulk(
 }
 
 /// Sends one transfer as a `pain.001` with a fixed `MsgId`. Returns the status and the reason code.
-async fn pain(
+async fn pain(world: &World, token: &str, route: [&str; 3], minor: i64) -> (Status, String) {
+    let (_, report) = send_file(world, token, route, minor).await;
+    let report = status::read_pain002(&report).unwrap();
+    let (status, reason) = status_codes(&report.instructions[0].transfers)[0];
+
+    (status, reason.to_owned())
+}
+
+async fn send_file(
     world: &World,
     token: &str,
     [via, from, to]: [&str; 3],
     minor: i64,
-) -> (Status, String) {
+) -> (u16, Vec<u8>) {
     let xml = file(
         "1",
         vec![instruction(
@@ -58,15 +66,11 @@ async fn pain(
         )],
     );
 
-    let (_, report) = world
+    world
         .gateway
         .with_token(token)
         .document(&at(via, "/pain.001"), Some(xml.into()))
-        .await;
-    let report = status::read_pain002(&report).unwrap();
-    let (status, reason) = status_codes(&report.instructions[0].transfers)[0];
-
-    (status, reason.to_owned())
+        .await
 }
 
 #[tokio::test]
@@ -435,6 +439,11 @@ async fn third_party_access_requires_mandate() {
         201
     );
     assert_eq!(attempt().await, (403, 403));
+    let (resent, _) = send_file(&world, &token, route, 10).await;
+    assert_eq!(
+        resent, 504,
+        "an executed transfer is not reported as rejected"
+    );
     assert_eq!(world.balance(&own).await, 11);
     invariants::audit(&world).await;
 }

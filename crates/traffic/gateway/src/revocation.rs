@@ -1,0 +1,74 @@
+//! Ends a request in flight when a new routing table no longer permits it.
+
+use dujiang_api::protocol::HEADER_SENDER;
+use dujiang_api::{Code, Problem};
+use dujiang_routing::CompiledTable;
+
+use crate::calls::StreamGrant;
+use crate::downstream::ClientState;
+use crate::problem;
+use crate::sanitize::ValidRequest;
+use crate::worker::Worker;
+
+/// Resolves with the refusal once the request's grant is revoked, or its message may be discarded.
+///
+/// It is ready before the worker reports the table. If it is polled first, no further byte of the request is sent after that
+/// report, on which a restore relies (ADR 0114).
+pub(crate) async fn revoked(
+    worker: &Worker,
+    client: &ClientState,
+    request: &ValidRequest<'_>,
+    grant: Option<&StreamGrant>,
+) -> Problem {
+    if grant.is_none() && request.text(HEADER_SENDER).is_none() {
+        return std::future::pending().await;
+    }
+
+    loop {
+        worker.changed.notified().await;
+        let Some(view) = worker.view() else { continue };
+
+        if grant.is_some_and(|grant| grant.is_revoked(&view.compiled)) {
+            return Problem::new(Code::Forbidden, "The caller's access was revoked.");
+        }
+        if let Err(problem) = check_sender(client, &view.compiled, request) {
+            return problem;
+        }
+    }
+}
+
+/// Refuses an outbox message from an epoch that has ended, or from a closed unit. If its commit survives, the unit's next relay
+/// repeats it.
+pub(crate) fn check_sender(
+    client: &ClientState,
+    table: &CompiledTable,
+    request: &ValidRequest<'_>,
+) -> Result<(), Problem> {
+    let caller = client.application.get();
+    if caller.is_none() && !client.is_gateway() {
+        return Ok(());
+    }
+    let Some(sender) = request.text(HEADER_SENDER) else {
+        return Ok(());
+    };
+
+    let (unit, epoch) = sender.split_once('/').unwrap_or_default();
+    let is_current = table.units.iter().any(|route| {
+        // An application learns nothing about the units of others.
+        route.unit.as_str() == unit
+            && !route.is_closed
+            && caller
+                .is_none_or(|id| table.applications[route.application].id.as_str() == id.as_str())
+            && epoch
+                .parse::<u64>()
+                .is_ok_and(|epoch| epoch >= route.epoch.0)
+    });
+
+    if is_current {
+        Ok(())
+    } else {
+        Err(problem::unavailable(
+            "The message's sender is closed, or has a later epoch.",
+        ))
+    }
+}
