@@ -8,30 +8,33 @@ use dujiang_api::scope::is_name;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
 use dujiang_api::{
-    Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, Scope, ScopeLevel,
+    Code, ConditionStatus, Document, Kind, Object, Problem, Resource, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 
 use crate::allocation::{Allocation, Quota};
 use crate::application_flows::{application_at, obstacle};
+use crate::backups::{self, Disk};
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    DEFAULT_NETWORK, Endpoint, EnvironmentSpec, ExternalSystemSpec, FlowRuleSpec, ImageSpec,
-    MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
+    DEFAULT_NETWORK, DiskBackupSpec, Endpoint, EnvironmentSpec, ExternalSystemSpec, FlowRuleSpec,
+    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
     ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
-use crate::{applications, flow};
+use crate::rejection::{invalid, rejected};
+use crate::{applications, flow, lineage};
 
 /// The maximum number of projects, of environments, and of resources in them, per tenant.
 const PER_TENANT_MAX: usize = 5_000;
 /// The maximum number of networks per environment, whose ACLs grow with its square.
 const NETWORKS_MAX: usize = 8;
 
-const FINALIZED_KINDS: [&str; 6] = [
+const FINALIZED_KINDS: [&str; 7] = [
     MachineSpec::KIND,
     VolumeSpec::KIND,
     SnapshotSpec::KIND,
+    DiskBackupSpec::KIND,
     NetworkSpec::KIND,
     EnvironmentSpec::KIND,
     ImageSpec::KIND,
@@ -46,14 +49,6 @@ pub struct Admitted {
     pub created: Vec<Document>,
     /// Whether it is a flow between zones or tenants, which needs approval even in a zone without it.
     pub crosses_boundary: bool,
-}
-
-pub(crate) fn invalid(field: &str, message: String) -> Problem {
-    vec![FieldError::new(field, message)].into()
-}
-
-pub(crate) fn rejected(detail: String) -> Problem {
-    Problem::new(Code::Rejected, detail)
 }
 
 /// Admits a validated creation or update. `new_uid` generates the UIDs of further resources.
@@ -207,6 +202,11 @@ impl<'a> Plan<'a> {
                 MachineSpec::KIND => self.apply(&new, old, Self::machine)?,
                 VolumeSpec::KIND => self.apply(&new, old, Self::volume)?,
                 SnapshotSpec::KIND => self.apply(&new, old, Self::snapshot)?,
+                DiskBackupSpec::KIND => {
+                    self.apply::<DiskBackupSpec>(&new, old, |plan, backup, _| {
+                        backups::admit(&plan.inventory, backup, plan.now)
+                    })?
+                }
                 NetworkSpec::KIND => self.apply(&new, old, Self::network)?,
                 FlowRuleSpec::KIND => self.apply(&new, old, Self::flow_rule)?,
                 ExternalSystemSpec::KIND => self.apply(&new, old, Self::external_system)?,
@@ -265,7 +265,7 @@ impl<'a> Plan<'a> {
         let is_scope =
             [TenantSpec::KIND, ProjectSpec::KIND, EnvironmentSpec::KIND].contains(&&*new.kind);
         let is_content = [FlowRuleSpec::KIND, ExternalSystemSpec::KIND].contains(&&*new.kind)
-            || FINALIZED_KINDS[..4].contains(&&*new.kind);
+            || FINALIZED_KINDS[..5].contains(&&*new.kind);
         if FINALIZED_KINDS.contains(&&*new.kind) {
             new.metadata.finalizers = [RETENTION_FINALIZER.to_owned()].into();
         } else if is_scope || is_content {
@@ -415,6 +415,16 @@ impl<'a> Plan<'a> {
             return Err(invalid("spec.flavor", message));
         }
 
+        if old.is_none() {
+            new.status.origin = backups::admit_restore(
+                &self.inventory,
+                Disk::of_machine(new),
+                requested.storage_gib,
+            )?;
+            new.status.confirmed_stopped = true;
+        }
+        lineage::admit_power(&self.inventory, new)?;
+
         if old.is_some() {
             return self.reserve(&mut new.status, requested, None);
         }
@@ -438,6 +448,17 @@ impl<'a> Plan<'a> {
             }
         }
 
+        self.place_machine(new, requested)
+    }
+
+    /// Chooses the network, pool and address of a new machine.
+    fn place_machine(
+        &mut self,
+        new: &mut Object<MachineSpec>,
+        requested: Allocation,
+    ) -> Result<(), Problem> {
+        let zone = self.zone(new.scope());
+        let spec = new.spec.clone();
         let name = network_of(new);
         if spec.network.is_none() && !self.inventory.networks.contains_key(&name) {
             let needs = Needs {
@@ -478,6 +499,11 @@ impl<'a> Plan<'a> {
         new: &mut Object<VolumeSpec>,
         old: Option<&Object<VolumeSpec>>,
     ) -> Result<(), Problem> {
+        if old.is_none() {
+            new.status.origin =
+                backups::admit_restore(&self.inventory, Disk::of_volume(new), new.spec.size_gib)?;
+        }
+
         let field = "spec.attachment.machine";
         let allocation = Allocation::storage(new.spec.size_gib);
         let machine = new

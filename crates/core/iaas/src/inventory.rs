@@ -11,9 +11,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, INTERNAL, ImageSpec,
-    MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec,
-    TemplateSpec, TenantSpec, VolumeSpec, ZoneSpec,
+    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, INTERNAL,
+    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus,
+    SnapshotSpec, TemplateSpec, TenantSpec, VolumeSpec, ZoneSpec,
 };
 pub use crate::table::{Indexed, Table, within};
 
@@ -70,6 +70,7 @@ inventory! {
     machines: MachineSpec,
     volumes: VolumeSpec,
     snapshots: SnapshotSpec,
+    disk_backups: DiskBackupSpec,
     external_systems: ExternalSystemSpec,
     flow_rules: FlowRuleSpec,
     applications: ApplicationSpec,
@@ -138,7 +139,7 @@ impl Inventory {
         self.deleted_at(metadata)?.checked_add(retention).ok()
     }
 
-    /// The plural, metadata and status of every machine, volume and snapshot.
+    /// The plural, metadata and status of every machine, volume, snapshot and backup.
     pub fn workloads(&self) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)> {
         fn rows<K>(
             table: &Table<K>,
@@ -153,6 +154,7 @@ impl Inventory {
         rows(&self.machines)
             .chain(rows(&self.volumes))
             .chain(rows(&self.snapshots))
+            .chain(rows(&self.disk_backups))
     }
 
     /// The metadata and status of a machine, volume or snapshot.
@@ -174,12 +176,17 @@ impl Inventory {
         }
     }
 
-    /// The metadata of everything that lies within a scope's environments.
+    /// The metadata of everything that lies within a scope's environments, except scheduled backups.
     pub fn contents(&self, scope: &Scope) -> Vec<&ObjectMeta> {
         let mut all: Vec<_> = within(&self.machines, scope)
             .map(|machine| &machine.metadata)
             .collect();
         all.extend(within(&self.volumes, scope).map(|volume| &volume.metadata));
+        all.extend(
+            within(&self.disk_backups, scope)
+                .filter(|backup| !backup.status.is_scheduled())
+                .map(|backup| &backup.metadata),
+        );
         all.extend(within(&self.snapshots, scope).map(|snapshot| &snapshot.metadata));
         all.extend(within(&self.networks, scope).map(|network| &network.metadata));
         all.extend(within(&self.external_systems, scope).map(|system| &system.metadata));
@@ -266,6 +273,7 @@ impl Inventory {
         machines
             .chain(volumes)
             .chain(snapshots)
+            .chain(within(&self.disk_backups, scope).map(|backup| backup.status.requested))
             .chain(
                 self.applications_in(scope)
                     .map(|application| self.bucket_storage(application)),

@@ -27,6 +27,13 @@ dujiang_api::params! {
         /// The cluster member.
         pub member: String,
     }
+    /// Records that a member that does not respond is powered off, so that its machines can be restored and run elsewhere.
+    FenceMember = "fence-member", |params| Target::new(PoolSpec::PLURAL, &params.pool), {
+        /// The pool.
+        pub pool: String,
+        /// The cluster member.
+        pub member: String,
+    }
     /// Returns a drained member to service, with the machines that it had.
     UndrainMember = "undrain-member", |params| Target::new(PoolSpec::PLURAL, &params.pool), {
         /// The pool.

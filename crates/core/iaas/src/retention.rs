@@ -3,16 +3,19 @@
 use dujiang_api::{Code, Document, Kind, Problem, Resource};
 use jiff::{SignedDuration, Timestamp};
 
-use crate::admission::{invalid, rejected};
 use crate::inventory::Inventory;
 use crate::kinds::{
-    EnvironmentSpec, MachineSpec, NetworkSpec, SnapshotSpec, VolumeSpec, network_of,
+    DiskBackupSpec, EnvironmentSpec, MachineSpec, NetworkSpec, Power, SnapshotSpec, VolumeSpec,
+    network_of,
 };
+use crate::lineage;
+use crate::rejection::{invalid, rejected};
 
 /// The end of a retention period in which a deletion is final, because the controller may be about to purge.
 const UNDELETE_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 
-/// The resource with its deletion cancelled. A volume comes back detached, and an environment without its expiry.
+/// The resource with its deletion cancelled. A volume comes back detached, an environment without its expiry, and a
+/// machine stopped if another copy of it may be running.
 pub fn undelete(
     inventory: &Inventory,
     plural: &str,
@@ -42,7 +45,7 @@ pub fn undelete(
         VolumeSpec::PLURAL => inventory.volumes.get(name).map(|volume| {
             let spec = VolumeSpec {
                 attachment: None,
-                ..volume.spec
+                ..volume.spec.clone()
             };
             (
                 Resource {
@@ -58,8 +61,13 @@ pub fn undelete(
                 .networks
                 .get(&network_of(machine))
                 .is_some_and(|network| network.metadata.deleted_at.is_none());
+
+            let mut restored = (**machine).clone();
+            if lineage::admit_power(inventory, &mut restored).is_err() {
+                restored.spec.power = Power::Stopped;
+            }
             (
-                machine.to_document(),
+                restored.to_document(),
                 (!has_network).then(|| network_of(machine)),
             )
         }),
@@ -70,6 +78,10 @@ pub fn undelete(
                 (!is_live(plural, source)).then(|| source.to_owned()),
             )
         }),
+        DiskBackupSpec::PLURAL => inventory
+            .disk_backups
+            .get(name)
+            .map(|backup| (backup.to_document(), None)),
         NetworkSpec::PLURAL => inventory
             .networks
             .get(name)
@@ -82,8 +94,19 @@ pub fn undelete(
         }
     };
 
-    let (mut document, dependency) = found
+    let (document, dependency) = found
         .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
+    cancel_deletion(inventory, document, dependency, now)
+}
+
+/// Fails if the retention period has ended, or if the environment or a `dependency` is still deleted.
+fn cancel_deletion(
+    inventory: &Inventory,
+    mut document: Document,
+    dependency: Option<String>,
+    now: Timestamp,
+) -> Result<Document, Problem> {
+    let name = document.name().to_owned();
     let environment = inventory
         .environment_of(document.scope())
         .filter(|environment| environment.metadata.deleted_at.is_some());

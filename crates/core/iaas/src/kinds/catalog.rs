@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::machine_type::MachineType;
 use super::provision::{DISK_GIB_MAX, validate_text, validate_unchanged};
 use crate::allocation::{Allocation, Quota};
 
@@ -139,17 +140,6 @@ impl Kind for FlavorSpec {
         errors.range("spec.disk_gib", new.spec.disk_gib, 1..=DISK_GIB_MAX);
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
     }
-}
-
-/// How a machine is isolated.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum MachineType {
-    /// An unprivileged system container.
-    #[default]
-    Container,
-    /// A virtual machine, which needs KVM.
-    VirtualMachine,
 }
 
 /// An operating system image. `dujiang image upload` supplies its content.

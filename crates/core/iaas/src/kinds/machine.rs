@@ -8,7 +8,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::catalog::{FlavorSpec, MachineType};
+use super::catalog::FlavorSpec;
+use super::disk_backup::DiskBackupSchedule;
+use super::machine_type::MachineType;
 use super::provision::{
     ProvisionStatus, validate_in_environment, validate_text, validate_unchanged,
 };
@@ -36,7 +38,7 @@ pub enum Power {
 pub struct MachineSpec {
     /// Its size. A change resizes it; the disk cannot shrink.
     pub flavor: String,
-    /// The image that it is created from. Without one, it waits for the disk that `dujiang machine import` uploads.
+    /// The image that it is created from. Without an image or a backup, it waits for the disk that `dujiang machine import` uploads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Container or virtual machine.
@@ -57,6 +59,12 @@ pub struct MachineSpec {
     /// The machines of an environment with the same value never share a host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anti_affinity: Option<String>,
+    /// Its backup schedule. Without one, it is lost with its host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<DiskBackupSchedule>,
+    /// The backup that it is created from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_from: Option<String>,
 }
 
 /// The id of a machine's network.
@@ -80,6 +88,7 @@ impl Kind for MachineSpec {
         ("Image", "/spec/image"),
         ("Address", "/status/address"),
         ("Zone", "/metadata/labels/zone"),
+        ("Backed up", "/status/backed_up_at"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, FlavorSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
@@ -93,6 +102,10 @@ impl Kind for MachineSpec {
     }
 
     fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        if let Some(backup) = &mut self.restore_from {
+            qualify(scope, "spec.restore_from", backup)?;
+        }
+
         self.network
             .iter_mut()
             .try_for_each(|network| qualify(scope, "spec.network", network))
@@ -134,6 +147,21 @@ impl Kind for MachineSpec {
             );
         }
 
+        if let Some(schedule) = spec.backup {
+            schedule.validate(errors);
+        }
+        errors.require(
+            spec.image.is_none() || spec.restore_from.is_none(),
+            "spec.restore_from",
+            "cannot be combined with an image",
+        );
+
+        validate_unchanged(
+            "spec.restore_from",
+            &spec.restore_from,
+            old.map(|old| &old.restore_from),
+            errors,
+        );
         validate_unchanged("spec.image", &spec.image, old.map(|old| &old.image), errors);
         validate_unchanged("spec.type", &spec.kind, old.map(|old| &old.kind), errors);
         validate_unchanged(

@@ -1,8 +1,10 @@
 //! The resource kinds of the cloud.
 
 mod catalog;
+mod disk_backup;
 mod invoice;
 mod machine;
+mod machine_type;
 mod network;
 mod pool;
 mod provision;
@@ -10,9 +12,11 @@ mod scopes;
 mod storage;
 
 pub use catalog::*;
+pub use disk_backup::*;
 use dujiang_api::Registry;
 pub use invoice::*;
 pub use machine::*;
+pub use machine_type::*;
 pub use network::*;
 pub use pool::*;
 pub use provision::*;
@@ -41,6 +45,7 @@ pub fn register(registry: &mut Registry) {
     registry.register::<MachineSpec>();
     registry.register::<VolumeSpec>();
     registry.register::<SnapshotSpec>();
+    registry.register::<DiskBackupSpec>();
     registry.register::<ExternalSystemSpec>();
     registry.register::<FlowRuleSpec>();
     registry.register::<InvoiceSpec>();

@@ -91,6 +91,15 @@ pub enum PoolMemberState {
     Drained,
     /// It does not respond to the other members.
     Offline,
+    /// An operator has confirmed that it is powered off. This ends when it responds again.
+    Fenced,
+}
+
+impl PoolMemberState {
+    /// Whether it does not respond.
+    pub fn is_down(self) -> bool {
+        matches!(self, Self::Offline | Self::Fenced)
+    }
 }
 
 impl Kind for PoolSpec {

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::machine_type::MachineType;
 use crate::allocation::Allocation;
 
 /// The condition that is true when the engine was observed to match the spec.
@@ -29,7 +30,7 @@ pub enum ProvisionState {
     Deleted,
     /// The engine reported an error; the condition gives it.
     Failed,
-    /// The engine is unreachable.
+    /// The engine or the host is unreachable.
     Unknown,
 }
 
@@ -59,11 +60,62 @@ pub struct ProvisionStatus {
     /// The engine's fingerprint of an imported machine's disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub imported_image: Option<String>,
+    /// When a backup started; for a machine or volume, its newest backup that can be restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub backed_up_at: Option<Timestamp>,
+    /// The UID of the original machine or volume, for a backup and for what is restored from it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// Whether a machine is known to be stopped, so that another with its origin may run.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed_stopped: bool,
+    /// The disk that a backup copies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<DiskBackupSource>,
+    /// A complete backup's objects in the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content: Option<DiskBackupContent>,
     /// The rules of a network's ACL in the engine.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub acl: Vec<String>,
     /// The `Ready` condition.
     pub conditions: Vec<Condition>,
+}
+
+impl ProvisionStatus {
+    /// Whether it belongs to a backup that a schedule created.
+    pub fn is_scheduled(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.scheduled)
+    }
+}
+
+/// The machine or volume that a backup copies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DiskBackupSource {
+    /// Its UID.
+    pub uid: String,
+    /// The type of a machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine_type: Option<MachineType>,
+    /// The size of its disk in GiB.
+    pub size_gib: u64,
+    /// Whether its schedule created the backup, and will delete it.
+    pub scheduled: bool,
+}
+
+/// The objects of a backup in the repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DiskBackupContent {
+    /// The prefix of their names, which differs for each attempt.
+    pub attempt: String,
+    /// The size of the export before compression.
+    pub bytes: u64,
+    /// The version of the platform secret that encrypts them.
+    pub key_version: u32,
+    /// The number of an object that a restore found damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_object: Option<u64>,
 }
 
 /// Replaces the conditions by `Ready`. Its timestamp changes only with its status.

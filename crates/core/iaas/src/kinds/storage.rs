@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::disk_backup::DiskBackupSchedule;
 use super::machine::MachineSpec;
 use super::provision::{
     DISK_GIB_MAX, ProvisionStatus, validate_in_environment, validate_unchanged,
@@ -18,7 +19,7 @@ use super::scopes::EnvironmentSpec;
 const MACHINE_DEVICES: [&str; 2] = ["root", "eth0"];
 
 /// A file system that outlives the machine that mounts it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSpec {
     /// Its size in GiB, which can only grow.
@@ -26,6 +27,12 @@ pub struct VolumeSpec {
     /// Where it is mounted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Attachment>,
+    /// Its backup schedule. Without one, it is lost with its host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<DiskBackupSchedule>,
+    /// The backup that it is created from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_from: Option<String>,
 }
 
 /// The mount of a volume.
@@ -58,6 +65,7 @@ impl Kind for VolumeSpec {
         ("Size GiB", "/spec/size_gib"),
         ("Machine", "/spec/attachment/machine"),
         ("Path", "/spec/attachment/path"),
+        ("Backed up", "/status/backed_up_at"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
@@ -70,6 +78,10 @@ impl Kind for VolumeSpec {
     }
 
     fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        if let Some(backup) = &mut self.restore_from {
+            qualify(scope, "spec.restore_from", backup)?;
+        }
+
         self.attachment.iter_mut().try_for_each(|attachment| {
             qualify(scope, "spec.attachment.machine", &mut attachment.machine)
         })
@@ -92,6 +104,15 @@ impl Kind for VolumeSpec {
             new.spec.size_gib,
             old.map_or(1, |old| old.spec.size_gib)..=DISK_GIB_MAX,
         );
+        validate_unchanged(
+            "spec.restore_from",
+            &new.spec.restore_from,
+            old.map(|old| &old.spec.restore_from),
+            errors,
+        );
+        if let Some(schedule) = new.spec.backup {
+            schedule.validate(errors);
+        }
 
         if let Some(Attachment { path, .. }) = &new.spec.attachment {
             let is_part = |part: &str| {

@@ -72,7 +72,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                         &volume.name,
                         &VolumeSpec {
                             size_gib: *size_gib,
-                            attachment: None,
+                            ..VolumeSpec::default()
                         },
                     )
                     .await;

@@ -56,7 +56,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
             "tests": {"passed": 0, "failed": 0, "skipped": 0}, "origin": "built", "trusted": false}),
         "rollouts" => json!({"operation": operation["name"], "operation_uid": operation["uid"],
             "template": {}, "traffic": {"window": 0, "percent": 0, "units": [], "cohorts": []}}),
-        "snapshots" => json!({"machine": NAME}),
+        "diskbackups" | "snapshots" => json!({"machine": NAME}),
         "subscriptions" => json!({"api": NAME, "application": NAME, "requests_per_second": 1}),
         "tenantstandards" => standard.clone(),
         "units" => json!({"application": NAME, "home": "a", "replicas": ["a"], "slots": ["0-9"],

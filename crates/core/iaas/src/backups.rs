@@ -1,0 +1,245 @@
+//! Decides when disks are backed up, which backups are kept, and what they can be restored to (ADR 0120).
+
+use dujiang_api::scope::name_of;
+use dujiang_api::{ConditionStatus, Object, ObjectMeta, Problem, Resource};
+use jiff::Timestamp;
+
+use crate::allocation::Allocation;
+use crate::inventory::{Inventory, within};
+use crate::kinds::{
+    DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec, MachineType, ProvisionState,
+    ProvisionStatus, VolumeSpec, set_ready,
+};
+use crate::lineage;
+use crate::rejection::{invalid, rejected};
+
+/// The characters of a disk's name that fit into the id of a scheduled backup.
+const NAME_PREFIX_MAX: usize = 28;
+
+/// A resource of the kind `DiskBackup`.
+pub type DiskBackup = Object<DiskBackupSpec>;
+
+/// A machine's root disk, or a volume.
+#[derive(Debug, Clone, Copy)]
+pub struct Disk<'a> {
+    /// The metadata of the machine or volume.
+    pub metadata: &'a ObjectMeta,
+    /// Its status.
+    pub status: &'a ProvisionStatus,
+    /// `None` for a volume.
+    pub machine_type: Option<MachineType>,
+    /// Its backup schedule.
+    pub schedule: Option<DiskBackupSchedule>,
+    /// The id of the backup that it is created from.
+    pub restore_from: Option<&'a str>,
+}
+
+impl<'a> Disk<'a> {
+    /// A machine's root disk.
+    pub fn of_machine(machine: &'a Object<MachineSpec>) -> Self {
+        Self {
+            metadata: &machine.metadata,
+            status: &machine.status,
+            machine_type: Some(machine.spec.kind),
+            schedule: machine.spec.backup,
+            restore_from: machine.spec.restore_from.as_deref(),
+        }
+    }
+
+    /// A volume.
+    pub fn of_volume(volume: &'a Object<VolumeSpec>) -> Self {
+        Self {
+            metadata: &volume.metadata,
+            status: &volume.status,
+            machine_type: None,
+            schedule: volume.spec.backup,
+            restore_from: volume.spec.restore_from.as_deref(),
+        }
+    }
+
+    /// The disk that a backup was requested of, unless it is purged. A later one with its name does not count.
+    pub fn source_of(inventory: &'a Inventory, backup: &DiskBackup) -> Option<Self> {
+        Self::named_by(inventory, &backup.spec).filter(|disk| disk.is_source_of(backup))
+    }
+
+    fn named_by(inventory: &'a Inventory, spec: &DiskBackupSpec) -> Option<Self> {
+        Some(match &spec.machine {
+            Some(machine) => Self::of_machine(inventory.machines.get(machine)?),
+            None => Self::of_volume(inventory.volumes.get(spec.volume.as_ref()?)?),
+        })
+    }
+
+    fn is_source_of(self, backup: &DiskBackup) -> bool {
+        let source = backup.status.source.as_ref();
+        source.is_some_and(|source| source.uid == self.metadata.uid)
+    }
+
+    fn backups(self, inventory: &'a Inventory) -> impl Iterator<Item = &'a DiskBackup> {
+        within(&inventory.disk_backups, &self.metadata.scope)
+            .filter(move |backup| self.is_source_of(backup))
+    }
+
+    /// Whether it still has to be created from a backup.
+    pub fn is_restoring(self) -> bool {
+        self.restore_from.is_some() && self.status.provisioned.is_none()
+    }
+
+    /// The start of its newest backup that can be restored.
+    pub fn backed_up_at(self, inventory: &'a Inventory) -> Option<Timestamp> {
+        self.backups(inventory)
+            .filter(|backup| is_usable(backup))
+            .filter_map(|backup| backup.status.backed_up_at)
+            .max()
+    }
+
+    /// Whether its schedule requires a backup: after the interval, or if the last one predates `key_version`.
+    pub fn is_due(self, inventory: &'a Inventory, key_version: u32, now: Timestamp) -> bool {
+        let Some(schedule) = self.schedule else {
+            return false;
+        };
+        if self.status.provisioned.is_none() || !inventory.is_live(self.metadata) {
+            return false;
+        }
+
+        let latest = self
+            .backups(inventory)
+            .filter(|backup| backup.status.is_scheduled())
+            .max_by_key(|backup| backup.metadata.created_at);
+        let Some(latest) = latest else {
+            return true;
+        };
+
+        // An incomplete backup is retried, so that failures do not accumulate records.
+        let age = now.duration_since(latest.status.backed_up_at.unwrap_or_default());
+        let content = latest.status.content.as_ref();
+        content
+            .is_some_and(|content| age >= schedule.interval() || content.key_version < key_version)
+    }
+
+    /// The record of its next scheduled backup. The start of `uid` makes the name unique.
+    pub fn scheduled_backup(self, uid: String, now: Timestamp) -> DiskBackup {
+        let prefix: String = self.metadata.name.chars().take(NAME_PREFIX_MAX).collect();
+        let time = now.strftime("%Y%m%d-%H%M");
+        let name = format!("{}-{time}-{uid:.4}", prefix.trim_end_matches('-'));
+
+        let id = self.metadata.id();
+        let spec = DiskBackupSpec {
+            machine: self.machine_type.is_some().then(|| id.to_owned()),
+            volume: self.machine_type.is_none().then(|| id.to_owned()),
+        };
+
+        let status = self.backup_status(true, now);
+        let mut backup = Resource::new(name.as_str(), spec, status).in_scope(&self.metadata.scope);
+        backup.metadata.uid = uid;
+        backup.metadata.created_at = Some(now);
+        backup.metadata.labels.clone_from(&self.metadata.labels);
+        backup
+            .metadata
+            .finalizers
+            .clone_from(&self.metadata.finalizers);
+        backup
+    }
+
+    fn backup_status(self, scheduled: bool, now: Timestamp) -> ProvisionStatus {
+        let size_gib = self.status.requested.storage_gib;
+        let mut status = ProvisionStatus {
+            // A full quota must not stop a schedule, which its retention bounds.
+            requested: Allocation::storage(if scheduled { 0 } else { size_gib }),
+            origin: Some(lineage::origin(self.metadata, self.status).to_owned()),
+            source: Some(DiskBackupSource {
+                uid: self.metadata.uid.clone(),
+                machine_type: self.machine_type,
+                size_gib,
+                scheduled,
+            }),
+            ..ProvisionStatus::default()
+        };
+
+        let reason = "the backup is queued or in progress";
+        set_ready(&mut status.conditions, ConditionStatus::False, reason, now);
+        status
+    }
+}
+
+/// Whether a backup is complete, not deleted, and not known to be damaged.
+fn is_usable(backup: &DiskBackup) -> bool {
+    backup.status.content.is_some()
+        && backup.status.state != ProvisionState::Failed
+        && backup.metadata.deleted_at.is_none()
+}
+
+/// Whether a scheduled backup has enough usable successors, or its source is purged. Other backups do not expire.
+pub fn is_obsolete(inventory: &Inventory, backup: &DiskBackup) -> bool {
+    if !backup.status.is_scheduled() {
+        return false;
+    }
+    let Some(disk) = Disk::source_of(inventory, backup) else {
+        return true;
+    };
+
+    let successors = disk.backups(inventory).filter(|other| {
+        other.status.is_scheduled()
+            && is_usable(other)
+            && other.metadata.created_at > backup.metadata.created_at
+    });
+    disk.schedule
+        .is_some_and(|schedule| successors.count() >= usize::from(schedule.retention))
+}
+
+/// Whether a restore still needs a backup.
+pub fn is_in_use(inventory: &Inventory, backup: &DiskBackup) -> bool {
+    within(&inventory.machines, backup.scope())
+        .map(Disk::of_machine)
+        .chain(within(&inventory.volumes, backup.scope()).map(Disk::of_volume))
+        .any(|disk| disk.is_restoring() && disk.restore_from == Some(backup.id()))
+}
+
+/// Admits a backup that a user requests.
+pub(crate) fn admit(
+    inventory: &Inventory,
+    new: &mut DiskBackup,
+    now: Timestamp,
+) -> Result<(), Problem> {
+    let disk = Disk::named_by(inventory, &new.spec)
+        .filter(|disk| inventory.is_live(disk.metadata))
+        .ok_or_else(|| invalid("spec", "the source does not exist or is deleted".to_owned()))?;
+    if disk.status.provisioned.is_none() {
+        let name = &disk.metadata.name;
+        return Err(rejected(format!(
+            "{name} has not been created yet; wait until it is ready"
+        )));
+    }
+
+    new.status = disk.backup_status(false, now);
+    Ok(())
+}
+
+/// Checks that a new disk of `size_gib` can hold the backup that it names, if any. Returns the origin that it inherits.
+pub(crate) fn admit_restore(
+    inventory: &Inventory,
+    new: Disk<'_>,
+    size_gib: u64,
+) -> Result<Option<String>, Problem> {
+    let Some(id) = new.restore_from else {
+        return Ok(None);
+    };
+
+    let name = name_of(id);
+    let found = inventory
+        .disk_backups
+        .get(id)
+        .filter(|backup| is_usable(backup) && !is_obsolete(inventory, backup))
+        .and_then(|backup| Some((backup, backup.status.source.as_ref()?)));
+    let message = match found {
+        None => format!("backup {name} is not available; see `dujiang get diskbackups`"),
+        Some((_, source)) if source.machine_type != new.machine_type => {
+            format!("backup {name} is of another type of machine or volume")
+        }
+        Some((_, source)) if source.size_gib > size_gib => {
+            format!("backup {name} needs a disk of {} GiB", source.size_gib)
+        }
+        Some((backup, _)) => return Ok(backup.status.origin.clone()),
+    };
+
+    Err(invalid("spec.restore_from", message))
+}
