@@ -2,7 +2,7 @@
 import { readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { literals, schemaTypes } from './rust.mjs';
+import { literals, typeSchemas, workflowSchemas } from './rust.mjs';
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 
@@ -30,24 +30,39 @@ function template(text, placeholders) {
 
 const rust = files('crates', /\/src\/.*\.rs$/).map((path) => ({ crate: path.split('/').slice(1, 3).join('-'), source: read(path) }));
 const inRust = (pattern) => rust.flatMap(({ source }) => captures(source, pattern));
-const { schemas } = JSON.parse(read('docs/reference/openapi.json')).components;
+
+// The OpenAPI document lacks the parameters of workflows.
+const workflows = new Map(rust.flatMap(({ source }) => workflowSchemas(source)));
+const schemas = {
+  ...Object.fromEntries(rust.flatMap(({ source }) => typeSchemas(source))),
+  ...JSON.parse(read('docs/reference/openapi.json')).components.schemas,
+};
 const kinds = Object.values(schemas).filter(({ properties }) => properties?.kind?.enum && properties.apiVersion);
 
-/** Every schema within a resource or within the parameters of a workflow, which the OpenAPI document lacks. */
+const parameters = [...workflows.values(), ...inRust(/^impl Params for (\w+)/gm).map((name) => schemas[name])];
+
+const resolve = ({ $ref }) => schemas[$ref?.split('/').at(-1)];
+
+/** Every schema within a resource or within the parameters of a workflow. */
 function shownSchemas() {
   const found = new Set();
   const visit = (schema) => {
     if (typeof schema !== 'object' || found.has(schema)) return;
     found.add(schema);
-    const { $ref, properties = {}, items, additionalProperties, oneOf = [], allOf = [] } = schema;
-    [schemas[$ref?.split('/').at(-1)], ...Object.values(properties), items, additionalProperties, ...oneOf, ...allOf].forEach(visit);
+    const { properties = {}, items, additionalProperties, oneOf = [], allOf = [] } = schema;
+    [resolve(schema), ...Object.values(properties), items, additionalProperties, ...oneOf, ...allOf].forEach(visit);
   };
 
-  const parameters = new Set(inRust(/impl (?:\w+::)*Params for (\w+)/g));
-  const types = rust.flatMap(({ source }) => schemaTypes(source));
   kinds.flatMap(({ properties }) => [properties.metadata, properties.spec, properties.status]).forEach(visit);
-  types.filter(({ name }) => parameters.has(name) || !schemas[name]).forEach(visit);
+  parameters.forEach(visit);
   return [...found];
+}
+
+/** A field's own description hides that of its type. */
+function descriptions() {
+  const describe = (schema) => schema && (schema.description ?? describe(resolve(schema) ?? schema.oneOf?.find(({ type }) => type !== 'null')));
+  const fields = shownSchemas().flatMap(({ properties = {}, items }) => [...Object.values(properties), items]);
+  return [...kinds.map(({ properties }) => properties.spec), ...parameters, ...fields].map(describe).filter(Boolean);
 }
 
 /** Maps each message to the catalog in which it belongs. */
@@ -69,13 +84,13 @@ export function messages() {
 
   for (const path of files('standards', /\.rego$/)) {
     const texts = captures(read(path).replace(/^\s*#.*|`.*?`/gm, ''), /("(?:[^"\\\n]|\\.)*")/g).map((text) => JSON.parse(text));
-    for (const text of texts.filter((text) => PROSE.test(text))) add('standards', template(text, /%[sdvq]/g));
+    for (const text of texts.filter((text) => PROSE.test(text.trim()))) add('standards', template(text, /%[sdvq]/g));
   }
 
   const alerts = captures(read('crates/host/telemetry/rules/alerts.yml'), /^ +(?:summary|description): ["']?(.*?)["']?$/gm);
   for (const text of alerts) add('alerts', template(text, /\{\{.*?\}\}/g));
 
-  for (const { description } of shownSchemas()) if (description) add('schemas', description);
+  for (const description of descriptions()) add('schemas', description);
   return found;
 }
 
@@ -88,7 +103,7 @@ export function names() {
     values: shown.flatMap((schema) => schema.enum ?? []),
     kinds: kinds.map(({ properties }) => properties.kind.enum[0]),
     nav: inRust(/^ {4}const PLURAL: &'static str = "(\w+)"/gm),
-    workflows: inRust(/^ {4}const TYPE: &'static str = "([\w-]+)"/gm),
+    workflows: [...workflows.keys(), ...inRust(/^ {4}const TYPE: &'static str = "([\w-]+)"/gm)],
     steps: inRust(/Step::new\([^"]*"([\w-]+)"/g),
     events: inRust(/\.(?:log\w*|fail|finish)\(\s*(?:[\w:]+,\s*)?"([\w-]+)",/g),
   };

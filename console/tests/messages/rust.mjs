@@ -19,14 +19,10 @@ const INTERNAL_CALLEE =
 
 const UNIT_TESTS = /^#\[cfg\(test\)\]\n(pub\S* )?mod \w+ \{[^]*/m;
 
-/** @param {string} literal */
 const unescape = (literal) =>
   literal.replace(/\\(\n\s*|.)/g, (_, escaped) => (escaped === 'n' ? '\n' : escaped === 't' ? '\t' : escaped.trim()));
 
-/**
- * Each literal outside unit tests and internal calls, with the function or macro that it is passed to.
- * @param {string} source
- */
+/** Each literal outside unit tests and internal calls, with the function or macro that it is passed to. */
 export function literals(source) {
   const found = [];
   const callees = [];
@@ -39,19 +35,20 @@ export function literals(source) {
   return found;
 }
 
+/** An entry of `params!`: `Move = "move", |params| TARGET, { FIELDS }`. */
+const WORKFLOW = /((?:^ {4}\/\/\/.*\n)+)(?: +#.*\n)* {4}\w+ = "([\w-]+)",\s+\|[^]*?,\s+\{(\}|[^]*?^ {4}\})/gm;
 const SCHEMA_TYPE = /((?:^\/\/\/.*\n)*)#\[derive\([^)]*ToSchema[^)]*\)\]\n(?:#.*\n)*pub\S* (?:struct|enum) (\w+) \{(\}|[^]*?^\})/gm;
-const DOCUMENTED_FIELD = /((?:^ +\/\/\/.*\n)+)(?: +#.*\n)* +(?:pub\S* )?([a-z]\w*):/gm;
+const FIELD = /((?:^ +\/\/\/.*\n)+)(?: +#\[[^\]]*\]+\n)* +(?:pub\S* )?([a-z]\w*): .*?(\w+)>*,/gm;
 
-/** @param {string} comment */
-const docstring = (comment = '') => comment.replace(/^ *\/\/\/ ?/gm, '').trim();
+const docstring = (comment) => comment.replace(/^ *\/\/\/ ?/gm, '').trim();
 
-/**
- * The descriptions and field names of the types that derive a JSON Schema, by type.
- * @param {string} source
- */
-export function schemaTypes(source) {
-  return [...source.replace(UNIT_TESTS, '').matchAll(SCHEMA_TYPE)].map(([, comment, name = '', body = '']) => {
-    const fields = [...body.matchAll(DOCUMENTED_FIELD)].map(([, doc, field]) => [field, { description: docstring(doc) }]);
-    return { name, description: docstring(comment), properties: Object.fromEntries(fields) };
-  });
+function schema([, comment, name, body]) {
+  const fields = [...body.matchAll(FIELD)].map(([, doc, field, type]) => [field, { description: docstring(doc), $ref: type }]);
+  return [name, { description: docstring(comment), properties: Object.fromEntries(fields) }];
 }
+
+/** Pairs of a workflow's type and an outline of the JSON Schema of its parameters. */
+export const workflowSchemas = (source) => [...source.replace(UNIT_TESTS, '').matchAll(WORKFLOW)].map(schema);
+
+/** Pairs of a type's name and an outline of its JSON Schema. */
+export const typeSchemas = (source) => [...source.replace(UNIT_TESTS, '').matchAll(SCHEMA_TYPE)].map(schema);
