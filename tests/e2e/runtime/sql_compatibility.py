@@ -22,6 +22,12 @@ CONNECTIONS_MAX = 300
 # Guards against a run in which both servers fail alike.
 ASYNCPG_PASSES_MIN = 200
 IS_DRAINING = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE application_name = 'dujiang-drain'"
+WAITING_PROOFS = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE wait_event = 'PgSleep'"
+HIDDEN_WRITE = """
+    CREATE TABLE paid (id int PRIMARY KEY);
+    CREATE FUNCTION pay(int) RETURNS int LANGUAGE sql AS 'INSERT INTO paid VALUES ($1) ON CONFLICT DO NOTHING; SELECT 1';
+    CREATE VIEW payment AS SELECT pay(1);
+    CREATE OPERATOR ### (RIGHTARG = int, FUNCTION = pay)"""
 
 
 def standby():
@@ -61,6 +67,37 @@ class Postgres(unittest.TestCase):
             expected[name] = "57P01"
 
         self.assertEqual(sql_sessions.play(self.endpoint, lambda: [move(), move()]), expected)
+
+    def test_no_retry_confirms_an_unreplicated_commit(self):
+        def connect(url, autocommit=True):
+            return self.enterContext(contextlib.closing(psycopg.connect(url, autocommit=autocommit)))
+
+        def check(retry):
+            writer.execute("DELETE FROM paid")
+            with ThreadPoolExecutor() as pool, contextlib.ExitStack() as senders:
+                for (pid,) in writer.execute("SELECT pid FROM pg_stat_replication").fetchall():
+                    senders.enter_context(cluster.frozen(pid))
+                attempts = []
+                for connection, sql in (writer, "INSERT INTO paid VALUES (1)"), (retrier, retry):
+                    attempts.append(pool.submit(connection.execute, sql))
+                    wait_for("the proof", lambda: attempts[-1].done() or observer.execute(WAITING_PROOFS).fetchone()[0] >= len(attempts))
+                self.assertEqual([attempt.done() for attempt in attempts], [False, False], retry)
+            observer.rollback()
+            return [attempt.exception() and attempt.exception().sqlstate for attempt in attempts]
+
+        writer, retrier = connect(self.endpoint), connect(self.second_endpoint)
+        # Within a transaction block, results wait for no proof.
+        observer = connect(self.endpoint, autocommit=False)
+        writer.execute(f"{HIDDEN_WRITE}; SET synchronous_commit = off")
+        self.addCleanup(execute, self.endpoint, "DROP TABLE paid; DROP FUNCTION pay CASCADE")
+
+        # The primary is once on the sidecars' host, and once on another.
+        for _ in HOME, NEAR:
+            move()
+            cluster.wait_replicated()
+            for retry in ["SELECT * FROM payment", "SELECT ### 1", "SELECT * FROM paid", "BEGIN; TABLE paid; ROLLBACK"]:
+                self.assertEqual(check(retry), [None, None])
+            self.assertEqual(check("INSERT INTO paid VALUES (1)"), [None, "23505"])
 
     def test_asyncpg_suite(self):
         suite = AsyncpgSuite(self.enterContext(tempfile.TemporaryDirectory()))
