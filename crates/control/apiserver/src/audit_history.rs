@@ -21,7 +21,7 @@ use crate::visibility::Visibility;
 const BLOCK: u64 = 1_000;
 const BLOCK_DIGITS: usize = DIGITS - 3;
 /// Key of the sequence numbers after which a restore has skipped ahead.
-const RESTORES_KEY: &str = "audit-restores";
+pub(crate) const RESTORES_KEY: &str = "audit-restores";
 /// After this time a search returns what it has, and where to continue.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(3);
 

@@ -1,16 +1,24 @@
 //! The interface through which services add kinds, routes, admission steps, workflows and tasks to the server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dujiang_access::audit::{Entry, Head};
 use dujiang_api::Registry;
+use dujiang_api::join::JoinToken;
+use dujiang_api::status::Restored;
 use dujiang_api::unknown_fields::{KnownPart, known_part};
+use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
+use dujiang_cache::{RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS, ROOT_KEYS_KEY};
 use dujiang_cluster::controller::{Controller, Settings};
 use dujiang_store::versioned::RecordTypes;
 use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::admission::AdmissionStep;
-use crate::archive::Collection;
-use crate::authn::{factors, users};
+use crate::archive::{ArchiveState, Collection};
+use crate::authn::{factors, sessions, users};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::keys::{self, KeyConsumer};
@@ -19,7 +27,10 @@ use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::settings::SettingsAdmission;
 use crate::state::App;
-use crate::{audit_history, handlers, host_keys, status, store_resumption, store_size, tasks};
+use crate::{
+    audit, audit_history, handlers, host_keys, join_tokens, status, store_resumption, store_size,
+    tasks,
+};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
@@ -28,6 +39,8 @@ type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
 pub struct Extensions {
     /// Resource kinds.
     pub kinds: Registry,
+    /// The types of the durable records that are not resources, by key prefix. Later versions must read them.
+    pub records: BTreeMap<&'static str, KnownPart>,
     /// HTTP routes.
     pub routes: Routes,
     /// Steps between validation and approval, in order.
@@ -47,6 +60,7 @@ impl Default for Extensions {
     fn default() -> Self {
         let mut extensions = Self {
             kinds: dujiang_api::kinds::registry(),
+            records: BTreeMap::new(),
             routes: handlers::routes(),
             admission: vec![Box::new(HostRevocation), Box::new(SettingsAdmission)],
             workflows: operations::built_in(),
@@ -57,6 +71,7 @@ impl Default for Extensions {
             state: axum::http::Extensions::new(),
         };
         operations::routes(&mut extensions.routes);
+        declare_records(&mut extensions);
         extensions.state(record_types());
         extensions.state(FlowControl::default());
         extensions.state(handlers::DiscoveryCache::default());
@@ -95,6 +110,23 @@ impl Default for Extensions {
     }
 }
 
+fn declare_records(extensions: &mut Extensions) {
+    extensions
+        .record::<ArchiveState>(ArchiveState::KEY)
+        .record::<Entry>(audit::PREFIX)
+        .record::<Head>(audit::HEAD_KEY)
+        .record::<Vec<u64>>(audit_history::RESTORES_KEY)
+        .record::<factors::Factor>(factors::PREFIX)
+        .record::<JoinToken>(join_tokens::PREFIX)
+        .record::<PlatformVersion>(PLATFORM_VERSION_KEY)
+        .record::<Restored>(RESTORE_KEY)
+        .record::<serde_json::Value>(REVOKED_HOSTS)
+        .record::<host_keys::RevokedHostKey>(REVOKED_HOST_KEYS)
+        .record::<keys::SealedKeys>(ROOT_KEYS_KEY)
+        .record::<sessions::Session>(sessions::PREFIX)
+        .record::<users::User>(users::PREFIX);
+}
+
 /// The records besides resources that keep unknown fields, and whose format can change.
 fn record_types() -> RecordTypes {
     let types: [(&str, KnownPart); 2] = [
@@ -107,6 +139,12 @@ fn record_types() -> RecordTypes {
 }
 
 impl Extensions {
+    /// Declares the type of the records whose keys start with `prefix`.
+    pub fn record<T: Serialize + DeserializeOwned>(&mut self, prefix: &'static str) -> &mut Self {
+        self.records.insert(prefix, known_part::<T>);
+        self
+    }
+
     /// Adds a task that runs on every server and must never return.
     pub fn task<F>(
         &mut self,

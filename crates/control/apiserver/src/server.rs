@@ -127,6 +127,7 @@ impl Server {
             tasks,
             controllers,
             mut state,
+            ..
         } = extensions;
 
         let (listener, address) = on_lease_thread(bind(listen)).await?;

@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 use crate::status::{self, BACKED_UP, days, has_passed};
 use crate::{expiry, location};
 
-const STATE_KEY: &str = "archive/store-backups";
+pub(crate) const STATE_KEY: &str = "archive/store-backups";
 const DIRECTORY: &str = "store-backups";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const TEST_RESTORE: &str = "test-restore";

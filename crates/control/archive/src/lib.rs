@@ -16,6 +16,7 @@ use dujiang_cluster::controller::Settings;
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
     handlers::routes(&mut extensions.routes);
+    extensions.record::<backups::BackupState>(backups::STATE_KEY);
     extensions.state(backups::BackupLock::default());
     extensions.controller(controller::SETTINGS, |app| {
         controller::Archiver(app.clone())

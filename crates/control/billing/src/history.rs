@@ -22,7 +22,7 @@ const PAGE_INTERVALS: usize = 500;
 /// How long an invoice can be adjusted: more than 13 months.
 const INVOICE_DAYS: u16 = 400;
 
-const USAGE: Collection = Collection {
+pub(crate) const USAGE: Collection = Collection {
     name: "monthly-usage",
     stored_days: 35,
     stored_max: usize::MAX,
@@ -45,7 +45,7 @@ pub(crate) const COLLECTIONS: [Collection; 3] = [USAGE, INVOICES, ADJUSTMENTS];
 
 /// A part of one payer's usage in a finished month.
 #[derive(Serialize, Deserialize)]
-struct Page {
+pub(crate) struct Page {
     payer: String,
     /// The month's last second.
     at: Timestamp,

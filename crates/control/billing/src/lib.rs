@@ -10,10 +10,16 @@ mod usage;
 
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
+use dujiang_iaas::billing::metering::Interval;
 
 /// Adds the service to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions) {
     handlers::routes(&mut extensions.routes);
+    extensions
+        .record::<i64>(usage::CLOCK_KEY)
+        .record::<i64>(usage::PROGRESS_KEY)
+        .record::<Interval>(Interval::PREFIX)
+        .record::<history::Page>(history::USAGE.name);
     extensions.collections.extend(history::COLLECTIONS);
     extensions.controller(Settings::new("metering"), |_| {
         controller::UsageRecorder::default()

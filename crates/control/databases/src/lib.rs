@@ -47,6 +47,7 @@ pub fn register(extensions: &mut Extensions) {
         .key_consumers
         .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
+    extensions.record::<applied::Checksums>(dujiang_cache::APPLIED_MIGRATIONS_PREFIX);
     import_source::routes(&mut extensions.routes);
     dump_relay::routes(&mut extensions.routes);
     extensions.state(dump_relay::DumpRelays::default());

@@ -44,6 +44,9 @@ pub fn extensions(keys: KeyStore) -> Extensions {
         evidence::recorder::Recorder::new(app)
     });
     extensions.collections.push(evidence::reports::COLLECTION);
+    extensions
+        .record::<dujiang_evidence::Envelope>(evidence::reports::PREFIX)
+        .record::<dujiang_evidence::Link>(evidence::reports::HEAD_KEY);
 
     extensions
 }

@@ -36,6 +36,7 @@ use crate::storage_keys::StorageKeys;
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
     handlers::routes(&mut extensions.routes);
+    extensions.record::<dujiang_assignment::Task>(dujiang_cache::TASKS_PREFIX);
     extensions.state(WorkReports::default());
     extensions.state(AssignmentFeed::default());
 

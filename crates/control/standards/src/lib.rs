@@ -7,10 +7,12 @@ mod evaluation;
 mod evaluator;
 mod scan;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
+use dujiang_standards::scorecard::Score;
 pub use evaluation::{
     RunningReleases, input_of_resource, reject_blocking, rulebook, team_and_zone,
 };
@@ -23,6 +25,9 @@ pub fn register(extensions: &mut Extensions, running: RunningReleases) {
         .admission
         .push(Box::new(admission::StandardsAdmission));
     scan::routes(&mut extensions.routes);
+    extensions
+        .record::<BTreeSet<String>>(evaluation::SEEDED_KEY)
+        .record::<BTreeMap<String, Score>>(scan::TREND_PREFIX);
     extensions.state(running);
     extensions.state(Arc::new(evaluator::Queues::default()));
     extensions.controller(Settings::new("standards"), |_| scan::Scanner);

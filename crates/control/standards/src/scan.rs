@@ -29,7 +29,7 @@ use crate::evaluator::{Evaluator, Queues, request_ended};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(300);
 /// One key for each day, with the score of each team.
-const TREND_PREFIX: &str = "compliance-trend/";
+pub(crate) const TREND_PREFIX: &str = "compliance-trend/";
 const TREND_RETENTION: Duration = Duration::from_secs(90 * 86_400);
 /// CPU time for the scan of one tenant.
 const TENANT_CPU_MAX: Duration = Duration::from_secs(10);

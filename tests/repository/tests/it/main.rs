@@ -6,4 +6,5 @@ mod conventions;
 mod import_cycles;
 mod layers;
 mod licenses;
+mod translations;
 mod workspace;

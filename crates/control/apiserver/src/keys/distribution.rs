@@ -25,7 +25,7 @@ use crate::state::App;
 
 /// The store record. There is none until the keys first change, because a host receives them when it joins.
 #[derive(Debug, Serialize, Deserialize)]
-struct SealedKeys {
+pub(crate) struct SealedKeys {
     /// See [`RootKeys::id`].
     id: String,
     recipients: BTreeSet<Recipient>,

@@ -11,7 +11,7 @@ mod rotate;
 pub(crate) use consumer::KeyConsumers;
 pub use consumer::{KeyConsumer, Stage, pending_hosts};
 pub use distribution::backup_recipients;
-pub(crate) use distribution::{Follower, Publisher, sealed_keys, synchronize};
+pub(crate) use distribution::{Follower, Publisher, SealedKeys, sealed_keys, synchronize};
 pub(crate) use inventory::list;
 pub(crate) use revoke::RevokeHostKeyWorkflow;
 pub(crate) use rotate::RotateKeysWorkflow;

@@ -334,6 +334,12 @@ impl Workflows {
         self.0.iter().map(info).collect()
     }
 
+    /// True if an operation's type is registered, and accepts its parameters.
+    pub fn accepts(&self, spec: &OperationSpec) -> bool {
+        let entry = self.0.get(spec.kind.as_str());
+        entry.is_some_and(|entry| entry.workflow.decode(&spec.params).is_ok())
+    }
+
     /// True if the server signs a report for operations of this type.
     pub fn yields_evidence(&self, kind: &str) -> bool {
         self.0.get(kind).is_some_and(|entry| entry.evidence)

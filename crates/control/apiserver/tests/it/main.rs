@@ -58,6 +58,7 @@ mod server;
 mod sessions;
 mod settings;
 mod sse;
+mod store_fixtures;
 mod telemetry;
 mod tenants;
 mod visibility;

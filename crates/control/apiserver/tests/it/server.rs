@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,24 @@ pub(crate) struct TestServer {
     pub(crate) extend: fn(&mut Extensions),
     /// The key prefixes that the server has listed.
     pub(crate) listed_prefixes: Arc<Mutex<Vec<String>>>,
+}
+
+/// The extensions of a control server that keeps its artifacts in `files`.
+pub(crate) fn all_services(ca: &TestCa, files: &Path) -> Extensions {
+    let mut extensions = dujiang_failover::extensions(ca.keys().clone());
+    dujiang_cloud::register(&mut extensions, ca.keys().clone());
+    dujiang_applications::register(&mut extensions);
+    dujiang_databases::register(&mut extensions);
+    dujiang_archive::register(&mut extensions);
+    dujiang_billing::register(&mut extensions);
+    dujiang_waves::register(&mut extensions);
+
+    let artifacts = files.join("artifacts");
+    dujiang_delivery::register(
+        &mut extensions,
+        ArtifactStore::new(artifacts, ca.keys().clone()),
+    );
+    extensions
 }
 
 impl TestServer {
@@ -213,19 +231,8 @@ impl TestServer {
             self.open_store().await,
             Arc::clone(&self.listed_prefixes),
         ));
-        let mut extensions = dujiang_failover::extensions(self.ca.keys().clone());
-        dujiang_cloud::register(&mut extensions, self.ca.keys().clone());
-        dujiang_applications::register(&mut extensions);
-        dujiang_databases::register(&mut extensions);
-        dujiang_archive::register(&mut extensions);
-        dujiang_billing::register(&mut extensions);
-        dujiang_waves::register(&mut extensions);
-
-        let artifacts = self.files.join("artifacts");
-        dujiang_delivery::register(
-            &mut extensions,
-            ArtifactStore::new(artifacts, self.ca.keys().clone()),
-        );
+        store.sample_existing().await;
+        let mut extensions = all_services(&self.ca, &self.files);
         extensions.state(self.clock.clone());
         (self.extend)(&mut extensions);
 

@@ -18,9 +18,9 @@ use serde_json::json;
 use super::signing::EvidenceKey;
 
 /// Reports are not resources, so the API cannot modify or delete them.
-pub(super) const PREFIX: &str = "evidence/";
+pub(crate) const PREFIX: &str = "evidence/";
 /// Holds the link to the newest report.
-const HEAD_KEY: &str = "evidence-head";
+pub(crate) const HEAD_KEY: &str = "evidence-head";
 /// Attempts to append under contention.
 const ATTEMPTS: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
