@@ -227,10 +227,15 @@ impl Replica {
         }
 
         self.files.drift().record(FENCE, "altered object");
+        let altered = format!("dujiang_altered_{}", Timestamp::now().as_millisecond());
         let repair = format!(
             "DROP EXTENSION IF EXISTS pg_stat_statements CASCADE; CREATE SCHEMA IF NOT EXISTS dujiang;
-             ALTER SCHEMA dujiang RENAME TO dujiang_altered_{}; {} {}",
-            Timestamp::now().as_millisecond(),
+             ALTER SCHEMA dujiang RENAME TO {altered}; {} {}
+             DO $$ BEGIN
+                INSERT INTO dujiang.promotions SELECT epoch, complete_until, is_pending FROM {altered}.promotions;
+             EXCEPTION WHEN OTHERS THEN
+                RAISE WARNING 'the record of promotions is lost: %', SQLERRM;
+             END $$",
             objects_sql(),
             self.fence_sql(epoch, set)
         );

@@ -20,6 +20,9 @@ use super::cutover::{
     CUTOVER, CutoverStep, START, check_exclusive, rejected, waiver, waiver_event,
 };
 
+/// A frozen host could later send a lost commit's message to a receiver that cannot check epochs (ADR 0114).
+const FENCING: &str = "approval confirms that the unreachable hosts are powered off";
+
 pub(super) struct ForcePromoteWorkflow;
 
 impl Workflow for ForcePromoteWorkflow {
@@ -105,7 +108,7 @@ pub(super) fn assess(
 
     let Some(ReplicationLag { bytes, lag_ms, .. }) = loss.lag else {
         return Ok(waiver(
-            format!("what may be missing in {to} is unknown: {reason}"),
+            format!("what may be missing in {to} is unknown: {reason}; {FENCING}"),
             loss,
         ));
     };
@@ -113,7 +116,7 @@ pub(super) fn assess(
     let transactions = loss.lag.unwrap_or_default().transactions_suffix();
     let summary = format!(
         "may be missing in {to}: {bytes} bytes, {lag_ms} ms{transactions} by the last known positions, and any \
-         commits in the {} ms after the primary's last report; {reason}",
+         commits in the {} ms after the primary's last report; {reason}; {FENCING}",
         loss.unreported_ms
     );
 

@@ -236,7 +236,7 @@ impl Maintenance {
         let hooks = self.hooks()?;
         let report = Box::pin(
             self.replica
-                .reconcile_promotion(operation, slots, peers, &hooks),
+                .reconcile_promotion(&operation, slots, peers, &hooks),
         )
         .await?;
 

@@ -67,9 +67,10 @@ impl Replica {
             ));
         }
         statements.push(format!(
-            "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned; DELETE FROM dujiang.promotions;
+            "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned;
              UPDATE pg_subscription SET subenabled = false; {}\n\n",
-            self.all_roles_sql(self.due_secret_version())
+            // A promotion that was pending at that time is still to be reconciled.
+            self.all_roles_sql(self.due_secret_version()) + &self.login_sql()
         ));
 
         self.single_user(data, application, statements.concat())

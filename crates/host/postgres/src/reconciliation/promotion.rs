@@ -58,7 +58,7 @@ impl Replica {
     /// If a peer is unreachable or still accepts messages of the lost history, or a hook fails. The application stays out then.
     pub async fn reconcile_promotion(
         &self,
-        operation: String,
+        operation: &str,
         slots: Vec<SlotRange>,
         peers: Vec<Peer>,
         hooks: &HooksSpec,
@@ -77,7 +77,8 @@ impl Replica {
         let to = field(&row, 1).and_then(|micros| Timestamp::from_microsecond(micros).ok());
         let reconciliation = Reconciliation {
             copy: String::new(),
-            operation,
+            // One operation can outlast another promotion, which the hook must not take for a repetition.
+            operation: format!("{operation}-{epoch}"),
             to: to.unwrap_or_default(),
             slots,
             purpose: Purpose::Promotion,

@@ -219,12 +219,9 @@ async fn promotion_without_proof_admits_the_application_only_once_reconciled() {
     let reconcile = async |apply: &str| {
         let slots = vec!["0-99".parse().unwrap()];
         let declared = hooks("export", apply);
-        let run = own.replica.reconcile_promotion(
-            "reconcile-1".to_owned(),
-            slots,
-            vec![peer.clone()],
-            &declared,
-        );
+        let run =
+            own.replica
+                .reconcile_promotion("reconcile-1", slots, vec![peer.clone()], &declared);
         Box::pin(run).await
     };
 
