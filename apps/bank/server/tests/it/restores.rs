@@ -245,6 +245,30 @@ async fn messages_in_transit_arrive_once() {
 }
 
 #[tokio::test]
+async fn transfer_that_may_reach_the_legacy_system_stays_debited() {
+    let mut world = World::new(1).await;
+    let own = world.account(0, 1_000, 0).await;
+    let time = world.back_up(0).await;
+    world.gateway.set_faults(Faults {
+        lose_message: 100,
+        ..Faults::default()
+    });
+    let sent = world
+        .transfer("out", &own, "6210330000000000001", 400)
+        .await;
+
+    world.restore(&[0], time, Replaced::Kept).await;
+
+    assert_eq!(world.balance(&own).await, 600);
+    let pending = column(
+        &world,
+        "SELECT id::text FROM outbox.pending WHERE kind = 'credit'",
+    )
+    .await;
+    assert_eq!(pending, [sent.text("posting")]);
+}
+
+#[tokio::test]
 async fn interbank_payments_are_neither_lost_nor_repeated() {
     let mut world = World::with_clearing().await;
     let payer = world.account(0, 10_000, 0).await;
