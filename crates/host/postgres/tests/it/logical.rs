@@ -129,6 +129,16 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
+/// A table, its rows, and a change of the copy that a weak hash would miss.
+const ROW_CHANGES: &[(&str, &str, &str)] = &[
+    ("high_bits", "(1::int8)", "a = 4294967296"),
+    ("nulls", "(''::text)", "a = NULL"),
+    ("padding", "('x'::bpchar)", "a = 'x '"),
+    ("scale", "(1.0)", "a = 1.00"),
+    ("swapped_columns", "(1, 2)", "a = 2, column2 = 1"),
+    ("swapped_rows", "(1, 1), (2, 2)", "a = 3 - a"),
+];
+
 pub(crate) async fn assert_holds(client: &Client, condition: &str) {
     let row = client
         .query_one(&format!("SELECT {condition}"), &[])
@@ -236,6 +246,13 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     let app = source.connect().await.unwrap();
     let admin = target.connect_as("dujiang").await.unwrap();
     run(&app, &[EVERY_OBJECT, EXPRESSIONS, DDL_TRIGGER]).await;
+    for (table, rows, _) in ROW_CHANGES {
+        run(
+            &app,
+            &[&format!("CREATE TABLE {table} (a) AS VALUES {rows}")],
+        )
+        .await;
+    }
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
     let catch_up = || Box::pin(target.replica.catch_up_with(&publisher));
@@ -269,6 +286,18 @@ async fn changed_copy_and_stopped_replication_are_reported() {
             .unwrap();
         assert_eq!(report.subscription, Some(expected), "{statement}");
     }
+
+    for (table, _, change) in ROW_CHANGES {
+        run(&admin, &[&format!("UPDATE public.{table} SET {change}")]).await;
+    }
+    let error = Box::pin(target.replica.compare_with(&publisher))
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(
+        ROW_CHANGES.iter().all(|(table, ..)| error.contains(table)),
+        "{error}"
+    );
 
     run(&app, &["TRUNCATE open_alarms"]).await;
     let error = catch_up().await.unwrap_err().chain();
