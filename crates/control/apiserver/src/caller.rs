@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::extract::FromRequestParts;
+use axum::http::header;
 use axum::http::request::Parts;
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::{Action, Grant, Role};
@@ -18,6 +20,23 @@ use crate::proxy;
 use crate::state::App;
 
 const CSRF_HEADER: &str = "x-csrf-token";
+/// How often a stream or terminal checks that its caller still has access.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The CSRF token of a request. A browser cannot set headers on a WebSocket, so there it is the last subprotocol.
+fn csrf_token(parts: &Parts) -> Option<&str> {
+    if let Some(token) = parts.headers.get(CSRF_HEADER) {
+        return token.to_str().ok();
+    }
+
+    let subprotocols = parts.headers.get(header::SEC_WEBSOCKET_PROTOCOL)?;
+    subprotocols
+        .to_str()
+        .ok()?
+        .rsplit(',')
+        .next()
+        .map(str::trim)
+}
 
 /// The authenticated sender of a request; available as a request extension.
 #[derive(Debug, Clone)]
@@ -136,13 +155,11 @@ impl Caller {
             ));
         }
 
-        // Browsers attach cookies to cross-site requests, but not bearer tokens.
-        let needs_csrf = self.via == AuthMethod::Session && !parts.method.is_safe();
-        if needs_csrf
-            && parts
-                .headers
-                .get(CSRF_HEADER)
-                .is_none_or(|sent| *sent != sessions::csrf(&active.token))
+        // Browsers attach cookies to cross-site requests, but not bearer tokens. A terminal opens with GET.
+        let has_effect = !parts.method.is_safe() || action == Action::MachinesExec;
+        if self.via == AuthMethod::Session
+            && has_effect
+            && csrf_token(parts).is_none_or(|sent| sent != sessions::csrf(&active.token))
         {
             return Err(ApiError::new(
                 Code::CsrfMissing,
@@ -163,6 +180,28 @@ impl Caller {
         }
 
         Ok(())
+    }
+
+    /// Resolves when the session ends, its user's roles change, or a certificate's user is disabled. Streams and
+    /// terminals are authorized only once, when they open.
+    pub async fn access_ended(self, app: App) {
+        loop {
+            tokio::time::sleep(ACCESS_CHECK_INTERVAL).await;
+            let has_ended = if let Some(opened) = &self.session {
+                let lookup =
+                    sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now());
+                lookup.await.is_ok_and(|current| {
+                    current
+                        .is_none_or(|current| current.user.value.roles != opened.user.value.roles)
+                })
+            } else {
+                app.cache().disabled_users.contains(&self.name)
+            };
+
+            if has_ended {
+                return;
+            }
+        }
     }
 
     /// The requester of an approved write. It has no roles, because the request was authorized when it was made.

@@ -1,7 +1,6 @@
 //! The steps before every handler: authenticate, limit the tenant, authorize, route writes to the leader, and audit.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, MatchedPath, Path, Request, State};
@@ -14,10 +13,8 @@ use dujiang_access::{Action, AuditLevel};
 use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_store::Txn;
 use futures_util::StreamExt as _;
-use jiff::Timestamp;
 
 use crate::audit::{self, AuditContext};
-use crate::authn::sessions;
 use crate::authz::{AuthzRequest, scope_of_target};
 use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
@@ -28,8 +25,6 @@ use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::{operations, proxy};
 
-/// How often an event stream checks that its session is still valid.
-const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
 const FOLLOWER_ACTIONS: &[Action] = &[
     Action::ArtifactsReplicate,
@@ -186,15 +181,12 @@ async fn handle(
 
     scopes::remove_parameter(request.uri_mut())?;
     let response = run_audited(&app, action, event, request, next).await?;
-    Ok(match caller.session.filter(|_| is_stream(&response)) {
-        Some(session) => response.map(|body| {
-            Body::from_stream(
-                body.into_data_stream()
-                    .take_until(access_changed(app, session)),
-            )
-        }),
-        None => response,
-    })
+    if caller.session.is_none() || !is_stream(&response) {
+        return Ok(response);
+    }
+
+    let ended = caller.access_ended(app);
+    Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(ended))))
 }
 
 /// Authorizes a request, and returns the scope of its target. A filtered route gets its `Visibility`.
@@ -318,18 +310,5 @@ async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
         && let Err(error) = app.audit_log.write_denial(event).await
     {
         tracing::error!(error = chain(&error), "cannot audit a denied request");
-    }
-}
-
-/// Resolves when the session ends or its user's roles change. A stream is authorized and filtered once, when it opens.
-async fn access_changed(app: App, opened: sessions::ActiveSession) {
-    loop {
-        tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
-        if let Ok(current) =
-            sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now()).await
-            && current.is_none_or(|current| current.user.value.roles != opened.user.value.roles)
-        {
-            return;
-        }
     }
 }

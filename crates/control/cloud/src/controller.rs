@@ -1,32 +1,46 @@
 //! The cloud controller: reconciles an object when its inputs change, and periodically, because engines can drift.
 //!
 //! Keys are store keys. A separate planning key finds the objects whose inputs have changed.
+//! Backups take hours, so a second instance with its own limits reconciles them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::{Code, ConditionStatus, Kind as _};
+use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cache::Subscription;
 use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{ProjectSpec, TenantSpec};
 use dujiang_service::lock;
 
-use crate::reconcile::{self, Outcome};
+use crate::metrics;
+use crate::reconcile::{self, Key, Outcome};
 
 pub(crate) const NAME: &str = "cloud";
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+const BACKUPS_NAME: &str = "disk-backups";
+/// Two exports per pool at a time. A failed one is expensive to repeat.
+pub(crate) const BACKUP_SETTINGS: Settings = Settings::new(BACKUPS_NAME)
+    .concurrency(2)
+    .backoff_max(Duration::from_secs(900));
+const BACKUP_RESYNC_INTERVAL: Duration = Duration::from_secs(3600);
 const WAITING_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between plans relative to their duration, which limits them to a tenth of one CPU.
 const PAUSE_FACTOR: u32 = 9;
 /// The kinds that depend neither on an engine nor on time.
 const DERIVED_KINDS: [&str; 2] = [TenantSpec::PLURAL, ProjectSpec::PLURAL];
 
+/// Lists the objects of a controller, each with its partition and inputs.
+type Objects = fn(&Inventory) -> Vec<(Key, String, String)>;
+
 pub(crate) struct Cloud {
+    name: &'static str,
+    objects: Objects,
+    resync_interval: Duration,
     cluster: Arc<Cluster>,
     inventory: Mutex<(Subscription, Arc<Inventory>)>,
     plan: Mutex<Plan>,
@@ -47,8 +61,22 @@ struct Dependencies {
 }
 
 impl Cloud {
-    pub(crate) fn new(cluster: &Arc<Cluster>) -> Self {
+    /// The controller of backups.
+    pub(crate) fn backups(cluster: &Arc<Cluster>) -> Self {
         Self {
+            name: BACKUPS_NAME,
+            objects: reconcile::backups,
+            resync_interval: BACKUP_RESYNC_INTERVAL,
+            ..Self::resources(cluster)
+        }
+    }
+
+    /// The controller of all other kinds.
+    pub(crate) fn resources(cluster: &Arc<Cluster>) -> Self {
+        Self {
+            name: NAME,
+            objects: reconcile::objects,
+            resync_interval: RESYNC_INTERVAL,
             cluster: cluster.clone(),
             inventory: Mutex::new((cluster.cache.replay(), Arc::default())),
             plan: Mutex::default(),
@@ -70,9 +98,12 @@ impl Cloud {
     async fn plan(&self, cluster: &Cluster) -> ApiResult<Action> {
         let started = cluster.clock.instant();
         let inventory = self.inventory();
-        publish_metrics(cluster, &inventory);
+        if self.name == NAME {
+            metrics::publish(cluster, &inventory);
+        }
 
-        let objects = tokio::task::spawn_blocking(move || reconcile::objects(&inventory));
+        let list = self.objects;
+        let objects = tokio::task::spawn_blocking(move || list(&inventory));
         let objects = objects.await.map_err(ApiError::internal)?;
 
         let mut plan = lock(&self.plan);
@@ -81,7 +112,7 @@ impl Cloud {
             let key = format!("{plural}/{id}");
             let dependencies = Dependencies { pool, inputs };
             if previous.remove(&key).as_ref() != Some(&dependencies) {
-                cluster.events.trigger(NAME, &key);
+                cluster.events.trigger(self.name, &key);
             }
             plan.objects.insert(key, dependencies);
         }
@@ -118,7 +149,7 @@ impl Controller for Cloud {
 
         match outcome {
             Outcome::Settled if DERIVED_KINDS.contains(&plural) => Ok(Action::Done),
-            Outcome::Settled => Ok(Action::RequeueAfter(RESYNC_INTERVAL)),
+            Outcome::Settled => Ok(Action::RequeueAfter(self.resync_interval)),
             Outcome::Waiting => Ok(Action::RequeueAfter(WAITING_INTERVAL)),
             Outcome::Failed => {
                 let reason = document.status["conditions"][0]["reason"].as_str();
@@ -129,52 +160,4 @@ impl Controller for Cloud {
             }
         }
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "metrics are floating point")]
-fn publish_metrics(cluster: &Cluster, inventory: &Inventory) {
-    let mut ready = Vec::new();
-    let mut capacity = Vec::new();
-    let mut allocated = Vec::new();
-    for (name, pool) in &inventory.pools {
-        let labels = vec![("name", name.clone()), ("zone", pool.spec.zone.clone())];
-        let is_ready = pool
-            .status
-            .conditions
-            .iter()
-            .any(|condition| condition.status == ConditionStatus::True);
-        ready.push((labels.clone(), f64::from(u8::from(is_ready))));
-
-        for (samples, amount) in [
-            (&mut capacity, pool.status.capacity),
-            (&mut allocated, pool.status.allocated),
-        ] {
-            for (resource, value) in [
-                ("cpu", amount.cpu),
-                ("memory_mib", amount.memory_mib),
-                ("storage_gib", amount.storage_gib),
-            ] {
-                samples.push((
-                    [labels.clone(), vec![("resource", resource.to_owned())]].concat(),
-                    value as f64,
-                ));
-            }
-        }
-    }
-
-    cluster.metrics.set_gauge(
-        "pool_ready",
-        "1 if the pool's engine is reachable and usable",
-        ready,
-    );
-    cluster.metrics.set_gauge(
-        "pool_capacity",
-        "Capacity of the pool, by resource",
-        capacity,
-    );
-    cluster.metrics.set_gauge(
-        "pool_allocated",
-        "Requested part of the pool, by resource",
-        allocated,
-    );
 }

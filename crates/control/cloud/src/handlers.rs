@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Extension, Path, Query, State};
 use dujiang_access::Action;
 use dujiang_api::keys::KeyName;
-use dujiang_api::{Code, Kind as _, Scope};
+use dujiang_api::{Code, Kind as _, Object, Scope};
 use dujiang_apiserver::body::Json;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -47,15 +47,8 @@ async fn exec(
         return Err(ApiError::invalid("command: must not be empty"));
     }
 
-    let machine = app.require::<MachineSpec>(&name).await?;
-    if machine.status.state != ProvisionState::Running {
-        return Err(ApiError::new(
-            Code::Rejected,
-            format!("{name} is not running; see `dujiang describe machine {name}`"),
-        ));
-    }
+    let (_, incus) = running_machine(&app, &name).await?;
 
-    let incus = Incus::of_pool(&app, &machine.status.pool).await?;
     // The task outlives a timeout, so that it still deletes the output from the host.
     let task = tokio::spawn(async move { run_command(&incus, &name, &request.command).await });
     let Ok(result) = tokio::time::timeout(EXEC_TIMEOUT, task).await else {
@@ -67,6 +60,23 @@ async fn exec(
     };
 
     Ok(axum::Json(result.map_err(ApiError::internal)??))
+}
+
+/// A machine that can run commands, and its engine.
+pub(crate) async fn running_machine(
+    app: &App,
+    name: &str,
+) -> ApiResult<(Object<MachineSpec>, Incus)> {
+    let machine = app.require::<MachineSpec>(name).await?;
+    if machine.status.state != ProvisionState::Running {
+        return Err(ApiError::new(
+            Code::Rejected,
+            format!("{name} is not running; see `dujiang describe machine {name}`"),
+        ));
+    }
+
+    let incus = Incus::of_pool(app, &machine.status.pool).await?;
+    Ok((machine, incus))
 }
 
 async fn run_command(incus: &Incus, name: &str, command: &[String]) -> incus::Result<ExecResponse> {

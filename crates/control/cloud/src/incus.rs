@@ -9,6 +9,7 @@ use dujiang_api::error::chain;
 use dujiang_api::keys::KeyName;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
+use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
 use dujiang_pki::KeyStore;
 use dujiang_service::lock;
@@ -19,6 +20,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of one request. Longer work is a background operation in Incus.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const WAIT_S: u64 = 5;
+/// Timeout of the download or upload of a backup.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Incus can quote the whole output of a program in an error.
+const MESSAGE_CHARS_MAX: usize = 1_000;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +31,9 @@ pub(crate) enum Error {
     /// Nothing is known about the engine's state.
     #[error("the engine is unreachable: {0}")]
     Unreachable(String),
+    /// Nothing is known about one object, because its host or the repository does not respond.
+    #[error("{0}")]
+    Unknown(String),
     /// The engine responded with an error, or its state conflicts with the platform's.
     #[error("{message}")]
     Failed { code: u64, message: String },
@@ -36,6 +44,33 @@ impl Error {
         Self::Failed {
             code: 500,
             message: message.into(),
+        }
+    }
+
+    /// Interprets an error of the engine, which has no codes for these causes.
+    fn reported(code: u64, message: &str) -> Self {
+        if message.starts_with("Missing event connection")
+            || message.contains("Unable to connect to:")
+        {
+            return Self::Unreachable("a member of its cluster does not respond".to_owned());
+        }
+
+        let lowercase = message.to_lowercase();
+        if lowercase.contains("no space left on device")
+            || lowercase.contains("disk quota exceeded")
+        {
+            tracing::warn!(
+                error = format!("{message:.MESSAGE_CHARS_MAX$}"),
+                "the engine is out of space"
+            );
+            return Self::failed(
+                "the disk or the storage of its host is full; choose a larger disk, or ask an operator for more capacity",
+            );
+        }
+
+        Self::Failed {
+            code,
+            message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
         }
     }
 
@@ -66,7 +101,7 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 /// The HTTP clients of all engines, by certificate fingerprint and version of the client certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct Engines {
-    keys: KeyStore,
+    pub(crate) keys: KeyStore,
     clients: Arc<Mutex<BTreeMap<(String, u32), reqwest::Client>>>,
 }
 
@@ -127,6 +162,15 @@ impl Incus {
     /// The path of the custom volumes.
     pub(crate) fn volumes(&self) -> String {
         format!("/storage-pools/{}/volumes/custom", self.spec.storage_pool)
+    }
+
+    /// The path of a machine's instance, or of a volume.
+    pub(crate) fn disk_path(&self, disk: Disk<'_>) -> String {
+        let id = disk.metadata.id();
+        match disk.machine_type {
+            Some(_) => format!("/instances/{id}"),
+            None => format!("{}/{id}", self.volumes()),
+        }
     }
 
     /// Starts a request without a timeout. `path` is below `/1.0`.
@@ -196,6 +240,38 @@ impl Incus {
         }
     }
 
+    async fn running_operations(&self) -> Result<Vec<Value>> {
+        let operations = self.get("/operations?recursion=1").await?;
+        Ok(operations["running"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default())
+    }
+
+    /// Whether a member is being drained or undrained.
+    pub(crate) async fn is_evacuating(&self) -> Result<bool> {
+        let descriptions = ["Evacuating cluster member", "Restoring cluster member"];
+        let operations = self.running_operations().await?;
+        Ok(operations
+            .iter()
+            .any(|operation| descriptions.contains(&text(&operation["description"]))))
+    }
+
+    /// Waits for the operations on the object at `path`, whatever their results.
+    pub(crate) async fn wait_until_idle(&self, path: &str) -> Result<()> {
+        let url = format!("/1.0{path}");
+        for operation in self.running_operations().await? {
+            let is_concerned = operation["resources"]
+                .as_object()
+                .is_some_and(|kinds| kinds.values().any(|urls| urls[0] == url));
+            if is_concerned {
+                while self.poll(text(&operation["id"])).await?.is_none() {}
+            }
+        }
+
+        Ok(())
+    }
+
     /// Makes a change and waits for it.
     pub(crate) async fn run(&self, method: Method, path: &str, body: &Value) -> Result<Value> {
         self.wait(self.start(method, path, body).await?).await
@@ -214,7 +290,7 @@ impl Incus {
 pub(crate) fn outcome(mut operation: Value) -> Result<Value> {
     match operation["status_code"].as_u64() {
         Some(200) => Ok(operation["metadata"].take()),
-        _ => Err(Error::failed(text(&operation["err"]))),
+        _ => Err(Error::reported(500, text(&operation["err"]))),
     }
 }
 
@@ -231,10 +307,10 @@ async fn envelope(response: Response) -> Result<Value> {
     let body: Value = response.json().await?;
     match body["type"].as_str() {
         Some("sync" | "async") => Ok(body),
-        Some("error") => Err(Error::Failed {
-            code: body["error_code"].as_u64().unwrap_or(500),
-            message: text(&body["error"]).to_owned(),
-        }),
+        Some("error") => Err(Error::reported(
+            body["error_code"].as_u64().unwrap_or(500),
+            text(&body["error"]),
+        )),
         _ => Err(Error::Unreachable(
             "the response is not from Incus".to_owned(),
         )),
@@ -251,4 +327,19 @@ pub(crate) fn target(member: Option<&str>) -> String {
     member
         .map(|member| format!("?target={member}"))
         .unwrap_or_default()
+}
+
+/// Adds a metadata file to the archive of an image or a backup.
+pub(crate) fn append_file(
+    archive: &mut tar::Builder<Vec<u8>>,
+    path: &str,
+    content: &str,
+) -> std::io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(content.len() as u64);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    archive.append_data(&mut header, path, content.as_bytes())
 }

@@ -4,13 +4,16 @@
 
 mod admission;
 mod application_flows;
+mod backup_objects;
 mod client_certificate;
 mod controller;
 mod handlers;
 mod incus;
 mod inventory;
+mod metrics;
 mod offers;
 mod reconcile;
+mod terminal;
 mod upload;
 mod workflows;
 
@@ -29,7 +32,9 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
     workflows::register(&mut extensions.workflows);
     handlers::routes(&mut extensions.routes);
     offers::routes(&mut extensions.routes);
+    terminal::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
+    extensions.state(terminal::Terminals::default());
     extensions.state(incus::Engines::new(keys));
     extensions
         .key_consumers
@@ -38,6 +43,9 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
         application_flows::FlowCompiler
     });
     extensions.controller(Settings::new(controller::NAME), |app| {
-        controller::Cloud::new(&app.cluster)
+        controller::Cloud::resources(&app.cluster)
+    });
+    extensions.controller(controller::BACKUP_SETTINGS, |app| {
+        controller::Cloud::backups(&app.cluster)
     });
 }

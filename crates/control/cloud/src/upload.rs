@@ -112,7 +112,7 @@ async fn upload_disk(
         &machine.spec.image,
         machine.status.provisioned,
     ) {
-        (None, None) => Ok(()),
+        (None, None) if machine.spec.restore_from.is_none() => Ok(()),
         _ => Err(ApiError::new(
             Code::Rejected,
             format!("{name} already has a disk; import under another name"),
@@ -337,13 +337,7 @@ fn metadata(architecture: &str, serial: &str, with_templates: bool) -> io::Resul
         .into_iter()
         .chain(files)
     {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(content.len() as u64);
-        header.set_mode(0o644);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
-        archive.append_data(&mut header, path, content.as_bytes())?;
+        incus::append_file(&mut archive, &path, &content)?;
     }
 
     archive.into_inner()

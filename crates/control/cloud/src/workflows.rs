@@ -1,8 +1,8 @@
-//! The cloud's workflows: restoring a snapshot, cancelling a deletion, and draining a cluster member.
+//! The cloud's workflows: restoring a snapshot, cancelling a deletion, and draining or fencing a cluster member.
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_api::{Code, Document, Kind as _};
+use dujiang_api::{Code, ConditionStatus, Document, Kind as _, Object};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
@@ -10,7 +10,7 @@ use dujiang_apiserver::{App, deletion};
 use dujiang_iaas::kinds::{
     EnvironmentSpec, PoolMemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
 };
-use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
+use dujiang_iaas::requests::{DrainMember, FenceMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_iaas::retention::undelete;
 use dujiang_store::{Txn, resources};
 use dujiang_workflow::{Progress, Step};
@@ -31,6 +31,7 @@ pub(crate) fn register(workflows: &mut Workflows) {
     workflows.register::<UndeleteWorkflow>();
     workflows.register::<DrainWorkflow>();
     workflows.register::<UndrainWorkflow>();
+    workflows.register::<FenceWorkflow>();
 }
 
 fn rejected(detail: String) -> ApiError {
@@ -273,17 +274,7 @@ async fn change_member(
     if operation.status.result.is_none()
         && (incus.get(&path).await?["status"] == "Evacuated") == drains
     {
-        let operations = incus.get("/operations?recursion=1").await?;
-        let is_change = |other: &Value| {
-            ["Evacuating cluster member", "Restoring cluster member"]
-                .contains(&incus::text(&other["description"]))
-        };
-        let is_busy = operations["running"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(is_change);
-        return Ok(if is_busy {
+        return Ok(if incus.is_evacuating().await? {
             Progress::Waiting
         } else {
             Progress::Done
@@ -339,3 +330,57 @@ macro_rules! member_workflow {
 
 member_workflow!(DrainWorkflow, DrainMember, true, "drain");
 member_workflow!(UndrainWorkflow, UndrainMember, false, "undrain");
+
+/// The pool of a member that can be fenced, because it or the whole engine does not respond.
+async fn pool_to_fence(
+    app: &App,
+    FenceMember { pool: name, member }: &FenceMember,
+) -> ApiResult<Object<PoolSpec>> {
+    let pool = app.require::<PoolSpec>(name).await?;
+    let mut conditions = pool.status.conditions.iter();
+    let is_unreachable = conditions.any(|ready| ready.status == ConditionStatus::Unknown);
+
+    match pool.status.members.get(member) {
+        Some(state) if state.is_down() || is_unreachable => Ok(pool),
+        Some(_) => Err(rejected(format!(
+            "{member} still responds; power it off, and wait until it is offline"
+        ))),
+        None => Err(rejected(format!(
+            "{member} is not a cluster member of {name}; see `dujiang get pools`"
+        ))),
+    }
+}
+
+struct FenceWorkflow;
+
+impl Workflow for FenceWorkflow {
+    type Params = FenceMember;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "fence")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &FenceMember) -> ApiResult<Admission> {
+        pool_to_fence(&ctx.app, params).await?;
+
+        let FenceMember { pool, member } = params;
+        Ok(Admission::new(format!(
+            "confirm that {member} of pool {pool} is powered off; if it is not, its machines can run twice"
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &FenceMember,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut pool = pool_to_fence(&ctx.app, params).await?;
+        pool.status
+            .members
+            .insert(params.member.clone(), PoolMemberState::Fenced);
+        ctx.txn.save(&pool)?;
+        Ok(Progress::Done)
+    }
+}

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use crate::allocation::Allocation;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec, MachineType, ProvisionState,
+    DiskBackupSchedule, DiskBackupSource, DiskBackupSpec, MachineSpec, MachineType,
     ProvisionStatus, VolumeSpec, set_ready,
 };
 use crate::lineage;
@@ -163,8 +163,8 @@ impl<'a> Disk<'a> {
 
 /// Whether a backup is complete, not deleted, and not known to be damaged.
 fn is_usable(backup: &DiskBackup) -> bool {
-    backup.status.content.is_some()
-        && backup.status.state != ProvisionState::Failed
+    let content = backup.status.content.as_ref();
+    content.is_some_and(|content| content.damaged_object.is_none())
         && backup.metadata.deleted_at.is_none()
 }
 

@@ -105,6 +105,7 @@ register! {
         Machine => machine,
         Volume => volume,
         Snapshot => snapshot,
+        DiskBackup => disk_backup,
         Undelete => undelete,
         Flow => flow,
         Billing => billing,

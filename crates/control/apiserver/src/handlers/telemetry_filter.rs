@@ -19,7 +19,14 @@ use crate::state::App;
 use crate::{body, proxy};
 
 /// The kinds about which the platform has series.
-const OWNER_KINDS: [&str; 4] = ["applications", "pipelines", "tenants", "units"];
+const OWNER_KINDS: [&str; 6] = [
+    "applications",
+    "machines",
+    "pipelines",
+    "tenants",
+    "units",
+    "volumes",
+];
 /// The Prometheus parameters that select no series. Unknown ones are dropped.
 const PLAIN_PARAMETERS: [&str; 6] = ["end", "limit", "start", "step", "time", "timeout"];
 /// Bounds the size of a restricted request.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dujiang_api::{Code, ConditionStatus, Kind, Object, ObjectMeta};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
-use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, set_ready};
+use dujiang_iaas::kinds::{PoolSpec, ProvisionState, ProvisionStatus, set_ready};
 use dujiang_iaas::{Allocation, Inventory};
 use dujiang_store::Txn;
 use serde_json::Value;
@@ -29,6 +29,8 @@ pub(super) enum Progress {
     Ready(ProvisionState),
     /// Another object must change first.
     Waiting(ProvisionState, String),
+    /// The machine is stopped, because its host is powered off.
+    Fenced,
     /// The engine object does not exist any more, so the record can go.
     Purged,
 }
@@ -40,13 +42,24 @@ pub(super) struct Context {
 }
 
 impl Context {
+    pub(super) fn pool(&self, pool: &str) -> incus::Result<&Object<PoolSpec>> {
+        let found = self.inventory.pools.get(pool).map(AsRef::as_ref);
+        found.ok_or_else(|| Error::failed(format!("pool {pool} does not exist")))
+    }
+
     pub(super) fn engine(&self, pool: &str) -> incus::Result<Incus> {
-        let found = self
-            .inventory
-            .pools
-            .get(pool)
-            .ok_or_else(|| Error::failed(format!("pool {pool} does not exist")))?;
-        Incus::connect(&self.cluster, &found.spec.incus)
+        Incus::connect(&self.cluster, &self.pool(pool)?.spec.incus)
+    }
+
+    /// Fails if a resource's member is down. Incus would take ten seconds to say so.
+    pub(super) fn require_host(&self, status: &ProvisionStatus) -> incus::Result<()> {
+        let members = &self.pool(&status.pool)?.status.members;
+        match &status.member {
+            Some(member) if members.get(member).is_some_and(|state| state.is_down()) => Err(
+                Error::Unknown(format!("its host {member} does not respond")),
+            ),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn is_clustered(&self, pool: &str) -> bool {
@@ -139,7 +152,7 @@ impl Context {
         let purge_at = self.inventory.purge_at(&object.metadata);
         let (state, ready, reason, outcome) = match (result, purge_at) {
             (Ok(Progress::Purged), _) => return self.remove(object).await,
-            (Ok(Progress::Ready(_)), Some(at)) => (
+            (Ok(Progress::Ready(_) | Progress::Fenced), Some(at)) => (
                 ProvisionState::Deleted,
                 ConditionStatus::False,
                 format!("restorable until {at:.0}"),
@@ -151,10 +164,16 @@ impl Context {
                 "the engine matches the spec".to_owned(),
                 Outcome::Settled,
             ),
+            (Ok(Progress::Fenced), None) => (
+                ProvisionState::Stopped,
+                ConditionStatus::True,
+                "an operator has confirmed that its host is powered off".to_owned(),
+                Outcome::Settled,
+            ),
             (Ok(Progress::Waiting(state, reason)), _) => {
                 (state, ConditionStatus::False, reason, Outcome::Waiting)
             }
-            (Err(error @ Error::Unreachable(_)), _) => (
+            (Err(error @ (Error::Unreachable(_) | Error::Unknown(_))), _) => (
                 ProvisionState::Unknown,
                 ConditionStatus::Unknown,
                 error.to_string(),
@@ -176,12 +195,19 @@ impl Context {
                 status.provisioned_at = Some(now);
             }
 
+            // A restore may have found damage in the meantime.
+            if observed.content != object.status.content {
+                status.content.clone_from(&observed.content);
+            }
+
             status.state = state;
+            status.backed_up_at = observed.backed_up_at;
             status.member.clone_from(&observed.member);
             status.acl.clone_from(&observed.acl);
 
             // A newer spec has not been applied yet.
             if stored.metadata.generation == object.metadata.generation {
+                status.confirmed_stopped = observed.confirmed_stopped;
                 set_ready(&mut status.conditions, ready, &reason, now);
             }
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::Object;
 use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{
     MachineSpec, MachineType, PoolMemberState, Power, ProvisionState, ProvisionStatus, network_of,
 };
@@ -11,8 +12,9 @@ use dujiang_iaas::{Allocation, Inventory};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::context::{Context, Outcome, Progress, UID_KEY, find_owned, require_new, size};
+use super::context::{Context, Outcome, Progress, UID_KEY, require_new, size};
 use super::network::bridge_name;
+use super::{backup, fencing, restore};
 use crate::incus::{self, Error, Incus, target};
 
 /// Time for a clean shutdown before the machine is killed.
@@ -40,8 +42,12 @@ pub(super) fn mounts(
 }
 
 pub(super) async fn reconcile(ctx: &Context, machine: &Object<MachineSpec>) -> ApiResult<Outcome> {
+    let disk = Disk::of_machine(machine);
     let mut status = machine.status.clone();
-    let result = converge(ctx, machine, &mut status).await;
+    status.backed_up_at = disk.backed_up_at(&ctx.inventory);
+    backup::schedule(ctx, disk).await?;
+
+    let result = Box::pin(converge(ctx, machine, &mut status)).await;
     ctx.record(machine, status, result).await
 }
 
@@ -51,8 +57,14 @@ async fn converge(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
+    if let Some(progress) = fencing::check_host(ctx, &incus, machine, status).await? {
+        return Ok(progress);
+    }
+
     let path = format!("/instances/{}", machine.id());
-    let found = find_owned(&incus, &path, &machine.metadata).await?;
+    let found = restore::find_complete(&incus, Disk::of_machine(machine)).await?;
+    status.confirmed_stopped |= found.is_none() && fencing::must_stay_stopped(machine);
+
     if ctx.is_purgeable(&machine.metadata, status) {
         if found
             .as_ref()
@@ -88,32 +100,9 @@ async fn converge(
         instance
     } else {
         require_new(status)?;
-        let image = machine.spec.image.as_ref().and_then(|name| {
-            ctx.inventory
-                .images
-                .get(name)?
-                .status
-                .pools
-                .get(&status.pool)
-        });
-
-        let Some(fingerprint) = image.or(status.imported_image.as_ref()).filter(|_| is_live) else {
+        if !is_live || !create(ctx, &incus, machine, &config, &devices).await? {
             return waiting("waiting for its image; upload a disk with `dujiang machine import`");
-        };
-
-        let member = status
-            .member
-            .as_deref()
-            .filter(|_| ctx.is_clustered(&status.pool));
-        let body = json!({"name": machine.id(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices,
-            "source": {"type": "image", "fingerprint": fingerprint}});
-        incus
-            .run(
-                Method::POST,
-                &format!("/instances{}", target(member)),
-                &body,
-            )
-            .await?;
+        }
 
         incus.get(&path).await?
     };
@@ -124,9 +113,9 @@ async fn converge(
 
     // An instance of an offline member has this status. Whether it still runs is unknown.
     if instance["status"] == "Error" {
-        return Err(Error::Unreachable(format!(
+        return Err(Error::Unknown(format!(
             "its host {} does not respond",
-            instance["location"]
+            incus::text(&instance["location"])
         )));
     }
 
@@ -146,7 +135,54 @@ async fn converge(
         observe(ctx, &instance, status);
     }
 
-    let should_run = is_live && machine.spec.power == Power::Running;
+    converge_power(ctx, &incus, machine, instance, status).await
+}
+
+/// Creates the instance from its backup or image. Returns false if it has neither yet.
+async fn create(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    config: &Value,
+    devices: &Value,
+) -> incus::Result<bool> {
+    let status = &machine.status;
+    let member = status
+        .member
+        .as_deref()
+        .filter(|_| ctx.is_clustered(&status.pool));
+    let mut body = json!({"name": machine.id(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices});
+    if machine.spec.restore_from.is_some() {
+        Box::pin(restore::run(ctx, Disk::of_machine(machine), member, body)).await?;
+        return Ok(true);
+    }
+
+    let image = machine
+        .spec
+        .image
+        .as_ref()
+        .and_then(|name| ctx.inventory.images.get(name))
+        .and_then(|image| image.status.pools.get(&status.pool));
+    let Some(fingerprint) = image.or(status.imported_image.as_ref()) else {
+        return Ok(false);
+    };
+
+    body["source"] = json!({"type": "image", "fingerprint": fingerprint});
+    let path = format!("/instances{}", target(member));
+    incus.run(Method::POST, &path, &body).await?;
+    Ok(true)
+}
+
+async fn converge_power(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    mut instance: Value,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let path = format!("/instances/{}", machine.id());
+    let should_run =
+        ctx.inventory.is_live(&machine.metadata) && machine.spec.power == Power::Running;
     if should_run != (instance["status"] == "Running") {
         if should_run && is_host_drained(ctx, status) {
             return Ok(Progress::Waiting(
@@ -155,12 +191,16 @@ async fn converge(
             ));
         }
 
-        set_power(&incus, &path, should_run).await?;
+        if should_run {
+            fencing::require_current_record(machine, &instance)?;
+        }
+        set_power(incus, &path, should_run).await?;
 
         instance = incus.get(&path).await?;
         observe(ctx, &instance, status);
     }
 
+    fencing::confirm_stop(incus, machine, &instance, status).await?;
     power_progress(should_run, &instance)
 }
 
@@ -240,6 +280,8 @@ fn desired(
             .is_some();
     let mut config = json!({
         UID_KEY: machine.metadata.uid,
+        // A host that returns must not start a machine that was restored elsewhere.
+        "boot.autostart": "false",
         "limits.cpu": size.cpu.to_string(),
         "limits.memory": format!("{}MiB", size.memory_mib),
         "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },

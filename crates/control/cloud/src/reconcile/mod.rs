@@ -1,9 +1,12 @@
 //! Lists the objects to reconcile with their inputs, and dispatches to the reconciler of each kind.
 
+mod backup;
 mod context;
+mod fencing;
 mod machine;
 mod network;
 mod pool;
+mod restore;
 mod scope;
 mod storage;
 
@@ -12,10 +15,12 @@ use std::sync::Arc;
 use dujiang_api::{Kind, Object, Scope};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
+use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete};
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec, PoolSpec,
-    ProjectSpec, ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
+    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec,
+    PoolSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready,
+    network_of,
 };
 use dujiang_iaas::{Inventory, flow};
 
@@ -26,29 +31,74 @@ pub(crate) use self::storage::{snapshot_name, source_path};
 /// The plural and name of an object.
 pub(crate) type Key = (&'static str, String);
 
+struct Objects<'a>(&'a Inventory, Vec<(Key, String, String)>);
+
+impl Objects<'_> {
+    fn add<K: Kind>(&mut self, table: &Table<K>, inputs: impl Fn(&Object<K>) -> (String, String)) {
+        for (name, object) in table {
+            let metadata = &object.metadata;
+            let (pool, inputs) = inputs(object);
+            let deleted_at = metadata.deleted_at.or(self.0.deleted_at(metadata));
+            let inputs = format!(
+                "{} {} {deleted_at:?} {inputs}",
+                metadata.uid, metadata.generation
+            );
+            self.1.push(((K::PLURAL, name.clone()), pool, inputs));
+        }
+    }
+}
+
+/// Like [`objects`], for backups.
+pub(crate) fn backups(inventory: &Inventory) -> Vec<(Key, String, String)> {
+    let mut all = Objects(inventory, Vec::new());
+    all.add(&inventory.disk_backups, |backup| {
+        let source = Disk::source_of(inventory, backup).map(|disk| disk.status);
+        let content = backup.status.content.as_ref();
+        let purge_at = inventory.purge_at(&backup.metadata);
+        let has_ended = purge_at.is_some() || is_obsolete(inventory, backup);
+        let inputs = (
+            purge_at,
+            has_ended && !is_in_use(inventory, backup),
+            content.and_then(|content| content.damaged_object),
+            source
+                .filter(|_| content.is_none())
+                .map(|status| status.state),
+        );
+
+        // Checks and purges do not wait for exports.
+        let pool = source
+            .filter(|_| content.is_none())
+            .map(|status| status.pool.clone());
+        (pool.unwrap_or_default(), format!("{inputs:?}"))
+    });
+
+    all.1
+}
+
+/// Adds what concerns backups to a disk's pool and inputs. Long restores must not delay the pool's other objects.
+fn with_backups(
+    inventory: &Inventory,
+    disk: Disk<'_>,
+    (pool, inputs): (String, String),
+) -> (String, String) {
+    let partition = if disk.is_restoring() {
+        format!("{pool}/restores")
+    } else {
+        pool
+    };
+    let awaits_creation = disk.schedule.is_some() && disk.status.provisioned.is_none();
+    (
+        partition,
+        format!(
+            "{inputs} {awaits_creation} {:?}",
+            disk.backed_up_at(inventory)
+        ),
+    )
+}
+
 /// Every object with its pool and a summary of its inputs. The summary omits what its own reconciliation writes, so a
 /// failing one backs off.
 pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
-    struct Objects<'a>(&'a Inventory, Vec<(Key, String, String)>);
-    impl Objects<'_> {
-        fn add<K: Kind>(
-            &mut self,
-            table: &Table<K>,
-            inputs: impl Fn(&Object<K>) -> (String, String),
-        ) {
-            for (name, object) in table {
-                let metadata = &object.metadata;
-                let (pool, inputs) = inputs(object);
-                let deleted_at = metadata.deleted_at.or(self.0.deleted_at(metadata));
-                let inputs = format!(
-                    "{} {} {deleted_at:?} {inputs}",
-                    metadata.uid, metadata.generation
-                );
-                self.1.push(((K::PLURAL, name.clone()), pool, inputs));
-            }
-        }
-    }
-
     let in_pool = |status: &ProvisionStatus, inputs: String| {
         let pool = inventory
             .pools
@@ -76,23 +126,25 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
             .get(&network_of(machine))
             .map(|network| network.status.provisioned.is_some());
         let volumes = machine::mounts(inventory, machine);
-        in_pool(
+        let inputs = in_pool(
             &machine.status,
             format!(
                 "{network:?} {volumes:?} {:?}",
                 machine.status.imported_image
             ),
-        )
+        );
+        with_backups(inventory, Disk::of_machine(machine), inputs)
     });
     all.add(&inventory.volumes, |volume| {
         let machine = volume
             .spec
             .machine()
             .and_then(|name| inventory.machines.get(name));
-        in_pool(
+        let inputs = in_pool(
             &volume.status,
             format!("{:?}", machine.map(|machine| machine.metadata.revision)),
-        )
+        );
+        with_backups(inventory, Disk::of_volume(volume), inputs)
     });
     all.add(&inventory.snapshots, |snapshot| {
         in_pool(&snapshot.status, String::new())
@@ -138,6 +190,7 @@ pub(crate) async fn run(
         MachineSpec, machines => machine::reconcile;
         VolumeSpec, volumes => storage::reconcile_volume;
         SnapshotSpec, snapshots => storage::reconcile_snapshot;
+        DiskBackupSpec, disk_backups => backup::reconcile;
         TenantSpec, tenants => scope::update_usage;
         ProjectSpec, projects => scope::update_usage;
         EnvironmentSpec, environments => scope::reconcile_environment;

@@ -18,7 +18,17 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
         let status = &mut stored.status;
         let (ready, reason) = match &observed {
             Ok(observed) => {
+                // A fence lasts until the member responds.
+                let mut members = observed.members.clone();
+                for (name, state) in &mut members {
+                    if state.is_down() && status.members.get(name) == Some(&PoolMemberState::Fenced)
+                    {
+                        *state = PoolMemberState::Fenced;
+                    }
+                }
+
                 *status = PoolStatus {
+                    members,
                     conditions: status.conditions.clone(),
                     ..observed.clone()
                 };
@@ -51,6 +61,15 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     let server = incus.get("").await?;
     if server["auth"] != "trusted" {
         return Err(Error::untrusted());
+    }
+
+    if !matches!(
+        text(&server["config"]["cluster.healing_threshold"]),
+        "" | "0"
+    ) {
+        return Err(Error::failed(
+            "Incus would start the machines of an unreachable host a second time; unset `cluster.healing_threshold`",
+        ));
     }
 
     let storage = format!("/storage-pools/{}", spec.incus.storage_pool);

@@ -3,19 +3,25 @@
 use dujiang_api::Object;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
+use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, SnapshotSpec, VolumeSpec};
 use reqwest::Method;
 use serde_json::json;
 
-use super::context::{Context, Outcome, Progress, UID_KEY, find_owned, require_new};
+use super::context::{Context, Outcome, Progress, UID_KEY, require_new};
+use super::{backup, restore};
 use crate::incus::{self, Incus, target, text};
 
 pub(super) async fn reconcile_volume(
     ctx: &Context,
     volume: &Object<VolumeSpec>,
 ) -> ApiResult<Outcome> {
+    let disk = Disk::of_volume(volume);
     let mut status = volume.status.clone();
-    let result = converge_volume(ctx, volume, &mut status).await;
+    status.backed_up_at = disk.backed_up_at(&ctx.inventory);
+    backup::schedule(ctx, disk).await?;
+
+    let result = Box::pin(converge_volume(ctx, volume, &mut status)).await;
     ctx.record(volume, status, result).await
 }
 
@@ -24,6 +30,7 @@ async fn converge_volume(
     volume: &Object<VolumeSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
+    ctx.require_host(status)?;
     let incus = ctx.engine(&status.pool)?;
     let path = format!("{}/{}", incus.volumes(), volume.id());
     let size = format!("{}GiB", volume.spec.size_gib);
@@ -44,7 +51,7 @@ async fn converge_volume(
             .await?;
     }
 
-    let found = find_owned(&incus, &path, &volume.metadata).await?;
+    let found = restore::find_complete(&incus, Disk::of_volume(volume)).await?;
     let waiting = |state, reason: &str| Ok(Progress::Waiting(state, reason.to_owned()));
     if ctx.is_purgeable(&volume.metadata, status) {
         if found.is_some_and(|actual| {
@@ -70,13 +77,12 @@ async fn converge_volume(
     } else {
         require_new(status)?;
         let body = json!({"name": volume.id(), "content_type": "filesystem", "config": config});
-        incus
-            .run(
-                Method::POST,
-                &format!("{}{}", incus.volumes(), target(member)),
-                &body,
-            )
-            .await?;
+        if volume.spec.restore_from.is_some() {
+            Box::pin(restore::run(ctx, Disk::of_volume(volume), member, body)).await?;
+        } else {
+            let collection = format!("{}{}", incus.volumes(), target(member));
+            incus.run(Method::POST, &collection, &body).await?;
+        }
 
         incus.get(&path).await?
     };
@@ -156,6 +162,11 @@ async fn converge_snapshot(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
+    let (plural, id) = snapshot.spec.source();
+    if let Some((_, source)) = ctx.inventory.workload(plural, id) {
+        ctx.require_host(source)?;
+    }
+
     let name = snapshot_name(snapshot);
     let collection = format!("{}/snapshots", source_path(&incus, &snapshot.spec));
     let path = format!("{collection}/{name}");

@@ -113,7 +113,7 @@ pub struct DiskBackupContent {
     pub bytes: u64,
     /// The version of the platform secret that encrypts them.
     pub key_version: u32,
-    /// The number of an object that a restore found damaged.
+    /// The number of an object that was found to be missing or damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_object: Option<u64>,
 }

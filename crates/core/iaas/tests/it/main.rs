@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod admission;
+mod backups;
 mod billing;
 mod fixture;
 mod flows;

@@ -1,4 +1,4 @@
-//! `dujiang machine`: creates, imports, starts, stops and resizes machines, and runs commands in them.
+//! `dujiang machine`: creates, imports, restores, starts, stops and resizes machines, and runs commands in them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -63,6 +63,22 @@ enum Command {
         /// A tar archive of the root file system, or a raw, qcow2 or VMDK disk
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
+    },
+    /// Create a machine from a backup, in the data center of its network
+    ///
+    /// It can run only while the original machine and all other copies are stopped.
+    #[command(
+        after_help = "Example:\n  dujiang machine restore web-2 --from monday --flavor small --network guiyang"
+    )]
+    Restore {
+        #[command(flatten)]
+        machine: NewMachine,
+        /// The backup
+        #[arg(long, value_name = "BACKUP")]
+        from: String,
+        /// Do not start it
+        #[arg(long)]
+        stopped: bool,
     },
     /// Start a stopped machine
     #[command(after_help = "Example:\n  dujiang machine start web")]
@@ -180,6 +196,25 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 machine.options.create(client, &machine.name, &spec).await
             }
             Command::Import { machine, from } => import(client, machine, from).await,
+            Command::Restore {
+                machine,
+                from,
+                stopped,
+            } => {
+                let power = if *stopped {
+                    Power::Stopped
+                } else {
+                    Power::Running
+                };
+                let spec = MachineSpec {
+                    restore_from: Some(from.clone()),
+                    power,
+                    ..machine.spec()
+                };
+                announce_cost(client, Some(&machine.flavor), 0).await;
+
+                machine.options.create(client, &machine.name, &spec).await
+            }
             Command::Start(machine) => {
                 machine
                     .update(client, |spec| spec.power = Power::Running)

@@ -20,6 +20,7 @@ pub mod db;
 pub mod delete;
 pub mod describe;
 pub mod diff;
+pub mod disk_backup;
 pub mod doctor;
 pub mod down;
 pub mod drill;

@@ -1,13 +1,14 @@
-//! `dujiang pool`: connects Incus to the platform, and drains its cluster members.
+//! `dujiang pool`: connects Incus to the platform, and drains and fences its cluster members.
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_client::Method;
-use dujiang_iaas::requests::{DrainMember, UndrainMember};
+use dujiang_iaas::requests::{DrainMember, FenceMember, UndrainMember};
 use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};
 use crate::output;
+use crate::progress::confirm;
 
 /// Connect and maintain the Incus clusters behind pools
 #[derive(Debug, clap::Args)]
@@ -32,6 +33,17 @@ enum Command {
     /// Return a drained member to service, with its machines
     #[command(after_help = "Example:\n  dujiang pool undrain dev-chengdu node2")]
     Undrain(MemberArgs),
+    /// Confirm that a lost member is powered off, so that its machines can run elsewhere
+    ///
+    /// The platform cannot tell a dead host from an unreachable one. The fence ends when the member responds again.
+    #[command(after_help = "Example:\n  dujiang pool fence dev-chengdu node2")]
+    Fence {
+        #[command(flatten)]
+        target: MemberArgs,
+        /// Skip the confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -46,7 +58,9 @@ struct MemberArgs {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (Command::Drain(target) | Command::Undrain(target)) = &args.command else {
+    let (Command::Drain(target) | Command::Undrain(target) | Command::Fence { target, .. }) =
+        &args.command
+    else {
         let request = context
             .client()?
             .request(Method::GET, "/v1/engine-certificate");
@@ -57,6 +71,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let member = target.member.clone();
     let spec = match args.command {
         Command::Drain(_) => OperationSpec::new(&DrainMember { pool, member }),
+        Command::Fence { yes, .. } => {
+            if !yes && !target.options.dry_run {
+                confirm(&format!("Have you verified that {member} is powered off?"))?;
+            }
+            OperationSpec::new(&FenceMember { pool, member })
+        }
         _ => OperationSpec::new(&UndrainMember { pool, member }),
     };
     operations::start(&spec, &target.options, context)

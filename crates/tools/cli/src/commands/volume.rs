@@ -1,4 +1,4 @@
-//! `dujiang volume`: creates, attaches, detaches and grows volumes.
+//! `dujiang volume`: creates, restores, attaches, detaches and grows volumes.
 
 use dujiang_iaas::kinds::{Attachment, VolumeSpec};
 use dujiang_install::Failure;
@@ -21,6 +21,23 @@ enum Command {
     /// Create an empty volume
     #[command(after_help = "Example:\n  dujiang volume create data --size-gib 10")]
     Create(SizeArgs),
+    /// Create a volume from a backup, and mount it in a machine
+    #[command(
+        after_help = "Example:\n  dujiang volume restore data-2 --from monday --size-gib 10 --machine web-2 --path /srv/data"
+    )]
+    Restore {
+        #[command(flatten)]
+        size: SizeArgs,
+        /// The backup
+        #[arg(long, value_name = "BACKUP")]
+        from: String,
+        /// The machine, in whose data center the volume is created
+        #[arg(long)]
+        machine: String,
+        /// The mount point
+        #[arg(long)]
+        path: String,
+    },
     /// Mount a volume in a machine of its environment
     #[command(after_help = "Example:\n  dujiang volume attach data --machine web --path /srv/data")]
     Attach {
@@ -76,6 +93,24 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                         },
                     )
                     .await;
+            }
+            Command::Restore {
+                size: SizeArgs { volume, size_gib },
+                from,
+                machine,
+                path,
+            } => {
+                let spec = VolumeSpec {
+                    size_gib: *size_gib,
+                    attachment: Some(Attachment {
+                        machine: machine.clone(),
+                        path: path.clone(),
+                    }),
+                    backup: None,
+                    restore_from: Some(from.clone()),
+                };
+                announce_cost(client, None, *size_gib).await;
+                return volume.options.create(client, &volume.name, &spec).await;
             }
             Command::Grow(SizeArgs { volume, size_gib }) => {
                 announce_cost(client, None, *size_gib).await;

@@ -190,6 +190,7 @@ pub(super) const DENIED: &[&str] = &[
     "GET /v1/keyring",
     "PUT /v1/machines/{name}/content",
     "POST /v1/machines/{name}/exec",
+    "GET /v1/machines/{name}/terminal",
     "POST /v1/operations",
     "POST /v1/operations/{name}/approve",
     "POST /v1/operations/{name}/cancel",

@@ -11,12 +11,14 @@ use crate::incus_conformance::Engine;
 use crate::server::TestServer;
 use crate::tenants::{id, make_cloud};
 
+const POOL: &str = "/v1/pools/dev-test";
 const MACHINE: &str = "/v1/machines/web?scope=emei/web/dev";
 /// A setting that the platform does not manage, and that stands for the content of the machine's disk.
 const CONTENT: &str = "user.content";
 
 cases! { setup:
     drain_member => "drain-member",
+    fence_member => "fence-member",
     restore_snapshot => "restore-snapshot",
     undrain_member => "undrain-member",
 }
@@ -75,6 +77,15 @@ async fn setup(kind: &str) -> CloudCase {
             )
             .await;
         params = json!({"snapshot": id("emei/web/dev/first")});
+    } else if kind == "fence-member" {
+        let mut pool = server.get(POOL).await;
+        pool["spec"]["incus"]["url"] = json!("https://127.0.0.1:1");
+        server.put(POOL, &pool).await;
+        server
+            .wait_for(POOL, |pool| {
+                pool["status"]["conditions"][0]["status"] == "Unknown"
+            })
+            .await;
     } else if kind == "undrain-member" {
         engine
             .accepts(
@@ -104,12 +115,21 @@ impl Case for CloudCase {
 
     async fn effect(&self) -> Option<Value> {
         let instance = self.engine.get(&instance_path()).await;
-        Some(json!([instance["location"], instance["config"][CONTENT]]))
+        let is_fenced = self.server.get(POOL).await["status"]["members"]["node1"] == "fenced";
+        Some(json!([
+            instance["location"],
+            instance["config"][CONTENT],
+            is_fenced
+        ]))
     }
 
-    async fn verify(&mut self, _: &Operation) {
+    async fn verify(&mut self, operation: &Operation) {
         let instance = self.engine.get(&instance_path()).await;
         let has_followed = |machine: &Value| {
+            // The machine may be on the member that is not fenced.
+            if operation.spec.kind == "fence-member" {
+                return machine["status"]["state"] == "unknown";
+            }
             machine["status"]["member"] == instance["location"]
                 && machine["status"]["state"] == machine["spec"]["power"]
         };

@@ -1,0 +1,159 @@
+//! Schedules, takes, checks and purges the backups of machines and volumes.
+
+use std::time::Duration;
+
+use dujiang_api::keys::KeyName;
+use dujiang_apiserver::archive::repository_of;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::Allocation;
+use dujiang_iaas::backups::{self, Disk, DiskBackup};
+use dujiang_iaas::kinds::{DiskBackupContent, ProvisionState, ProvisionStatus};
+use reqwest::Method;
+use serde_json::json;
+
+use super::context::{Context, Outcome, Progress, find_owned};
+use crate::backup_objects::{self, BackupObjects};
+use crate::incus::{self, Engines, Error, Incus, TRANSFER_TIMEOUT, target, text};
+
+/// After this time, Incus deletes an export that the controller could not.
+const EXPORT_LIFETIME: Duration = Duration::from_secs(48 * 3600);
+/// The maximum size of an export relative to its disk. It allows for tar headers, but not for huge sparse files.
+const EXPANSION_MAX: u64 = 2;
+
+/// Creates the record of a disk's next scheduled backup, if one is due.
+pub(super) async fn schedule(ctx: &Context, disk: Disk<'_>) -> ApiResult<()> {
+    let now = ctx.cluster.now();
+    let keys = ctx.cluster.extension::<Engines>().keys.current();
+    if disk.is_due(
+        &ctx.inventory,
+        keys.active(KeyName::PlatformSecret).number,
+        now,
+    ) {
+        let backup = disk.scheduled_backup(uuid::Uuid::new_v4().to_string(), now);
+        Box::pin(ctx.cluster.save(backup)).await?;
+    }
+
+    Ok(())
+}
+
+pub(super) async fn reconcile(ctx: &Context, backup: &DiskBackup) -> ApiResult<Outcome> {
+    let mut status = backup.status.clone();
+    let result = Box::pin(converge(ctx, backup, &mut status)).await;
+    ctx.record(backup, status, result).await
+}
+
+async fn converge(
+    ctx: &Context,
+    backup: &DiskBackup,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let objects = BackupObjects::open(&ctx.cluster, &backup.metadata.uid).await;
+    let has_ended =
+        ctx.is_purgeable(&backup.metadata, status) || backups::is_obsolete(&ctx.inventory, backup);
+    if has_ended && !backups::is_in_use(&ctx.inventory, backup) {
+        if !matches!(repository_of(&ctx.cluster), Ok(None)) {
+            objects?.delete().await?;
+        }
+        return Ok(Progress::Purged);
+    }
+
+    if let Some(content) = &mut status.content {
+        match async { objects?.check(content).await }.await {
+            Ok(()) => content.damaged_object = None,
+            Err(error @ backup_objects::Error::Damaged(number)) => {
+                content.damaged_object.get_or_insert(number);
+                return Err(error.into());
+            }
+            Err(error) => return Err(Error::Unknown(error.to_string())),
+        }
+        return Ok(Progress::Ready(ProvisionState::Available));
+    }
+
+    let disk = Disk::source_of(&ctx.inventory, backup)
+        .ok_or_else(|| Error::failed("its source does not exist any more; delete the backup"))?;
+    let started_at = ctx.cluster.now();
+    let content = Box::pin(take(ctx, backup, disk, &objects?)).await?;
+
+    status.provisioned = Some(Allocation::storage(content.bytes.div_ceil(1 << 30)));
+    status.backed_up_at = Some(started_at);
+    status.content = Some(content);
+    Ok(Progress::Ready(ProvisionState::Available))
+}
+
+/// Copies a disk to the repository. The export is deleted from the host in any case, and the objects after an error.
+async fn take(
+    ctx: &Context,
+    backup: &DiskBackup,
+    disk: Disk<'_>,
+    objects: &BackupObjects,
+) -> incus::Result<DiskBackupContent> {
+    ctx.require_host(disk.status)?;
+    let incus = ctx.engine(&disk.status.pool)?;
+    let path = incus.disk_path(disk);
+    let source = find_owned(&incus, &path, disk.metadata).await?;
+    let source = source.ok_or_else(|| Error::failed("its source was removed from the engine"))?;
+
+    let member = source["location"].as_str();
+    require_staging_volume(
+        &incus,
+        member.filter(|_| ctx.is_clustered(&disk.status.pool)),
+    )
+    .await?;
+
+    // A previous leader may have started the same export.
+    let name = &backup.metadata.uid;
+    let export = format!("{path}/backups/{name}");
+    incus.wait_until_idle(&export).await?;
+    incus.delete(&export).await?;
+
+    // A plain tar archive can be restored with any storage driver, and the repository compresses it faster than gzip.
+    let request = json!({
+        "name": name,
+        "instance_only": true,
+        "volume_only": true,
+        "compression_algorithm": "none",
+        "expires_at": ctx.cluster.now() + EXPORT_LIFETIME,
+    });
+    let mut content = objects.begin(source.to_string().into_bytes()).await?;
+    let copy = async {
+        incus
+            .run(Method::POST, &format!("{path}/backups"), &request)
+            .await?;
+        let download = incus.request(Method::GET, &format!("{export}/export"));
+        let response = download
+            .timeout(TRANSFER_TIMEOUT)
+            .send()
+            .await?
+            .error_for_status()?;
+
+        content.bytes = response
+            .content_length()
+            .ok_or_else(|| Error::failed("the engine did not state the size of the export"))?;
+        if content.bytes > (disk.status.requested.storage_gib << 30) * EXPANSION_MAX {
+            return Err(Error::failed(
+                "the export is much larger than the disk; remove sparse files",
+            ));
+        }
+        objects.write(&content, response).await
+    };
+
+    let result = Box::pin(copy).await;
+    if let Err(error) = incus.delete(&export).await {
+        tracing::warn!(%error, export, "cannot delete an export before it expires");
+    }
+    if result.is_err() {
+        objects.delete().await?;
+    }
+    result.map(|()| content)
+}
+
+/// Incus writes an export to a file first. Without a volume for it, a tenant could fill the host's root file system.
+async fn require_staging_volume(incus: &Incus, member: Option<&str>) -> incus::Result<()> {
+    let server = incus.get(&target(member)).await?;
+    if text(&server["config"]["storage.backups_volume"]).is_empty() {
+        return Err(Error::failed(
+            "the host has no volume for exports; an operator must set `storage.backups_volume` in Incus",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Schedules and retention of disk backups, and the rule that only one copy of a machine runs.
+
+use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete};
+use dujiang_iaas::retention::undelete;
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+
+use crate::fixture::{Cloud, id, machine};
+
+const WEB: &str = "emei/web/dev/web";
+const COPY: &str = "emei/web/dev/copy";
+const MONDAY: &str = "emei/web/dev/monday";
+
+fn web(cloud: &Cloud) -> Disk<'_> {
+    Disk::of_machine(&cloud.inventory.machines[&id(WEB)])
+}
+
+fn restored(power: &str) -> Value {
+    json!({"flavor": "large", "restore_from": "monday", "power": power})
+}
+
+fn complete(cloud: &mut Cloud, backup: &str) {
+    let now = cloud.now;
+    cloud.edit("DiskBackup", backup, |backup| {
+        backup.status["content"] = json!({"attempt": "a", "bytes": 1, "key_version": 1});
+        backup.status["backed_up_at"] = json!(now);
+    });
+}
+
+fn with_backup() -> Cloud {
+    let mut cloud = Cloud::new();
+    let mut spec = machine("large");
+    spec["backup"] = json!({"interval_hours": 1, "retention": 2});
+    cloud.put("Machine", WEB, spec);
+    cloud.provision("Machine", WEB);
+
+    cloud.put("DiskBackup", MONDAY, json!({"machine": "web"}));
+    cloud.assert_rejects("Machine", COPY, restored("stopped"), "is not available");
+    complete(&mut cloud, MONDAY);
+    cloud
+}
+
+#[test]
+fn only_usable_backups_replace_older_ones() {
+    let mut cloud = with_backup();
+    let is_due =
+        |cloud: &Cloud, key_version| web(cloud).is_due(&cloud.inventory, key_version, cloud.now);
+    let has_expired = |cloud: &Cloud, path: &str| {
+        is_obsolete(&cloud.inventory, &cloud.inventory.disk_backups[&id(path)])
+    };
+
+    let mut paths = Vec::new();
+    for number in 0..3 {
+        assert!(is_due(&cloud, 1));
+        let backup = web(&cloud).scheduled_backup(format!("u{number}"), cloud.now);
+        cloud.store(backup.to_document());
+        paths.push(backup.path());
+
+        cloud.now += SignedDuration::from_hours(5);
+        assert!(!is_due(&cloud, 1) && !has_expired(&cloud, &paths[0]));
+        complete(&mut cloud, &backup.path());
+        assert!(!is_due(&cloud, 1) && is_due(&cloud, 2));
+        cloud.now += SignedDuration::from_hours(1);
+    }
+    assert!(has_expired(&cloud, &paths[0]) && !has_expired(&cloud, &paths[1]));
+
+    cloud.edit("DiskBackup", &paths[2], |backup| {
+        backup.status["content"]["damaged_object"] = json!(1);
+    });
+    assert!(!has_expired(&cloud, &paths[0]));
+    assert_eq!(
+        web(&cloud).backed_up_at(&cloud.inventory),
+        Some(cloud.now - SignedDuration::from_hours(7))
+    );
+
+    // A new machine with the same name inherits nothing.
+    cloud.purge("Machine", WEB);
+    cloud.put("Machine", WEB, machine("small"));
+    assert_eq!(web(&cloud).backed_up_at(&cloud.inventory), None);
+    assert!(has_expired(&cloud, &paths[1]) && !has_expired(&cloud, MONDAY));
+}
+
+#[test]
+fn restores_only_into_a_fitting_disk_of_the_same_environment() {
+    let mut cloud = with_backup();
+    let small = json!({"flavor": "small", "restore_from": id(MONDAY)});
+    cloud.assert_rejects("Machine", COPY, small.clone(), "needs a disk of 4 GiB");
+    cloud.assert_rejects("Machine", "leshan/web/dev/a", small, "must be in the scope");
+    cloud.assert_rejects(
+        "DiskBackup",
+        "leshan/web/dev/a",
+        json!({"machine": id(WEB)}),
+        "must be in the scope",
+    );
+    cloud.assert_rejects(
+        "Volume",
+        COPY,
+        json!({"size_gib": 4, "restore_from": "monday"}),
+        "another type",
+    );
+
+    let backup = cloud.inventory.disk_backups[&id(MONDAY)].clone();
+    cloud.put("Machine", COPY, restored("stopped"));
+    assert!(is_in_use(&cloud.inventory, &backup));
+    cloud.provision("Machine", COPY);
+    assert!(!is_in_use(&cloud.inventory, &backup));
+}
+
+#[test]
+fn only_one_copy_of_a_machine_may_run() {
+    let mut cloud = with_backup();
+    cloud.assert_rejects("Machine", COPY, restored("running"), "stop it first");
+    cloud.put("Machine", COPY, restored("stopped"));
+
+    cloud.mark_deleted("Machine", WEB);
+    cloud.assert_rejects("Machine", COPY, restored("running"), "wait until");
+    cloud.edit("Machine", WEB, |machine| {
+        machine.status["state"] = json!("unknown");
+    });
+    cloud.assert_rejects("Machine", COPY, restored("running"), "pool fence");
+
+    cloud.edit("Machine", WEB, |machine| {
+        machine.status["confirmed_stopped"] = json!(true);
+    });
+    let undeleted =
+        |cloud: &Cloud| undelete(&cloud.inventory, "machines", &id(WEB), cloud.now).unwrap();
+    let mut alternative = cloud.clone();
+    alternative.store(undeleted(&cloud));
+    alternative.assert_rejects("Machine", COPY, restored("running"), "web is another copy");
+
+    cloud.put("Machine", COPY, restored("running"));
+    cloud.store(undeleted(&cloud));
+    assert_eq!(cloud.document("Machine", WEB).spec["power"], "stopped");
+    cloud.assert_rejects("Machine", WEB, machine("large"), "copy is another copy");
+}
