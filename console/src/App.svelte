@@ -5,11 +5,14 @@
   import { alerts } from './api/alerts.svelte';
   import { discovery } from './api/discovery.svelte';
   import { live } from './api/live.svelte';
+  import { scopes } from './api/scopes.svelte';
   import { session } from './api/session.svelte';
   import ConnectionBanner from './components/shell/ConnectionBanner.svelte';
   import Sidebar from './components/shell/Sidebar.svelte';
+  import TopBar from './components/shell/TopBar.svelte';
   import Loading from './components/ui/Loading.svelte';
   import { language, serverCatalog, t } from './i18n/index.svelte';
+  import { homeOf } from './model/navigation';
   import OverviewPage from './pages/OverviewPage.svelte';
   import SignInPage from './pages/SignInPage.svelte';
   import { interceptLink, route } from './router.svelte';
@@ -17,8 +20,8 @@
 
   const user = $derived(session.current?.must_change_password ? '' : session.user);
   const canReadAlerts = $derived(!!user && session.can('metrics.read'));
-  // The home page of a tenant's user is the portal.
-  const showsOverview = $derived(route.path === '/' && !session.isTenantUser);
+  const isOverviewHome = $derived(homeOf(session.current?.roles ?? []) === 'platform' && !scopes.selected);
+  const showsOverview = $derived(route.path === '/' ? isOverviewHome : route.path === '/platform' && !session.isTenantUser);
   // The other pages are preloaded after the first view, so that they are available during an outage.
   const needsPages = $derived(!!user && (!showsOverview || live.status !== null));
   const pages = $derived(needsPages ? import('./pages/Routes.svelte') : undefined);
@@ -53,6 +56,7 @@
   <div class="shell">
     <Sidebar />
     <div>
+      <TopBar />
       <ConnectionBanner />
       <main id="content" tabindex="-1" class:stale={live.connection === 'disconnected'}>
         {#if showsOverview}
@@ -61,7 +65,7 @@
           {#await pages}
             <Loading />
           {:then module}
-            {#key route.path}{#if module}<module.default />{/if}{/key}
+            {#key `${route.path} ${scopes.selected}`}{#if module}<module.default />{/if}{/key}
           {:catch}
             <p class="empty">{t().connection.loadFailed}</p>
             <button type="button" onclick={() => location.reload()}>{t().connection.reload}</button>

@@ -11,8 +11,16 @@ export function actions(page, language = 'en') {
   const button = (name) => page.getByRole('button', { name, exact: true });
   const heading = (name) => page.getByRole('heading', { name });
   const link = (name) => page.getByRole('link', { name, exact: true });
-  const navigate = (name) => page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
   const passwordOf = (user) => `a password only ${[...user].reverse().join('')} knows`;
+
+  /** Follows a link of the menu, and opens its group first if necessary. */
+  async function navigate(name) {
+    const target = page.getByRole('link', { name, exact: true, includeHidden: true });
+    const group = page.getByRole('navigation').getByRole('group').filter({ has: target });
+    await group.waitFor();
+    if (await group.locator(target).isHidden()) await group.getByRole('button').click();
+    await group.locator(target).click();
+  }
 
   async function signIn(user, password) {
     await page.getByLabel(labels.user).fill(user);

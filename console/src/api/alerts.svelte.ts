@@ -21,6 +21,8 @@ class AlertStore {
   readonly rules = new Query<RuleGroup[]>();
   readonly alertmanager = new Query<Awaited<ReturnType<typeof fetchSilences>>>();
   readonly firing = $derived(activeAlerts(this.rules.value ?? [], 'firing'));
+  /** Without the silenced alerts and the heartbeat, which always fires. */
+  readonly actionable = $derived(this.firing.filter(({ alert }) => alert.labels['severity'] !== 'heartbeat' && !this.silenceOf(alert)));
 
   /** Polls until the returned function is called. */
   start(): () => void {

@@ -1,7 +1,9 @@
 /** Requests for the cloud's resources and cost estimates. */
 import type { Resource } from '../model/resource';
+import { queryString } from '../model/routes';
 import type {
   Api,
+  CostReport,
   Environment,
   Estimate,
   Flavor,
@@ -16,11 +18,14 @@ import type {
   Tenant,
   Zone,
 } from './generated';
-import { getOptional } from './http';
+import { get, getOptional } from './http';
+import type { Query } from './request.svelte';
 import { listResources, putResource } from './resources';
 import { session } from './session.svelte';
 
 export const CLOUD_POLL_MS = 5_000;
+const COSTS_POLL_MS = 30_000;
+const COSTS_TIMEOUT_MS = 20_000;
 
 interface Kinds {
   tenants: Tenant;
@@ -52,3 +57,7 @@ export const createResource = (plural: string, scope: string, name: string, spec
 /** The price of a running machine; `null` without a price list or the permission to read costs. */
 export const getEstimate = async (flavor: string) =>
   session.can('billing.read') ? getOptional<Estimate>(`/v1/billing/estimate?${new URLSearchParams({ flavor })}`) : null;
+
+/** Polls the current month's costs of a scope until the returned function is called. */
+export const pollCosts = (query: Query<CostReport>, scope: string) =>
+  query.poll(COSTS_POLL_MS, () => get(`/v1/billing/costs${queryString({ scope })}`, COSTS_TIMEOUT_MS));

@@ -19,6 +19,15 @@ class DiscoveryStore {
     return this.resources.value?.kinds ?? [];
   }
 
+  /** The kind with this name or plural. */
+  find(name: string): KindInfo | undefined {
+    return this.kinds.find(({ kind, plural }) => kind === name || plural === name);
+  }
+
+  get readableKinds(): KindInfo[] {
+    return this.kinds.filter(({ plural }) => this.can('resources.read', plural));
+  }
+
   /**
    * Whether to offer an action on a kind. Until discovery responds, the permission is unknown rather than denied, so the
    * session's coarser permissions decide. The server enforces them in either case.

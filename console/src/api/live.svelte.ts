@@ -5,12 +5,13 @@ import { newestFirst } from '../model/operation';
 import type { Resource } from '../model/resource';
 import { idOf } from '../model/scope';
 import { Traffic } from '../model/traffic';
-import type { Application, DataCenter, Deleted, Operation, Status } from './generated';
+import type { Application, DataCenter, Deleted, Environment, Operation, Project, Status, Tenant, Zone } from './generated';
 import { session } from './session.svelte';
 import { Stream } from './stream';
 
 const STATUS_WATCH = '/v1/status/watch';
-const resourceWatch = () => `/v1/watch?kinds=${session.isTenantUser ? '' : 'datacenters,'}applications,operations`;
+const WATCHED_KINDS = 'applications,operations,tenants,projects,environments,zones';
+const resourceWatch = () => `/v1/watch?kinds=${session.isTenantUser ? '' : 'datacenters,'}${WATCHED_KINDS}`;
 /** Status events further apart than this are not compared to derive rates and moves. */
 const MAX_GAP_MS = 10_000;
 
@@ -19,11 +20,17 @@ class LiveStore {
   traffic = $state.raw(new Traffic());
   recentMoves = $state.raw<RecentMove[]>([]);
   connection = $state<'connecting' | 'connected' | 'disconnected'>('connecting');
+  /** Whether the resources have arrived. Until then, they are unknown rather than absent. */
+  hasResources = $state(false);
   private resources = $state.raw<Resource[]>([]);
   private stream: Stream | undefined;
 
   readonly datacenters = $derived(this.byId<DataCenter>('DataCenter'));
   readonly applications = $derived(this.byId<Application>('Application'));
+  readonly tenants = $derived(this.byId<Tenant>('Tenant'));
+  readonly projects = $derived(this.byId<Project>('Project'));
+  readonly environments = $derived(this.byId<Environment>('Environment'));
+  readonly zones = $derived(this.byId<Zone>('Zone'));
   /** Newest first. */
   readonly operations = $derived(newestFirst(Object.values(this.byId<Operation>('Operation'))));
   readonly units = $derived(Object.values(this.status?.units ?? {}).map(({ unit }) => unit));
@@ -42,6 +49,7 @@ class LiveStore {
       document.removeEventListener('visibilitychange', this.reconnect);
       this.stream?.close();
       [this.status, this.resources, this.recentMoves] = [null, [], []];
+      this.hasResources = false;
       [this.traffic, this.connection] = [new Traffic(), 'connecting'];
     };
   }
@@ -53,7 +61,10 @@ class LiveStore {
       paths: () => [STATUS_WATCH, ...(session.can('resources.read') ? [resourceWatch()] : [])],
       handlers: {
         status: (data) => this.updateStatus(data as Status),
-        snapshot: (data) => (this.resources = (data as { items: Resource[] }).items),
+        snapshot: (data) => {
+          this.resources = (data as { items: Resource[] }).items;
+          this.hasResources = true;
+        },
         put: (data) => {
           const resource = data as Resource;
           this.resources = [...this.without({ kind: resource.kind, name: idOf(resource.metadata) }), resource];

@@ -1,30 +1,39 @@
 /** Requests to the generic resource and operation endpoints. */
-import type { Resource, ResourceDraft } from '../model/resource';
+import { type Resource, type ResourceDraft, changedFields, toDraft } from '../model/resource';
 import { queryString } from '../model/routes';
-import { idOf, pathOf } from '../model/scope';
+import { idOf } from '../model/scope';
 import type { Dependents, Operation, OperationResponse } from './generated';
 import { ApiError, apiPath, get, precondition, send } from './http';
 
 const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
 
-/** Fetches all pages of the resources within a scope, or of all that the user may read. */
-export async function listResources(plural: string, scope = '', after = ''): Promise<Resource[]> {
-  const page = await get<{ items: Resource[]; next?: string }>(apiPath(plural) + queryString({ scope, after }));
-  return page.next ? [...page.items, ...(await listResources(plural, scope, page.next))] : page.items;
+interface Page {
+  items: Resource[];
+  next?: string;
 }
+
+async function allPages(path: string, parameters: Record<string, string>, after = ''): Promise<Resource[]> {
+  const page = await get<Page>(path + queryString({ ...parameters, after }));
+  return page.next ? [...page.items, ...(await allPages(path, parameters, page.next))] : page.items;
+}
+
+/** The resources of a kind within a scope, or all that the user may read. */
+export const listResources = (plural: string, scope = '') => allPages(apiPath(plural), { scope });
+
+/** Like `listResources`, for several kinds in one request. */
+export const listAcrossKinds = async (plurals: string[], scope = '') =>
+  plurals.length > 0 ? allPages('/v1/search', { kinds: plurals.join(), scope }) : [];
+
+/** The first page of the resources whose name, display name or address matches. */
+export const searchResources = (plurals: string[], query: string) =>
+  get<Page>(`/v1/search${queryString({ kinds: plurals.join(), query, limit: '100' })}`);
 
 /** The kinds whose finished resources move to the archive. */
 export const ARCHIVED_KINDS = ['operations', 'invoices', 'adjustments'];
 
 /** The finished resources of a month or a day, including archived ones. */
-export async function listPeriod<T = Resource>(plural: string, period: string): Promise<T[]> {
-  return (await get<{ items: T[] }>(apiPath(plural) + queryString({ period }))).items;
-}
-
-/** `SCOPE/NAME` of the resources of several kinds, sorted, without those that are being deleted. */
-export async function listPaths(plurals: string[], scope = ''): Promise<string[]> {
-  const resources = (await Promise.all(plurals.map((plural) => listResources(plural, scope)))).flat();
-  return resources.flatMap(({ metadata }) => (metadata.deleted_at ? [] : pathOf(metadata))).sort();
+export async function listPeriod<T = Resource>(plural: string, period: string, scope: string): Promise<T[]> {
+  return (await get<{ items: T[] }>(apiPath(plural) + queryString({ period, scope }))).items;
 }
 
 /** Updates `original` unless it has changed, or creates a resource if there is no original. Returns an operation if approval is required. */
@@ -35,6 +44,13 @@ export function putResource(plural: string, draft: ResourceDraft, original: Reso
   const body = { ...draft, metadata: { owners: [], finalizers: [], ...draft.metadata, labels: draft.metadata?.labels ?? {} } };
   const query = queryString({ scope, dry_run: dryRun ? 'true' : '' });
   return send<Resource>('PUT', apiPath(plural, name) + query, body, precondition(original?.metadata.revision));
+}
+
+/** Like `putResource`, but a change of the status alone, which also raises the revision, is no conflict. */
+export async function updateResource(plural: string, draft: ResourceDraft, original: Resource, dryRun: boolean) {
+  const current = await get<Resource>(apiPath(plural, idOf(original.metadata)));
+  const isUnchanged = current.metadata.uid === original.metadata.uid && changedFields(toDraft(original), toDraft(current)).length === 0;
+  return putResource(plural, draft, isUnchanged ? current : original, dryRun);
 }
 
 /** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */

@@ -1,13 +1,16 @@
-<!-- Toolbar buttons that restart or restore an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
+<!-- Toolbar buttons that restart, scale, roll back or restore an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { OperationStarter } from '../api/resources';
   import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import RestoreApplicationDialog from '../components/databases/RestoreApplicationDialog.svelte';
+  import RollBackButton from '../components/delivery/RollBackButton.svelte';
+  import EditButton from '../components/resources/EditButton.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
+  import { affects, isFinished } from '../model/operation';
   import { pathTo } from '../model/routes';
   import { navigate } from '../router.svelte';
 
@@ -17,6 +20,12 @@
   let command = $state('');
 
   const application = $derived(live.applications[name]);
+  const isRollingOut = $derived(
+    !!application?.status.canary ||
+      live.operations.some((operation) => operation.spec.type === 'restart' && affects(operation, 'applications', name) && !isFinished(operation)),
+  );
+  // The autoscaler would overwrite a fixed number of instances.
+  const scalingFields = $derived([...(application?.spec.autoscale ? [] : ['instances']), ...(application?.spec.sdk ? [] : ['autoscale'])]);
 
   async function exec() {
     const operation = await starter.start('exec', { application: name, command: ['/bin/sh', '-c', command] });
@@ -25,7 +34,9 @@
 </script>
 
 {#if application && !application.spec.suspended}
-  <WorkflowButton type="restart" params={{ application: name }} subject={application.metadata.name} permission="applications.restart" />
+  <WorkflowButton type="restart" params={{ application: name }} subject={application.metadata.name} permission="applications.restart" blocked={isRollingOut && t().rollout.states.progressing} />
+  <EditButton label={t().forms.scale} plural="applications" resource={application} only={scalingFields} />
+  {#if application.spec.release}<RollBackButton application={name} release={application.spec.release.name} />{/if}
   {#if !application.spec.sdk}
     <ActionButton label={t().workflows.exec} permission="applications.exec">
       {#snippet dialog(onclose)}
@@ -37,9 +48,11 @@
   {/if}
 {/if}
 
-<ActionButton label={t().workflows['restore-application']} permission="databases.transfer">
-  {#snippet dialog(onclose)}<RestoreApplicationDialog application={name} {onclose} />{/snippet}
-</ActionButton>
+{#if live.units.some(({ spec }) => spec.application === name)}
+  <ActionButton label={t().workflows['restore-application']} permission="databases.transfer">
+    {#snippet dialog(onclose)}<RestoreApplicationDialog application={name} {onclose} />{/snippet}
+  </ActionButton>
+{/if}
 
 {#if live.applications[name]?.spec.sdk && !live.applications[name].spec.auth}
   <ActionButton label={t().appToken.title} permission="app-tokens.issue">

@@ -1,10 +1,9 @@
-<!-- Overview tab of an application: rollout, instances, metrics, consumers, configuration, SLOs, operations and logs. -->
+<!-- Overview tab of an application: rollout, instances, metrics, logs, consumers, SLOs and operations. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
-  import ConfigHistory from '../components/services/ConfigHistory.svelte';
   import ConsumerTable from '../components/services/ConsumerTable.svelte';
   import ProcessTable from '../components/services/ProcessTable.svelte';
   import RolloutStatus from '../components/services/RolloutStatus.svelte';
@@ -24,8 +23,7 @@
 <InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
 {#if application}<ProcessTable {application} />{/if}
 <MetricPanels panels={panelsOf.application(name)} />
+<RecentLogs query="process={name}" />
 <ConsumerTable application={name} />
-<ConfigHistory {name} />
 {#if units.length > 0 && session.can('metrics.read')}<SloTable application={name} />{/if}
 <RelatedOperations plural="units" names={units} application={name} />
-<RecentLogs query="process={name}" />

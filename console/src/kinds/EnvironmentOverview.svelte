@@ -1,69 +1,72 @@
-<!-- Overview tab of an environment: what runs in it, its cost, its members and its logs. -->
+<!-- Overview tab of an environment: everything in it, with health, metrics, logs, cost and members. -->
 <script lang="ts">
-  import { CLOUD_POLL_MS } from '../api/cloud';
-  import type { CostReport } from '../api/generated';
-  import { get } from '../api/http';
+  import { CLOUD_POLL_MS, pollCosts } from '../api/cloud';
+  import { discovery } from '../api/discovery.svelte';
+  import type { CostReport, Environment } from '../api/generated';
   import { live } from '../api/live.svelte';
+  import { isPermitted } from '../api/permissions.svelte';
   import { Query } from '../api/request.svelte';
-  import { listResources } from '../api/resources';
-  import { session } from '../api/session.svelte';
+  import { listAcrossKinds } from '../api/resources';
   import MemberTable from '../components/access/MemberTable.svelte';
+  import CostChart from '../components/cloud/CostChart.svelte';
+  import UsageTiles from '../components/cloud/UsageTiles.svelte';
+  import Attention from '../components/notices/Attention.svelte';
+  import RecentOperations from '../components/operations/RecentOperations.svelte';
+  import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
-  import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
-  import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import Table from '../components/ui/Table.svelte';
   import { t, translate } from '../i18n/index.svelte';
-  import { formatMoney } from '../model/billing';
+  import { formatTime } from '../model/format';
+  import { panelsOf } from '../model/panels';
   import type { Resource } from '../model/resource';
-  import { pathTo, queryString } from '../model/routes';
-  import { administeredTenants, idOf, pathOf } from '../model/scope';
-  import { applicationHealth, healthOf, unitHealth } from './health';
+  import { queryString } from '../model/routes';
+  import { idOf, pathOf } from '../model/scope';
+  import { HISTORY_KINDS } from '../model/search';
+  import { provisionNotices } from '../model/workload-notices';
+  import ResourceTable from './ResourceTable.svelte';
 
   let { resource }: { resource: Resource } = $props();
 
-  const COSTS_POLL_MS = 30_000;
-  const COSTS_TIMEOUT_MS = 20_000;
-  const PLURALS = ['applications', 'units', 'machines', 'volumes'];
+  const contents = new Query<Resource[]>();
+  const costs = new Query<CostReport>();
 
   const scope = $derived(pathOf(resource.metadata));
   const tenant = $derived(scope.split('/')[0]!);
-  const readsCosts = $derived(session.can('billing.read'));
-  const readsMembers = $derived(session.can('users.read') || administeredTenants(session.current?.roles ?? []).includes(tenant));
-  const contents = new Query<{ plural: string; resource: Resource }[]>();
-  const costs = new Query<CostReport>();
+  const expiresAt = $derived((resource as Environment).spec.expires_at);
+  const readsCosts = $derived(isPermitted('billing.read', scope));
+  const plurals = $derived(
+    discovery.readableKinds.flatMap(({ plural, level }) => (level === 'environment' && !HISTORY_KINDS.includes(plural) ? plural : [])),
+  );
+  const applications = $derived(contents.value?.flatMap(({ kind, metadata }) => (kind === 'Application' ? idOf(metadata) : [])) ?? []);
 
-  const fetchKind = async (plural: string) => (await listResources(plural, scope)).map((resource) => ({ plural, resource }));
-  const fetchCosts = () => get<CostReport>(`/v1/billing/costs${queryString({ scope })}`, COSTS_TIMEOUT_MS);
-
-  $effect(() => contents.poll(CLOUD_POLL_MS, async () => (await Promise.all(PLURALS.map(fetchKind))).flat()));
-  $effect(() => (readsCosts ? costs.poll(COSTS_POLL_MS, fetchCosts) : undefined));
-
-  function observedHealth(plural: string, id: string) {
-    if (plural === 'applications') return applicationHealth(id);
-    const view = plural === 'units' ? live.status?.units[id] : undefined;
-    return view && unitHealth(view);
-  }
+  $effect(() => contents.poll(CLOUD_POLL_MS, () => listAcrossKinds(plurals, scope)));
+  $effect(() => (readsCosts ? pollCosts(costs, scope) : undefined));
 </script>
 
 <ErrorMessage problem={contents.problem ?? costs.problem} />
-{#if costs.value}<Properties items={[[t().billing.monthToDate, formatMoney(costs.value.total, costs.value.currency)]]} />{/if}
+{#if expiresAt}<p class="subtitle">{t().tokens.expires(formatTime(expiresAt))}</p>{/if}
+<Attention {scope} extra={provisionNotices(contents.value ?? [])} />
+<UsageTiles definition={resource as Environment} report={costs.value} />
 <Section title={t().cloud.contents}>
-  {#if contents.value}
-    <Table label={t().cloud.contents} columns={[t().fields.name, t().fields.type, t().fields.status]} items={contents.value}>
-      {#snippet row({ plural, resource })}
-        {@const id = idOf(resource.metadata)}
-        {@const health = healthOf({ resource, health: observedHealth(plural, id) })}
-        <th class="nowrap"><a href={pathTo(plural, id)}>{resource.metadata.name}</a></th>
-        <td>{translate(t().cloud.contentKinds, plural)}</td>
-        <td>{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}</td>
-      {/snippet}
-    </Table>
+  {#snippet aside()}
+    <span class="toolbar">
+      {#each ['backups', 'diskbackups'] as plural (plural)}<a href="/{plural}{queryString({ scope })}">{translate(t().nav, plural)}</a>{/each}
+    </span>
+  {/snippet}
+  {#if contents.value?.length === 0}
+    <p class="empty">{t().cloud.emptyEnvironment} <code>dujiang app deploy --scope {scope}</code></p>
+  {:else if contents.value}
+    <ResourceTable label={t().cloud.contents} resources={contents.value} />
   {:else if !contents.problem}
     <Loading />
   {/if}
 </Section>
-{#if readsMembers}<MemberTable {tenant} {scope} />{/if}
-<RecentLogs {scope} />
+{#if applications.length > 0}
+  <MetricPanels panels={panelsOf.environment(applications)} />
+  <RecentLogs {scope} />
+{/if}
+{#if costs.value}<Section title={t().billing.daily}><CostChart report={costs.value} /></Section>{/if}
+{#if isPermitted('members.read', tenant)}<MemberTable {tenant} {scope} />{/if}
+<RecentOperations operations={live.operations.filter(({ metadata }) => metadata.scope === scope)} />

@@ -1,6 +1,6 @@
 <!-- Overview tab of a tenant: its members, and a link to its portal. -->
 <script lang="ts">
-  import { session } from '../api/session.svelte';
+  import { isPermitted } from '../api/permissions.svelte';
   import MemberTable from '../components/access/MemberTable.svelte';
   import { t } from '../i18n/index.svelte';
   import type { Resource } from '../model/resource';
@@ -11,4 +11,4 @@
 </script>
 
 <p class="more"><a href="/portal?scope={tenant}">{t().nav.portal}</a></p>
-{#if session.can('members.read')}<MemberTable {tenant} />{/if}
+{#if isPermitted('members.read', tenant)}<MemberTable {tenant} />{/if}

@@ -7,7 +7,7 @@
   import EventTimeline from '../components/operations/EventTimeline.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
-  import NoticeList from '../components/resources/NoticeList.svelte';
+  import NoticeList from '../components/notices/NoticeList.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import Topology from '../components/topology/Topology.svelte';
@@ -27,7 +27,7 @@
 
 {#if live.status && view}
   {@const notices = collectNotices({ ...live.status, units: { [name]: view } }, [])}
-  <NoticeList notices={notices.filter(({ subject }) => 'unit' in subject || 'units' in subject)} />
+  <NoticeList notices={notices.filter(({ scope }) => scope !== undefined)} />
   {#if !session.isTenantUser}<Topology status={live.status} units={[name]} />{/if}
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>
   {#if session.can('databases.list')}<UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}

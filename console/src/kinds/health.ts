@@ -5,6 +5,7 @@ import { t } from '../i18n/index.svelte';
 import { INSTANCE_TONES, rolloutOf } from '../model/application';
 import { PROVISION_TONES } from '../model/cloud';
 import { type Resource, resolvePointer } from '../model/resource';
+import { idOf } from '../model/scope';
 import { type Tone, isDegraded, unitState, unitTone } from '../model/unit';
 
 export interface Health {
@@ -28,6 +29,15 @@ export function applicationHealth(id: string): Health {
     tone: ready === 0 ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
     text: t().instances.ready(ready, instances.length) + (failed ? ` · ${t().rollout.states.failed}` : ''),
   };
+}
+
+/** What the agents report about an application or a unit. */
+export function observedHealth({ kind, metadata }: Resource): Health | undefined {
+  if (!live.status) return undefined;
+  if (kind === 'Application') return applicationHealth(idOf(metadata));
+
+  const view = kind === 'Unit' ? live.status.units[idOf(metadata)] : undefined;
+  return view && unitHealth(view);
 }
 
 /** A pending deletion, the observed health, the provisioning state, or else the `Ready` condition. */

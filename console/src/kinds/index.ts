@@ -14,9 +14,11 @@ import { freeSlots, nextUnitName } from '../model/unit-defaults';
 import ApiActions from './ApiActions.svelte';
 import ApiOverview from './ApiOverview.svelte';
 import ApplicationActions from './ApplicationActions.svelte';
+import ApplicationConfiguration from './ApplicationConfiguration.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
+import EnvironmentActions from './EnvironmentActions.svelte';
 import EnvironmentOverview from './EnvironmentOverview.svelte';
 import HostActions from './HostActions.svelte';
 import HostOverview from './HostOverview.svelte';
@@ -48,6 +50,7 @@ interface KindExtension {
   columns: string[];
   template?: () => ResourceDraft;
   Overview: Component<{ name: string }>;
+  Configuration?: Component<{ name: string }>;
   Actions: Component<{ name: string }>;
 }
 
@@ -92,8 +95,9 @@ const applications: KindExtension = {
       }),
     };
   },
-  columns: ['data_centers', 'units', 'hosts'],
+  columns: ['release', 'data_centers', 'units', 'hosts'],
   Overview: ApplicationOverview,
+  Configuration: ApplicationConfiguration,
   Actions: ApplicationActions,
 };
 
@@ -122,10 +126,10 @@ export const KIND_EXTENSIONS: Record<string, KindExtension> = { units, applicati
 
 type DocumentComponent = Component<{ resource: Resource }>;
 
-/** Extensions that need only the resource's document. */
-export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent }> = {
+/** Extensions that need only the resource's document. An overview with its own summary replaces the row of columns. */
+export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent; hasSummary?: true }> = {
   apis: { Actions: ApiActions, Overview: ApiOverview },
-  environments: { Overview: EnvironmentOverview },
+  environments: { Actions: EnvironmentActions, Overview: EnvironmentOverview, hasSummary: true },
   hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
   migrationsets: { Overview: MigrationSetOverview },

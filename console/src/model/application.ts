@@ -101,3 +101,6 @@ export function changedKeys(history: ConfigVersion[], version: number): string[]
   const [before, after] = [valuesOf(version - 1), valuesOf(version)];
   return before && after ? changedFields(before, after).map(({ path }) => path) : null;
 }
+
+/** The id of a release's pipeline. A release is named `PIPELINE-NUMBER`, and has the pipeline's scope. */
+export const pipelineOf = (release: string) => release.replace(/-\d+(?=(--\w+)?$)/, '');

@@ -13,3 +13,9 @@ export function formatGrant(roleNames: Record<string, string>, grant: string): s
 }
 
 export const parseGrants = (text: string) => text.split(/[\s,，、]+/).filter(Boolean);
+
+/** The tenant, project or environment to which a grant is limited; empty for the platform. */
+export function scopeOfGrant(grant: string): string {
+  const { scope } = splitGrant(grant);
+  return scope.startsWith('dc:') ? '' : scope;
+}

@@ -1,20 +1,29 @@
 /** Derives warnings from the platform status. Unlike alerts, they do not depend on Prometheus. */
 import type { Operation, Status, UnitView } from '../api/generated';
 import { idOf } from './scope';
-import { type Tone, failoverRisk, isDegraded } from './unit';
+import { type Tone, failoverRisk, isDegraded, unitState, unitTone } from './unit';
 
 /** `detail` is an untranslated server message. */
 export interface Notice {
   tone: Exclude<Tone, 'ok'>;
   subject:
     | { name: 'degraded' | 'manual'; units: string[] }
+    | { name: 'flapping'; unit: string }
     | { name: 'failovers'; unit: string; count: number }
     | { name: 'unverified'; unit: string; dc: string; epoch: number; since: string | null }
     | { name: 'databaseFault'; unit: string; type: string }
     | { name: 'replicaError'; unit: string; dc: string }
     | { name: 'drift'; unit: string; dc: string; setting: string }
     | { name: 'agent' | 'gateway'; dc: string; ageMs: number | null }
-    | { name: 'instance'; dc: string; instance: string }
+    | { name: 'host'; host: string }
+    | { name: 'notServing'; unit: string }
+    | { name: 'unready'; application: string; ready: number; total: number }
+    | { name: 'rolloutFailed'; application: string }
+    | { name: 'resource'; kind: string; id: string; state: 'failed' | 'unknown' }
+    | { name: 'quota'; scope: string; dimension: string }
+    | { name: 'budget'; scope: string }
+    | { name: 'expiry'; scope: string; at: string }
+    | { name: 'alert'; labels: Record<string, string>; summary: string }
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'noLeader' }
     | { name: 'store' }
@@ -23,6 +32,8 @@ export interface Notice {
     | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
   detail: string;
+  /** The scope that it concerns; absent for the platform. */
+  scope?: string | undefined;
 }
 
 /** How long an unverified interval is listed after its end, as in `dujiang status`. */
@@ -30,13 +41,25 @@ const INTERVAL_SHOWN_MS = 24 * 3_600_000;
 /** The conditions that a unit has only while something is wrong with its database. */
 const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored', 'WavesMatch'];
 
+/** The server names the remedy if flap protection is what prevents a failover. */
+const FLAP_REMEDY = /`dujiang unit allow-failover /;
+
+/** `rankNotices` puts them in order. */
 export function collectNotices(status: Status, operations: Operation[]): Notice[] {
   const notices: Notice[] = [];
-  const add = (tone: Notice['tone'], subject: Notice['subject'], detail = '') => notices.push({ tone, subject, detail });
-  // Conditions that affect many units usually share a cause and are grouped.
-  const addGrouped = (tone: Notice['tone'], name: 'degraded' | 'manual', views: UnitView[], reason: (view: UnitView) => string) => {
-    const units = views.map(({ unit }) => idOf(unit.metadata));
-    if (units.length > 0) add(tone, { name, units }, [...new Set(views.map(reason))].join('; '));
+  const add = (tone: Notice['tone'], subject: Notice['subject'], detail = '', scope?: string) => {
+    const unit = 'unit' in subject ? status.units[subject.unit]?.unit : undefined;
+    notices.push({ tone, subject, detail, scope: scope ?? unit?.metadata.scope });
+  };
+  // Conditions that affect many units of an environment usually share a cause and are grouped.
+  const addGrouped = (name: 'degraded' | 'manual', views: UnitView[], reason: (view: UnitView) => string) => {
+    for (const scope of new Set(views.map(({ unit }) => unit.metadata.scope))) {
+      const group = views.filter(({ unit }) => unit.metadata.scope === scope);
+      const units = group.map(({ unit }) => idOf(unit.metadata));
+      // An asynchronous unit does not promise automatic failover.
+      const isCritical = name === 'manual' && group.some(({ unit }) => unit.spec.durability === 'synchronous');
+      add(isCritical ? 'critical' : 'warning', { name, units }, [...new Set(group.map(reason))].join('; '), scope);
+    }
   };
 
   if (status.leader === '') add('critical', { name: 'noLeader' });
@@ -47,15 +70,20 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     }
     const gateway = status.gateways[dc];
     if (!gateway?.reporting) add('critical', { name: 'gateway', dc, ageMs: gateway?.age_ms ?? null });
-    for (const [instance, { ready, note }] of Object.entries(agent.instances)) {
-      if (!ready && instance !== 'gateway') add('warning', { name: 'instance', dc, instance }, note);
-    }
   }
+
   const views = Object.values(status.units);
-  const degraded = views.filter(isDegraded);
+  for (const view of views) {
+    if (unitTone(unitState(view)) === 'critical') add('critical', { name: 'notServing', unit: idOf(view.unit.metadata) });
+  }
+
   const manual = views.filter((view) => failoverRisk(view).name === 'manual');
-  addGrouped('warning', 'manual', manual, (view) => view.rpo.reason ?? '');
-  addGrouped('warning', 'degraded', degraded, (view) => view.rpo.durability.reason);
+  const flapping = manual.filter(({ rpo }) => FLAP_REMEDY.test(rpo.reason ?? ''));
+  const otherwiseManual = manual.filter((view) => !flapping.includes(view));
+  for (const { unit } of flapping) add('critical', { name: 'flapping', unit: idOf(unit.metadata) });
+  addGrouped('manual', otherwiseManual, (view) => view.rpo.reason ?? '');
+  addGrouped('degraded', views.filter(isDegraded), (view) => view.rpo.durability.reason);
+
   for (const [unit, view] of Object.entries(status.units)) {
     const last = view.unit.status.last_failover;
     if (last && last.consecutive > 1) add('critical', { name: 'failovers', unit, count: last.consecutive });
@@ -72,14 +100,25 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     }
   }
   for (const { metadata, spec, status: state } of operations) {
-    if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' });
+    if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' }, '', metadata.scope);
   }
   if (status.version?.target) add('warning', { name: 'upgrade', version: status.version.target });
-  for (const [host, { member, unknown_units: units = [] }] of Object.entries(status.hosts ?? {})) {
+  for (const [host, { dc, member, reporting, unknown_units: units = [] }] of Object.entries(status.hosts ?? {})) {
+    if (!reporting && status.agents[dc]?.reporting) add('critical', { name: 'host', host });
     if (units.length > 0) add('warning', { name: 'unknownUnits', host, units });
     if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host }, member.message);
   }
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);
   for (const [key, reason] of Object.entries(status.unreadable ?? {})) add('critical', { name: 'unreadable', key }, reason);
-  return notices.sort((a, b) => Number(a.tone === 'warning') - Number(b.tone === 'warning'));
+  return notices;
 }
+
+/** Production and the platform before dev/test, and within each the critical first. Ties keep their order. */
+export function rankNotices(notices: Notice[], isDevTest: (scope: string | undefined) => boolean): Notice[] {
+  const rank = ({ scope, tone }: Notice) => 2 * Number(isDevTest(scope)) + Number(tone === 'warning');
+  return [...notices].sort((a, b) => rank(a) - rank(b));
+}
+
+/** Identifies a notice while its counts change, so that an open dialog stays open. */
+export const noticeKey = ({ subject }: Notice) =>
+  JSON.stringify(subject, (field, value) => (['ageMs', 'ready', 'total', 'count', 'summary'].includes(field) ? undefined : value));

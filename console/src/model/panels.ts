@@ -72,6 +72,14 @@ export const panelsOf = {
     latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service })),
     ...processes(labelSelector({ process: service }), 'dc'),
   ],
+  /** `services` are the ids of its applications, which need no escaping. */
+  environment: (services: string[]): Panel[] => {
+    const anyOf = `=~"${services.join('|')}"`;
+    return [
+      requests('dujiang_gateway_calls_total', `{service${anyOf}}`, 'service'),
+      ...processes(`{process${anyOf}}`, 'process').filter(({ name }) => name !== 'network'),
+    ];
+  },
   rollout: (service: string): Panel[] => {
     const rate = (labels = {}) => requests('dujiang_gateway_rollout_requests_total', labelSelector({ service, ...labels }), 'track');
     const buckets = `dujiang_gateway_rollout_request_duration_seconds_bucket${labelSelector({ service })}`;

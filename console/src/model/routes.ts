@@ -19,6 +19,7 @@ const ROUTES = {
   users: '/users',
   members: '/members',
   portal: '/portal',
+  offerings: '/offerings',
   capacity: '/capacity',
   flows: '/flows',
   handbook: '/handbook',

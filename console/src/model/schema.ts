@@ -13,6 +13,7 @@ export interface JsonSchema {
   properties?: Record<string, JsonSchema>;
   required?: string[];
   items?: JsonSchema;
+  additionalProperties?: JsonSchema | boolean;
   minimum?: number;
   maximum?: number;
   /** Added by `resolveSchema`: the kind that a value of the type `<Kind>Id` names. */
@@ -55,8 +56,20 @@ export function initialValue(unresolved: JsonSchema, root: JsonSchema): unknown 
   return Object.fromEntries(fields.map((field) => [field.name, initialValue(field.schema, root)]));
 }
 
+/** A workflow's first parameter, and the kind that it refers to. */
+export function targetOf(root: JsonSchema) {
+  const [first] = schemaFields(root);
+  return first && { parameter: first.name, kind: resolveSchema(first.schema, root).references };
+}
+
 /** The name of a workflow's first parameter if it refers to `kind`. The workflow is then offered on that kind's pages. */
 export function targetParameter(root: JsonSchema, kind: string): string | undefined {
-  const [first] = schemaFields(root);
-  return first && resolveSchema(first.schema, root).references === kind ? first.name : undefined;
+  const target = targetOf(root);
+  return target?.kind === kind ? target.parameter : undefined;
 }
+
+/** An object's schema with only some of its properties. */
+export const withFields = ({ properties = {}, required = [] }: JsonSchema, names: string[]): JsonSchema => ({
+  properties: Object.fromEntries(names.map((name) => [name, properties[name] ?? {}])),
+  required: required.filter((name) => names.includes(name)),
+});

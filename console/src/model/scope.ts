@@ -6,15 +6,6 @@ export const TENANT_ROLES = ['member', 'tenant-admin'];
 /** The environment of resources that are created without a scope. */
 export const BUILT_IN = 'union/core/production';
 
-/** The kinds whose resources define the scopes of each level. */
-export const SCOPE_KINDS = {
-  platform: [],
-  tenant: ['tenants'],
-  project: ['projects'],
-  environment: ['environments'],
-  any: ['tenants', 'projects', 'environments'],
-} satisfies Record<string, string[]>;
-
 const ENVIRONMENT_DEPTH = 3;
 /** What an id adds to a name. */
 const SCOPE_TAG = /--[a-z2-7]{12}\b/g;
@@ -31,6 +22,15 @@ export const idOf = ({ id, name }: Named) => id || name;
 /** `SCOPE/NAME`. For a tenant, project or environment, this is the scope that it defines. */
 export const pathOf = ({ scope, name }: Named) => (scope ? `${scope}/${name}` : name);
 
+/** The scope that a resource defines, or else the one that owns it. */
+export const innerScope = ({ kind, metadata }: { kind: string; metadata: Named }) =>
+  ['Tenant', 'Project', 'Environment'].includes(kind) ? pathOf(metadata) : (metadata.scope ?? '');
+
+export const levelOf = (path: string) => (path ? (['tenant', 'project', 'environment'] as const)[path.split('/').length - 1] : 'platform');
+
+/** A scope and those around it, outermost first. */
+export const lineage = (path: string) => (path ? path.split('/').map((_, depth, parts) => parts.slice(0, depth + 1).join('/')) : []);
+
 /** The name, with its scope unless that is built in. */
 export const labelOf = (metadata: Named) => (isWithin(BUILT_IN, metadata.scope ?? '') ? metadata.name : pathOf(metadata));
 
@@ -39,6 +39,9 @@ export const withNames = (text: string) => text.replaceAll(SCOPE_TAG, '');
 
 /** The empty scope is the platform, which contains everything. */
 export const isWithin = (path: string, scope: string) => !scope || path === scope || path.startsWith(`${scope}/`);
+
+/** Whether one scope contains the other. */
+export const overlaps = (a: string, b: string) => isWithin(a, b) || isWithin(b, a);
 
 /** The path of the resource that `NAME` or `SCOPE/NAME` means within `scope`. */
 export const resolve = (reference: string, scope = '') => (reference.includes('/') ? reference : pathOf({ scope, name: reference }));

@@ -3,6 +3,7 @@
   import type { AuditPage } from '../api/generated';
   import { get } from '../api/http';
   import { Query } from '../api/request.svelte';
+  import { scopes } from '../api/scopes.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import PeriodInput from '../components/ui/PeriodInput.svelte';
@@ -19,7 +20,7 @@
   /** Loads the first page, or appends the page after `previous`. */
   const load = (previous?: AuditPage | null) =>
     log.load(async (isCurrent) => {
-      const fetchPage = (before?: number | null) => get<AuditPage>(`/v1/audit${queryString({ ...filter, before: String(before ?? '') })}`);
+      const fetchPage = (before?: number | null) => get<AuditPage>(`/v1/audit${queryString({ ...filter, scope: scopes.selected, before: String(before ?? '') })}`);
       let page = await fetchPage(previous?.next);
       // A long search of the archive returns empty pages.
       while (page.items.length === 0 && page.next != null && isCurrent()) page = await fetchPage(page.next);

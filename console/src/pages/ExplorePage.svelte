@@ -1,6 +1,7 @@
 <!-- Metrics and logs over a shared time range. The URL holds the complete view state. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
+  import { scopes } from '../api/scopes.svelte';
   import { SCRAPE_INTERVAL_MS } from '../api/telemetry';
   import LogExplorer from '../components/telemetry/LogExplorer.svelte';
   import MetricExplorer from '../components/telemetry/MetricExplorer.svelte';
@@ -29,7 +30,7 @@
 
   /** Copies a link with an absolute time range. */
   async function share() {
-    await navigator.clipboard.writeText(new URL(withQuery(absoluteRange(range.from, range.to)), location.origin).href);
+    await navigator.clipboard.writeText(new URL(withQuery({ ...absoluteRange(range.from, range.to), scope: scopes.selected }), location.origin).href);
     shared = route.query.toString();
   }
 </script>
@@ -42,8 +43,8 @@
     {/each}
   </nav>
   <form onsubmit={applyRange}>
-    <label>{t().explore.from} <input type="datetime-formatDateInput" name="from" required max={to} bind:value={from} /></label>
-    <label>{t().explore.to} <input type="datetime-formatDateInput" name="to" required min={from} bind:value={to} /></label>
+    <label>{t().explore.from} <input type="datetime-local" name="from" required max={to} bind:value={from} /></label>
+    <label>{t().explore.to} <input type="datetime-local" name="to" required min={from} bind:value={to} /></label>
     <button>{t().apply}</button>
   </form>
   <!-- The clipboard is available only in secure contexts. -->

@@ -5,6 +5,7 @@
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
   import { listPeriod } from '../api/resources';
+  import { scopes } from '../api/scopes.svelte';
   import { session } from '../api/session.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import OperationControls from '../components/operations/OperationControls.svelte';
@@ -21,21 +22,24 @@
   let period = $state('');
   let reviewing = $state.raw<Operation | null>(null);
 
-  const awaiting = $derived(live.operations.filter(({ status }) => status.state === 'awaiting'));
+  const operations = $derived(live.operations.filter(({ metadata }) => scopes.includes(metadata.scope)));
+  // Reports have no scope.
+  const listsReports = $derived(session.can('evidence.read') && !scopes.selected);
+  const awaiting = $derived(operations.filter(({ status }) => status.state === 'awaiting'));
   const finishedCount = $derived(live.operations.filter(isFinished).length);
 
   // A finished operation may have produced a report.
   $effect(() => {
     void finishedCount;
-    if (session.can('evidence.read')) void reports.load(() => get('/v1/evidence'));
+    if (listsReports) void reports.load(() => get('/v1/evidence'));
   });
 
   $effect(() => {
     const selected = period;
     if (!selected) return;
     void history.load(async () => ({
-      operations: await listPeriod<Operation>('operations', selected),
-      reports: session.can('evidence.read') ? (await get<EvidenceList>(`/v1/evidence?period=${selected}`)).items : [],
+      operations: await listPeriod<Operation>('operations', selected, scopes.selected),
+      reports: listsReports ? (await get<EvidenceList>(`/v1/evidence?period=${selected}`)).items : [],
     }));
     return () => history.reset();
   });
@@ -65,7 +69,7 @@
 {#if history.value}
   <OperationTable {...history.value} />
 {:else if live.status && !period}
-  <OperationTable operations={live.operations.filter((operation) => !awaiting.includes(operation))} reports={reports.value?.items ?? []} />
+  <OperationTable operations={operations.filter((operation) => !awaiting.includes(operation))} reports={reports.value?.items ?? []} />
 {:else if !history.problem}
   <Loading />
 {/if}

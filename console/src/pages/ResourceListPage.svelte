@@ -1,14 +1,13 @@
 <!-- Lists the resources of any kind, with the columns from API discovery. -->
 <script lang="ts">
-  import { discovery } from '../api/discovery.svelte';
   import type { KindInfo } from '../api/generated';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
   import { ARCHIVED_KINDS, listPeriod, listResources } from '../api/resources';
+  import { scopes } from '../api/scopes.svelte';
   import { session } from '../api/session.svelte';
   import ArchiveSummary from '../components/resources/ArchiveSummary.svelte';
-  import EditDialog from '../components/resources/EditDialog.svelte';
-  import ActionButton from '../components/ui/ActionButton.svelte';
+  import CreateButton from '../components/resources/CreateButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import PeriodInput from '../components/ui/PeriodInput.svelte';
@@ -19,8 +18,7 @@
   import { healthOf } from '../kinds/health';
   import { type Resource, formatValue } from '../model/resource';
   import { pathTo } from '../model/routes';
-  import { idOf, withNames } from '../model/scope';
-  import { navigate } from '../router.svelte';
+  import { idOf, innerScope, overlaps, withNames } from '../model/scope';
 
   let { kind }: { kind: KindInfo } = $props();
 
@@ -28,7 +26,7 @@
   const extension = $derived(KIND_EXTENSIONS[plural]);
   const isScoped = $derived(kind.level !== 'platform');
   const title = $derived(translate(t().nav, plural));
-  const createLabel = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)));
+  const scope = $derived(isScoped ? scopes.selected : '');
   const query = new Query<Resource[]>();
   const isArchived = $derived(ARCHIVED_KINDS.includes(plural));
   let filter = $state('');
@@ -36,17 +34,20 @@
 
   $effect(() => {
     if (extension) return;
-    if (!isArchived || !period) return query.poll(RESOURCE_POLL_MS, () => listResources(plural));
+    if (!isArchived || !period) return query.poll(RESOURCE_POLL_MS, () => listResources(plural, scope));
 
-    void query.load(() => listPeriod(plural, period));
+    void query.load(() => listPeriod(plural, period, scope));
     return () => query.reset();
   });
 
-  const rows = $derived.by(() => {
+  const unscoped = $derived.by(() => {
     const { status } = live;
     if (extension) return status && extension.names(status).map((name) => ({ name, ...extension.row(status, name) }));
     return query.value?.map((resource) => ({ name: idOf(resource.metadata), resource }));
   });
+
+  /** A pipeline or an invoice belongs to a scope around the selected one. */
+  const rows = $derived(unscoped?.filter(({ resource }) => !resource || overlaps(innerScope(resource), scope)));
 
   function matches(row: ResourceRow & { name: string }): boolean {
     const values = [withNames(row.name), row.resource?.metadata.scope, row.resource?.metadata.labels, healthOf(row)?.text, cellsOf(kind, row).map(([, text]) => text)];
@@ -65,19 +66,7 @@
   </div>
   {#if isArchived}<PeriodInput bind:value={period} />{/if}
   {#if kind.writable && rows}
-    <div class="toolbar">
-      <ActionButton primary label={createLabel} permission={discovery.can('resources.write', plural)}>
-        {#snippet dialog(onclose)}
-          <EditDialog
-            title={createLabel}
-            {kind}
-            template={extension?.template}
-            {onclose}
-            onsaved={({ metadata }) => navigate(pathTo(plural, idOf(metadata)))}
-          />
-        {/snippet}
-      </ActionButton>
-    </div>
+    <div class="toolbar"><CreateButton primary {plural} {scope} template={extension?.template} /></div>
   {/if}
 </div>
 <ErrorMessage problem={query.problem} />
@@ -92,7 +81,7 @@
       <td class="nowrap">
         {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}
       </td>
-      {#each cellsOf(kind, item) as [heading, text] (heading)}<td class="nowrap">{text}</td>{/each}
+      {#each cellsOf(kind, item) as [heading, text] (heading)}<td>{text}</td>{/each}
     {/snippet}
   </Table>
 {:else if !query.problem}
@@ -101,6 +90,9 @@
 {#if plural === 'backuprepositories' && session.can('controllers.read')}<ArchiveSummary />{/if}
 
 <style>
+  td {
+    word-break: keep-all;
+  }
   .scope {
     min-width: 6em;
     overflow-wrap: anywhere;

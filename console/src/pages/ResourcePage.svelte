@@ -1,16 +1,17 @@
 <!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
 <script lang="ts">
   import { stringify } from 'yaml';
-  import { discovery } from '../api/discovery.svelte';
   import type { KindInfo } from '../api/generated';
   import { apiPath, get } from '../api/http';
   import { live } from '../api/live.svelte';
+  import { isPermitted, setActionScope } from '../api/permissions.svelte';
   import { Query } from '../api/request.svelte';
+  import { scopes } from '../api/scopes.svelte';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import StartOperationButton from '../components/operations/StartOperationButton.svelte';
   import DeleteDialog from '../components/resources/DeleteDialog.svelte';
-  import EditDialog from '../components/resources/EditDialog.svelte';
+  import EditButton from '../components/resources/EditButton.svelte';
   import SchemaValue from '../components/schema/SchemaValue.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
@@ -18,13 +19,14 @@
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { t, translate } from '../i18n/index.svelte';
   import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf } from '../kinds';
   import { healthOf } from '../kinds/health';
   import { RESTORABLE } from '../model/cloud';
   import type { Resource } from '../model/resource';
+  import { pathTo } from '../model/routes';
   import type { JsonSchema } from '../model/schema';
-  import { withNames } from '../model/scope';
+  import { idOf, innerScope, levelOf, lineage, withNames } from '../model/scope';
   import { route, withQuery } from '../router.svelte';
 
   /** `name` is the id. */
@@ -32,7 +34,7 @@
 
   const plural = $derived(kind.plural);
   const extension = $derived(KIND_EXTENSIONS[plural]);
-  const { Actions, Overview } = $derived(DOCUMENT_EXTENSIONS[plural] ?? {});
+  const { Actions, Overview, hasSummary } = $derived(DOCUMENT_EXTENSIONS[plural] ?? {});
   const query = new Query<Resource>();
   const schema = new Query<JsonSchema>();
 
@@ -45,16 +47,27 @@
   });
   const resource = $derived(row?.resource);
   const health = $derived(row && healthOf(row));
-  const tabs = $derived(
-    (['overview', 'details', 'yaml'] as const).filter((tab) => (tab === 'overview' ? (extension ?? Overview) : resource)),
-  );
+  const tabs = $derived.by(() => {
+    const contents = { overview: extension ?? Overview, configuration: resource && extension?.Configuration, details: resource, yaml: resource };
+    return (Object.keys(contents) as (keyof typeof contents)[]).filter((tab) => contents[tab]);
+  });
   const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
+  const zone = $derived(resource && scopes.zoneOf(innerScope(resource)));
+
+  setActionScope(() => resource && innerScope(resource));
 </script>
 
+<p class="breadcrumbs muted">
+  {#each lineage(resource?.metadata.scope ?? '') as path (path)}
+    {@const metadata = scopes.definitions.get(path)?.metadata}
+    <a href={metadata && pathTo(`${levelOf(path)}s`, idOf(metadata))}>{path.split('/').at(-1)}</a> <span aria-hidden="true">/</span>
+  {/each}
+  <a href={pathTo(plural)}>{translate(t().nav, plural)}</a>
+</p>
 <div class="page-header">
-  <div>
+  <div class="title">
     <h1>{withNames(name)}</h1>
-    {#if resource?.metadata.scope}<p class="muted">{resource.metadata.scope}</p>{/if}
+    {#if zone}<span class="tag">{zone.metadata.name}</span>{/if}
     {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}
   </div>
   <div class="toolbar">
@@ -69,18 +82,10 @@
         <Actions {resource} />
       {/if}
       {#if kind.writable}
-        <ActionButton label={t().resources.edit} permission={discovery.can('resources.write', plural)}>
-          {#snippet dialog(onclose)}
-            <EditDialog
-              title="{t().resources.edit} {name}"
-              {kind}
-              {resource}
-              {onclose}
-              onsaved={(saved) => query.load(async () => saved)}
-            />
-          {/snippet}
-        </ActionButton>
-        <ActionButton label={t().resources.delete} permission={discovery.can('resources.delete', plural)}>
+        {#if !resource.metadata.deleted_at}
+          <EditButton label={t().resources.edit} {plural} {resource} onsaved={(saved) => query.load(async () => saved)} />
+        {/if}
+        <ActionButton label={t().resources.delete} permission={isPermitted('resources.delete', resource.metadata.scope ?? '', plural)}>
           {#snippet dialog(onclose)}<DeleteDialog {kind} {resource} {onclose} />{/snippet}
         </ActionButton>
       {/if}
@@ -96,10 +101,12 @@
     <Properties items={cellsOf(kind, row)} />
     <extension.Overview {name} />
   {:else if activeTab === 'overview' && Overview && resource}
-    <Properties items={cellsOf(kind, row)} />
+    {#if !hasSummary}<Properties items={cellsOf(kind, row)} />{/if}
     <Overview {resource} />
+  {:else if activeTab === 'configuration' && extension?.Configuration}
+    <extension.Configuration {name} />
   {:else if activeTab === 'yaml'}
-    <pre>{stringify(resource)}</pre>
+    <pre class="card">{stringify(resource)}</pre>
   {:else}
     {#each ['spec', 'status', 'metadata'] as const as part (part)}
       <Section title={t().fields[part]}>
@@ -113,3 +120,21 @@
 {:else if !query.problem}
   <Loading />
 {/if}
+
+<style>
+  .breadcrumbs,
+  .title {
+    display: flex;
+    flex-wrap: wrap;
+    gap: var(--s1) var(--s3);
+    align-items: center;
+  }
+  .breadcrumbs {
+    gap: var(--s2);
+    margin: calc(-1 * var(--s2)) 0 var(--s2);
+  }
+  .breadcrumbs a:not([href]:hover) {
+    color: inherit;
+    text-decoration: none;
+  }
+</style>

@@ -15,9 +15,11 @@
   import ExplorePage from './ExplorePage.svelte';
   import FlowMatrixPage from './FlowMatrixPage.svelte';
   import HandbookPage from './HandbookPage.svelte';
+  import HomePage from './HomePage.svelte';
   import InstancePage from './InstancePage.svelte';
   import KeysPage from './KeysPage.svelte';
   import MembersPage from './MembersPage.svelte';
+  import OfferingsPage from './OfferingsPage.svelte';
   import OperationListPage from './OperationListPage.svelte';
   import OperationPage from './OperationPage.svelte';
   import PortalPage from './PortalPage.svelte';
@@ -41,7 +43,9 @@
 
 {#if (page === 'resources' || page === 'lineage') && kind}<ResourceListPage {kind} />
 {:else if page === 'resource' && kind}<ResourcePage {kind} name={second} />
-{:else if page === 'portal' || page === 'overview'}<PortalPage />
+{:else if page === 'overview'}<HomePage />
+{:else if page === 'portal'}<PortalPage />
+{:else if page === 'offerings'}<OfferingsPage />
 {:else if page === 'capacity'}<CapacityPage />
 {:else if page === 'flows'}<FlowMatrixPage />
 {:else if page === 'handbook'}<HandbookPage />

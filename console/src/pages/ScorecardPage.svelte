@@ -3,6 +3,7 @@
   import type { Score, Scorecard, StandardCategory } from '../api/generated';
   import { get } from '../api/http';
   import { Query } from '../api/request.svelte';
+  import { scopes } from '../api/scopes.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Section from '../components/ui/Section.svelte';
@@ -16,7 +17,7 @@
   const TREND = { width: 90, height: 20, days: 30 };
 
   const scan = new Query<Record<string, Scorecard>>();
-  $effect(() => scan.poll(POLL_MS, () => get('/v1/compliance', POLL_MS)));
+  $effect(() => scan.poll(POLL_MS, () => get(`/v1/compliance${queryString({ scope: scopes.selected })}`, POLL_MS)));
 
   const text = $derived(t().standards);
   const categories = $derived(Object.keys(text.categories) as StandardCategory[]);

@@ -2,12 +2,11 @@
 <script lang="ts">
   import type { OperationResponse, User, UserRequest } from '../../api/generated';
   import { apiPath, precondition, send } from '../../api/http';
-  import { Mutation, Query } from '../../api/request.svelte';
-  import { listPaths } from '../../api/resources';
+  import { Mutation } from '../../api/request.svelte';
+  import { scopes } from '../../api/scopes.svelte';
   import { t, translate } from '../../i18n/index.svelte';
   import { splitGrant } from '../../model/grant';
-  import { SCOPE_KINDS, TENANT_ROLES, isWithin } from '../../model/scope';
-  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import { TENANT_ROLES, isWithin } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
   import UserChangeResult from './UserChangeResult.svelte';
 
@@ -15,7 +14,6 @@
   let { tenant, scope, user, onclose }: { tenant: string; scope: string; user: User | null; onclose: () => void } = $props();
 
   const mutation = new Mutation();
-  const scopes = new Query<string[]>();
   // svelte-ignore state_referenced_locally
   const { name = '', display = '', roles = [`member@${scope}`], disabled = false, revision } = user ?? {};
   const form = $state({ name: name.split('@')[0]!, display, disabled, grants: roles.map(splitGrant) });
@@ -24,9 +22,7 @@
   let pending = $state.raw<OperationResponse>();
 
   const path = $derived(apiPath('tenants', tenant, 'members', form.name));
-  const ownScopes = $derived((scopes.value ?? []).filter((other) => isWithin(other, tenant)));
-
-  void scopes.load(() => listPaths(SCOPE_KINDS.any, tenant));
+  const ownScopes = $derived(scopes.paths.filter((other) => isWithin(other, tenant)));
 
   function showResult(response: User | OperationResponse | undefined) {
     if (response && 'spec' in response) pending = response;
@@ -75,7 +71,6 @@
         </div>
       {/each}
       <p><button type="button" onclick={() => form.grants.push({ role: 'member', scope })}>{t().resources.add}</button></p>
-      <ErrorMessage problem={scopes.problem} />
     </fieldset>
     {#if user}<label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>{/if}
   {/if}

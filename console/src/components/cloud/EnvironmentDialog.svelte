@@ -1,21 +1,35 @@
 <!-- Creates an environment, optionally from a template and with a limited lifetime. -->
 <script lang="ts">
-  import { type Lists, createResource } from '../../api/cloud';
+  import { type Lists, createResource, listKinds } from '../../api/cloud';
   import { live } from '../../api/live.svelte';
+  import { Query } from '../../api/request.svelte';
   import { t } from '../../i18n/index.svelte';
   import { resultPath } from '../../model/routes';
-  import { idOf, pathOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
+  import ScopeSelect from '../resources/ScopeSelect.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import NameInput from './NameInput.svelte';
 
-  let { projects, zones, templates, onclose }: Lists<'projects' | 'zones' | 'templates'> & { onclose: () => void } = $props();
+  /** `owners` are the projects to choose from. */
+  let { owners, onclose }: { owners: string[]; onclose: () => void } = $props();
 
   const HOUR_MS = 3_600_000;
+
+  const zones = Object.values(live.zones);
+  const catalog = new Query<Lists<'templates'>>();
   // svelte-ignore state_referenced_locally
-  const form = $state({ project: pathOf(projects[0]!.metadata), name: '', zone: zones[0]?.metadata.name ?? '', template: '', hours: 0 });
-  const approval = $derived(zones.find(({ metadata }) => metadata.name === form.zone)?.spec.approval);
+  const form = $state({ project: owners[0]!, name: '', zone: zones[0]?.metadata.name ?? '', template: '', hours: 0 });
+  const { approval, flavors = [], images = [] } = $derived(live.zones[form.zone]?.spec ?? { approval: false });
+  /** Those whose machines the zone offers. */
+  const templates = $derived(
+    catalog.value?.templates.filter(({ spec }) =>
+      Object.values(spec.machines ?? {}).every(({ flavor, image }) => flavors.includes(flavor) && images.includes(image)),
+    ) ?? [],
+  );
+
+  void catalog.load(() => listKinds('templates'));
 
   // An environment whose deletion needs approval cannot expire.
   $effect(() => void (approval && (form.hours = 0)));
@@ -28,16 +42,11 @@
 </script>
 
 <FormDialog title={t().cloud.createEnvironment} effects={form.hours ? [t().cloud.expiry] : []} {onsubmit} {onclose}>
-  <label>
-    {t().fields.project}
-    <select required bind:value={form.project}>
-      {#each projects as { metadata } (idOf(metadata))}<option>{pathOf(metadata)}</option>{/each}
-    </select>
-  </label>
+  <ScopeSelect label={t().fields.project} options={owners} bind:value={form.project} />
   <NameInput isScope parent={form.project} bind:value={form.name} />
   <label>
     {t().fields.zone}
-    <select required bind:value={form.zone}>
+    <select required bind:value={form.zone} onchange={() => (form.template = '')}>
       {#each zones as { metadata } (metadata.name)}<option>{metadata.name}</option>{/each}
     </select>
   </label>
@@ -46,7 +55,7 @@
     <select bind:value={form.template}>
       <option value="">{t().cloud.none}</option>
       {#each templates as { metadata: { name }, spec } (name)}
-        <option value={name}>{[name, spec.description].filter(Boolean).join(' · ')}</option>
+        <option value={name} translate="no">{[name, spec.description].filter(Boolean).join(' · ')}</option>
       {/each}
     </select>
   </label>
@@ -57,6 +66,7 @@
         >{/each}
     </select>
   </label>
+  <ErrorMessage problem={catalog.problem} />
   <p role="status">
     {#if approval}<StatusLabel tone="warning">{t().cloud.needsApproval(form.zone)}</StatusLabel>{/if}
   </p>

@@ -1,13 +1,21 @@
 <!-- Selects one of a zone's flavors. Shows its estimated price, and whether the change needs approval. -->
 <script lang="ts">
   import { getEstimate } from '../../api/cloud';
-  import type { Estimate, Flavor, Zone } from '../../api/generated';
+  import type { Estimate, Flavor, Problem, Zone } from '../../api/generated';
   import { Query } from '../../api/request.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
-  let { zone, flavors, value = $bindable() }: { zone: Zone | undefined; flavors: Flavor[]; value: string } = $props();
+  interface Props {
+    zone: Zone | undefined;
+    flavors: Flavor[];
+    /** Why flavors cannot be selected, by name. */
+    refused?: Map<string, Problem>;
+    value: string;
+  }
+
+  let { zone, flavors, refused, value = $bindable() }: Props = $props();
 
   const estimate = new Query<Estimate | null>();
   const offered = $derived(flavors.filter(({ metadata }) => zone?.spec.flavors?.includes(metadata.name)));
@@ -22,8 +30,12 @@
 <label>
   {t().fields.flavor}
   <select required bind:value>
-    {#each offered as { metadata, spec } (metadata.name)}<option value={metadata.name}>{metadata.name} · {t().cloud.size(spec)}</option
-      >{/each}
+    {#each offered as { metadata: { name }, spec } (name)}
+      {@const problem = refused?.get(name)}
+      <option value={name} disabled={!!problem}>
+        {[name, t().cloud.size(spec), problem && (t().problems[problem.code] ?? serverText(problem.title))].filter(Boolean).join(' · ')}
+      </option>
+    {/each}
   </select>
 </label>
 <div role="status">

@@ -1,6 +1,7 @@
 <!-- A name within a scope, with a preview of its path. -->
 <script lang="ts">
   import { t } from '../../i18n/index.svelte';
+  import { pathOf } from '../../model/scope';
 
   let { parent, isScope = false, value = $bindable() }: { parent: string; isScope?: boolean; value: string } = $props();
 
@@ -9,6 +10,6 @@
 </script>
 
 <div>
-  <label>{t().fields.name} <input required {pattern} maxlength={isScope ? 24 : 63} aria-describedby={id} autocapitalize="none" spellcheck="false" bind:value /></label>
-  <p {id} class="small muted">{t().cloud[isScope ? 'scopeNameRule' : 'nameRule']} <code>{parent}/{value || '…'}</code></p>
+  <label>{t().fields.name} <input required {pattern} maxlength={isScope ? 24 : parent ? 49 : 63} aria-describedby={id} autocapitalize="none" spellcheck="false" bind:value /></label>
+  <p {id} class="small muted">{t().cloud[isScope ? 'scopeNameRule' : 'nameRule']} <code>{pathOf({ scope: parent, name: value || '…' })}</code></p>
 </div>

@@ -1,10 +1,8 @@
 <!-- The most recent operations on some resources of one kind, and optionally on their application. -->
 <script lang="ts">
   import { live } from '../../api/live.svelte';
-  import { t } from '../../i18n/index.svelte';
   import { affects } from '../../model/operation';
-  import Section from '../ui/Section.svelte';
-  import OperationTable from './OperationTable.svelte';
+  import RecentOperations from './RecentOperations.svelte';
 
   let { plural, names, application }: { plural: string; names: string[]; application?: string } = $props();
 
@@ -16,6 +14,4 @@
   );
 </script>
 
-{#if operations.length > 0}
-  <Section title={t().overview.recent}><OperationTable operations={operations.slice(0, MAX_ROWS)} /></Section>
-{/if}
+{#if operations.length > 0}<RecentOperations {operations} rows={MAX_ROWS} />{/if}

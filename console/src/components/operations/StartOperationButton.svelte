@@ -2,8 +2,8 @@
 <script lang="ts">
   import { pollWorkflows } from '../../api/discovery.svelte';
   import type { WorkflowInfo } from '../../api/generated';
+  import { getActionScope, isPermitted } from '../../api/permissions.svelte';
   import { Query } from '../../api/request.svelte';
-  import { session } from '../../api/session.svelte';
   import { t } from '../../i18n/index.svelte';
   import { type JsonSchema, targetParameter } from '../../model/schema';
   import ActionButton from '../ui/ActionButton.svelte';
@@ -11,12 +11,18 @@
 
   let { target }: { target?: { kind: string; name: string } } = $props();
 
+  /** Their target's page has a button for each, which it shows only while that can succeed. */
+  const WITH_OWN_BUTTON = ['restart', 'exec', 'restore-application', 'roll-back-upgrade', 'finalize-upgrade', 'roll-back-import', 'finalize-import'];
+  /** These need a file or a password that only the CLI transfers. */
+  const CLI_ONLY = ['import-database', 'import-dump', 'certify-operator'];
+
+  const scope = getActionScope();
   const discovered = new Query<WorkflowInfo[]>();
   $effect(() => pollWorkflows(discovered));
 
-  const fitsTarget = ({ schema }: WorkflowInfo) => !target || targetParameter(schema as JsonSchema, target.kind);
-  const all = $derived((discovered.value ?? []).filter((workflow) => workflow.requestable && fitsTarget(workflow)));
-  const workflows = $derived(all.filter(({ action }) => session.can(action ?? '')));
+  const fitsTarget = ({ type, schema }: WorkflowInfo) => !target || (!WITH_OWN_BUTTON.includes(type) && targetParameter(schema as JsonSchema, target.kind));
+  const all = $derived((discovered.value ?? []).filter((workflow) => workflow.requestable && !CLI_ONLY.includes(workflow.type) && fitsTarget(workflow)));
+  const workflows = $derived(all.filter(({ action }) => isPermitted(action ?? '', scope())));
 </script>
 
 {#if all.length > 0}

@@ -1,11 +1,12 @@
 <!-- Starts any workflow from a form generated from its parameter schema. -->
 <script lang="ts">
+  import { discovery } from '../../api/discovery.svelte';
   import type { WorkflowInfo } from '../../api/generated';
   import { Mutation } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
   import { serverText, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
-  import { type JsonSchema, initialValue, targetParameter } from '../../model/schema';
+  import { type JsonSchema, initialValue, targetOf, targetParameter } from '../../model/schema';
   import { navigate } from '../../router.svelte';
   import SchemaField from '../schema/SchemaField.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -16,13 +17,21 @@
     onclose,
   }: { workflows: WorkflowInfo[]; target: { kind: string; name: string } | undefined; onclose: () => void } = $props();
 
+  const id = $props.id();
   const starter = new OperationStarter();
   const mutation = new Mutation();
   let type = $state('');
   let root = $state.raw<JsonSchema>({});
   let params = $state.raw<unknown>();
 
-  function select(workflow: WorkflowInfo) {
+  /** The name of the kind that a workflow acts on. */
+  function groupOf({ schema }: WorkflowInfo): string {
+    const target = discovery.find(targetOf(schema as JsonSchema)?.kind ?? '');
+    return target ? translate(t().nav, target.plural) : t().forms.otherOperations;
+  }
+
+  function select(selected: string) {
+    const workflow = workflows.find((other) => other.type === selected)!;
     [type, root, mutation.problem] = [workflow.type, workflow.schema as JsonSchema, null];
     const parameter = target && targetParameter(root, target.kind);
     params = { ...(initialValue(root, root) as object), ...(parameter && { [parameter]: target?.name }) };
@@ -38,12 +47,19 @@
   {mutation}
   {onclose}
 >
-  <fieldset>
-    <legend>{t().fields.type}</legend>
-    {#each workflows as workflow (workflow.type)}
-      <label><input type="radio" name="type" onchange={() => select(workflow)} /> {translate(t().workflows, workflow.type)}</label>
-    {/each}
-  </fieldset>
+  <div>
+    <label for={id}>{t().fields.type}</label>
+    <select {id} required bind:value={() => type, select}>
+      <option value="" disabled></option>
+      {#each new Set(workflows.map(groupOf).sort()) as group (group)}
+        <optgroup label={group}>
+          {#each workflows.filter((workflow) => groupOf(workflow) === group) as workflow (workflow.type)}
+            <option value={workflow.type}>{translate(t().workflows, workflow.type)}</option>
+          {/each}
+        </optgroup>
+      {/each}
+    </select>
+  </div>
   {#key type}
     {#if type}<SchemaField
         schema={root}

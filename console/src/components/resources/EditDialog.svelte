@@ -4,105 +4,140 @@
   import type { KindInfo } from '../../api/generated';
   import { apiPath, get } from '../../api/http';
   import { Mutation } from '../../api/request.svelte';
-  import { putResource } from '../../api/resources';
-  import { session } from '../../api/session.svelte';
-  import { t } from '../../i18n/index.svelte';
-  import { type Resource, type ResourceDraft, changedFields, formatValue, isObject, toDraft } from '../../model/resource';
+  import { putResource, updateResource } from '../../api/resources';
+  import { scopes } from '../../api/scopes.svelte';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { describeChanges, fieldRules, isEditable } from '../../model/forms';
+  import { type Resource, type ResourceDraft, isObject, toDraft } from '../../model/resource';
   import { resultPath } from '../../model/routes';
-  import { type JsonSchema, initialValue } from '../../model/schema';
+  import { type JsonSchema, initialValue, resolveSchema, schemaFields, withFields } from '../../model/schema';
+  import { BUILT_IN, isWithin } from '../../model/scope';
   import { navigate } from '../../router.svelte';
+  import NameInput from '../cloud/NameInput.svelte';
   import SchemaField from '../schema/SchemaField.svelte';
   import YamlInput from '../schema/YamlInput.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
   import ScopeSelect from './ScopeSelect.svelte';
 
   interface Props {
     title: string;
     kind: KindInfo;
-    resource?: Resource;
+    resource?: Resource | undefined;
     /** Suggested values for a new resource. */
-    template?: (() => ResourceDraft) | undefined;
-    onsaved: (resource: Resource) => void;
+    template?: ResourceDraft | undefined;
+    /** The scopes that can own a new resource. */
+    owners?: string[];
+    /** Reduces the form to these fields of the spec, for one job such as scaling. */
+    only?: string[] | undefined;
+    onsaved?: ((resource: Resource) => void) | undefined;
     onclose: () => void;
   }
 
-  let { title, kind, resource, template, onsaved, onclose }: Props = $props();
+  let { title, kind, resource, template, owners = [], only, onsaved, onclose }: Props = $props();
 
-  const FLOW_ENDS = ['environments', 'machines', 'externalsystems'];
-  /** The references that a kind's schema declares as plain strings. */
-  const PICKERS: Record<string, Record<string, string[]>> = {
-    environments: { 'spec.zone': ['zones'], 'spec.template': ['templates'] },
-    flowrules: { 'spec.from': FLOW_ENDS, 'spec.to': FLOW_ENDS },
-    machines: { 'spec.flavor': ['flavors'], 'spec.image': ['images'] },
-  };
+  /** A longer form folds the optional fields that have no value. */
+  const SHORT_FORM_FIELDS = 6;
+  const NAME_SCHEMA = { properties: { name: { type: 'string' } }, required: ['name'] };
+  const LABELS_SCHEMA = { properties: { labels: { type: 'object', additionalProperties: { type: 'string' } } } };
 
-  // The revision at the time of opening detects concurrent changes.
+  // The resource at the time of opening detects concurrent changes.
   // svelte-ignore state_referenced_locally
   const original = resource;
   const mutation = new Mutation();
   let root = $state.raw<JsonSchema>();
+  let initial = $state.raw<ResourceDraft>({});
   let draft = $state.raw<ResourceDraft>({});
   let tab = $state<'form' | 'yaml'>('form');
 
+  const setMetadata = (change: ResourceDraft['metadata']) => (draft = { ...draft, metadata: { ...draft.metadata, ...change } });
+
+  const plural = $derived(kind.plural);
   const scope = $derived(draft.metadata?.scope ?? '');
-  const setScope = (scope: string) => (draft = { ...draft, metadata: { ...draft.metadata, scope } });
-  const specSchema = $derived(root?.properties?.['spec'] ?? {});
-  const metadataSchema = original
-    ? { properties: { labels: {} } }
-    : { properties: { name: { type: 'string' }, labels: {} }, required: ['name'] };
-  const changes = $derived(original && root ? changedFields(toDraft(original), draft) : []);
+  const zone = $derived(scopes.zoneOf(scope));
+  const rules = $derived(fieldRules(plural, original));
+  const offersYaml = $derived(!only && !Object.values(rules).some(({ masked }) => masked));
+  const specSchema = $derived(resolveSchema(root?.properties?.['spec'] ?? {}, root ?? {}));
+  const editable = $derived(only ?? schemaFields(specSchema).flatMap(({ name }) => (isEditable(plural, name, original) ? name : [])));
+  const isProminent = (name: string) =>
+    editable.length <= SHORT_FORM_FIELDS || specSchema.required?.includes(name) || (isObject(initial.spec) && name in initial.spec);
+  const changes = $derived(original || only ? describeChanges(initial, draft, rules) : undefined);
 
   onMount(() =>
     mutation.run(async () => {
-      root = await get<JsonSchema>(apiPath('schemas', kind.plural));
-      const blank = { apiVersion: 'dujiang/v1', kind: kind.kind, metadata: { name: '' }, spec: initialValue(specSchema, root) };
-      draft = original ? toDraft(original) : { ...blank, ...template?.() };
+      root = await get<JsonSchema>(apiPath('schemas', plural));
+      const metadata = { name: '', ...(owners[0] && { scope: owners[0] }), ...template?.metadata };
+      const spec = template?.spec ?? initialValue(specSchema, root);
+      initial = original ? toDraft(original) : { apiVersion: 'dujiang/v1', kind: kind.kind, metadata, spec };
+      draft = initial;
     }),
   );
 
+  function labelOf(path: string): string {
+    const [part = '', field = part, ...keys] = path.split('.');
+    return `${translate(t().fields, field)} ${keys.join('.')}`.trim();
+  }
+
+  const save = (dryRun: boolean) => (original ? updateResource(plural, draft, original, dryRun) : putResource(plural, draft, undefined, dryRun));
+
   async function onsubmit() {
-    const saved = await putResource(kind.plural, draft, original, false);
-    if (saved.kind === 'Operation') navigate(resultPath(kind.plural, saved));
-    else onsaved(saved);
+    const saved = await save(false);
+    if (saved.kind === 'Operation') navigate(resultPath(plural, saved));
+    else onsaved?.(saved);
   }
 </script>
+
+{#snippet part(path: 'metadata' | 'spec', schema: JsonSchema)}
+  <SchemaField {schema} root={root!} {path} {scope} {rules} problem={mutation.problem} value={draft[path]} onchange={(value) => (draft = { ...draft, [path]: value })} />
+{/snippet}
 
 <FormDialog
   {title}
   {mutation}
   {onclose}
   submitLabel={t().save}
-  disabled={!root}
-  effects={changes.map(({ path, before, after }) => `${path}: ${formatValue(before) || '–'} → ${formatValue(after) || '–'}`)}
-  onvalidate={() => putResource(kind.plural, draft, original, true)}
+  disabled={!root || changes?.length === 0}
+  effects={changes?.map(({ path, before, after }) => `${labelOf(path)}: ${before} → ${after}`)}
+  onvalidate={() => save(true)}
   {onsubmit}
 >
   {#if root}
-    <div class="tabs">
-      {#each ['form', 'yaml'] as const as name (name)}
-        <button type="button" aria-current={tab === name} onclick={() => (tab = name)}>{t().resources.tabs[name]}</button>
-      {/each}
-    </div>
+    {#if offersYaml}
+      <div class="tabs">
+        {#each ['form', 'yaml'] as const as name (name)}
+          <button type="button" aria-current={tab === name} onclick={() => (tab = name)}>{t().resources.tabs[name]}</button>
+        {/each}
+      </div>
+    {/if}
     {#if tab === 'yaml'}
       <YamlInput attributes={{ 'aria-label': 'YAML' }} value={draft} onchange={(value) => (draft = isObject(value) ? value : {})} />
     {:else}
-      {#if !original && kind.level && kind.level !== 'platform'}
-        <ScopeSelect level={kind.level} value={scope} onchange={setScope} />
+      {#if !original && !only}
+        {#if kind.level && kind.level !== 'platform'}
+          <ScopeSelect label={t().fields[kind.level === 'any' ? 'scope' : kind.level]} options={owners} bind:value={() => scope, (scope) => setMetadata({ scope })} />
+        {/if}
+        {#if rules['metadata.name']}
+          {@render part('metadata', NAME_SCHEMA)}
+        {:else}
+          <NameInput parent={scope} isScope={['tenants', 'projects'].includes(plural)} bind:value={() => draft.metadata?.name ?? '', (name) => setMetadata({ name })} />
+        {/if}
       {/if}
-      {#each [['metadata', metadataSchema], ['spec', specSchema]] as const as [path, schema] (path)}
-        <SchemaField
-          {schema}
-          {root}
-          {path}
-          {scope}
-          pickers={PICKERS[kind.plural] ?? {}}
-          problem={mutation.problem}
-          value={draft[path]}
-          onchange={(value) => (draft = { ...draft, [path]: value })}
-        />
-      {/each}
+      {@render part('spec', withFields(specSchema, editable.filter(isProminent)))}
+      {#if !only}
+        <details open={editable.length === 0}>
+          <summary>{t().forms.moreOptions}</summary>
+          {@render part('spec', withFields(specSchema, editable.filter((name) => !isProminent(name))))}
+          {@render part('metadata', LABELS_SCHEMA)}
+        </details>
+      {/if}
     {/if}
-    {#if scope}<p class="muted">{t().cloud.fullName} <code>{scope}/{draft.metadata?.name || '…'}</code></p>{/if}
-    {#if !session.isTenantUser}<p class="muted">{t().resources.manifest}</p>{/if}
+    {#if zone?.spec.approval}<StatusLabel tone="warning">{t().cloud.needsApproval(zone.metadata.name)}</StatusLabel>{/if}
+    {#if isWithin(BUILT_IN, scope)}<p class="muted">{t().resources.manifest}</p>{/if}
   {/if}
 </FormDialog>
+
+<style>
+  .tabs {
+    margin-bottom: 0;
+  }
+</style>

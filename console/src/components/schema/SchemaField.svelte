@@ -1,13 +1,16 @@
-<!-- Renders a form control for a JSON Schema, recursively. Maps and unions are edited as YAML. -->
+<!-- Renders a form control for a JSON Schema, recursively. Only unions are edited as YAML. -->
 <script lang="ts">
   import { discovery } from '../../api/discovery.svelte';
   import type { ErrorDetails } from '../../api/http';
   import { Query } from '../../api/request.svelte';
-  import { listPaths, listResources } from '../../api/resources';
+  import { listAcrossKinds } from '../../api/resources';
   import { serverText, t, translate } from '../../i18n/index.svelte';
-  import { isObject } from '../../model/resource';
+  import type { FieldRules } from '../../model/forms';
+  import { formatDateInput } from '../../model/format';
+  import { type Resource, isObject } from '../../model/resource';
   import { type JsonSchema, initialValue, resolveSchema, schemaFields } from '../../model/schema';
-  import { idOf, labelOf } from '../../model/scope';
+  import { idOf, innerScope, isWithin, labelOf, pathOf } from '../../model/scope';
+  import MapInput from './MapInput.svelte';
   import YamlInput from './YamlInput.svelte';
   import SchemaField from './SchemaField.svelte';
 
@@ -22,15 +25,14 @@
     required?: boolean;
     /** The scope in which references are resolved; empty to offer those of all scopes. */
     scope?: string;
-    /** By field path, the plurals of the kinds that a plain string refers to. */
-    pickers?: Record<string, string[]>;
+    rules?: FieldRules;
     problem: ErrorDetails | null;
     value: unknown;
     /** `undefined` omits the field. */
     onchange: (value: unknown) => void;
   }
 
-  let { schema: unresolved, root, label = '', path, required = true, scope = '', pickers = {}, problem, value, onchange }: Props = $props();
+  let { schema: unresolved, root, label = '', path, required = true, scope = '', rules = {}, problem, value, onchange }: Props = $props();
 
   const id = $props.id();
   const schema = $derived(resolveSchema(unresolved, root));
@@ -44,14 +46,24 @@
   // A reference offers the existing resources. If they cannot be listed, it is a text field.
   const referenced = new Query<Map<string, string>>();
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === element.references)?.plural);
-  const picker = $derived(pickers[path]);
-  const isReference = $derived(!!(plural ?? picker));
+  const rule = $derived(rules[path] ?? {});
+  const isReference = $derived(!!(plural ?? rule.picks) && (!plural || discovery.can('resources.read', plural)));
+  /** The schema of a map's values. */
+  const entry = $derived(isObject(schema.additionalProperties) ? resolveSchema(schema.additionalProperties, root) : undefined);
 
   /** The label of each value. */
   async function fetchChoices() {
-    if (!plural) return new Map((await listPaths(picker ?? [])).map((choice) => [choice, choice]));
-    const resources = await listResources(plural, scope);
-    return new Map(resources.map(({ metadata }) => [idOf(metadata), scope ? metadata.name : labelOf(metadata)]));
+    const resources = await listAcrossKinds(rule.picks ?? [plural!], rule.anyScope ? '' : scope);
+    // Selecting a scope also lists the environments beside it.
+    const isReachable = (resource: Resource) => rule.anyScope || resource.kind !== 'Environment' || isWithin(innerScope(resource), scope);
+    const entries = resources
+      .filter((resource) => !resource.metadata.deleted_at && isReachable(resource))
+      .map(({ metadata }): [string, string] => {
+        if (rule.by === 'path') return [pathOf(metadata), pathOf(metadata)];
+        return [rule.by === 'name' ? metadata.name : idOf(metadata), scope ? metadata.name : labelOf(metadata)];
+      });
+
+    return new Map(entries.sort());
   }
 
   $effect(() => {
@@ -67,11 +79,15 @@
   <p id="{id}-hint" class="small muted">{serverText(schema.description)}</p>
 {/snippet}
 
-{#if schema.properties || schema.items}
+{#snippet entryField(key: string, value: unknown, onchange: (value: unknown) => void)}
+  <SchemaField schema={entry!} {root} label={t().forms.valueOf(key)} path="{path}.{key}" {problem} {scope} {rules} {value} {onchange} />
+{/snippet}
+
+{#if schema.properties || schema.items || entry?.type}
   <fieldset class:invalid>
     {#if label}
       <legend>
-        {#if required || schema.items}
+        {#if required || !schema.properties}
           {label}
         {:else}
           <label>
@@ -82,7 +98,10 @@
       </legend>
       {@render hint()}
     {/if}
-    {#if schema.items && choices}
+    {#if entry?.type}
+      {@const isText = entry.type === 'string'}
+      <MapInput value={fields} masked={!!rule.masked} blank={isText ? '' : initialValue(entry, root)} field={isText ? undefined : entryField} {onchange} />
+    {:else if schema.items && choices}
       <div class="toolbar">
         {#each options as option (option)}
           <label><input type="checkbox" checked={items.includes(option)} onchange={() => toggle(option)} /> {optionLabel(option)}</label>
@@ -100,7 +119,7 @@
               path="{path}[{index}]"
               {problem}
               {scope}
-              {pickers}
+              {rules}
               value={item}
               onchange={replace}
             />
@@ -117,7 +136,7 @@
             {root}
             {problem}
             {scope}
-            {pickers}
+            {rules}
             label={translate(t().fields, name)}
             path="{path}.{name}"
             value={fields[name]}
@@ -138,8 +157,16 @@
     {:else if schema.type === 'boolean'}
       <input {...attributes} type="checkbox" required={false} bind:checked={() => !!(value ?? schema.default), onchange} />
     {:else if schema.type === 'integer' || schema.type === 'number'}
-      {@const limits = { min: schema.minimum, max: schema.maximum, step: schema.type === 'number' ? 'any' : 1 }}
+      {@const limits = { min: rule.min ?? schema.minimum, max: rule.max ?? schema.maximum, step: schema.type === 'number' ? 'any' : 1 }}
       <input {...attributes} {...limits} type="number" bind:value={() => value, (next) => onchange(next ?? undefined)} />
+    {:else if schema.format === 'date-time'}
+      <input
+        {...attributes}
+        type="datetime-local"
+        step="1"
+        value={typeof value === 'string' ? formatDateInput(Date.parse(value)) : ''}
+        onchange={({ currentTarget }) => onchange(currentTarget.value ? new Date(currentTarget.value).toISOString() : undefined)}
+      />
     {:else if schema.type === 'string'}
       <input {...attributes} autocapitalize="none" spellcheck="false" bind:value={() => value, (next) => onchange(next || undefined)} />
     {:else}

@@ -3,6 +3,7 @@
   import { untrack } from 'svelte';
   import { live } from '../../api/live.svelte';
   import { Query } from '../../api/request.svelte';
+  import { scopes } from '../../api/scopes.svelte';
   import { type LogFilter, searchLogs } from '../../api/telemetry';
   import { t } from '../../i18n/index.svelte';
   import { type LogEntry, type LogPage, MAX_LOG_LINES, mergeLogs, toLogEntries } from '../../model/log';
@@ -38,7 +39,7 @@
   /** Loads the next non-empty page. A search that reaches its time limit can return an empty one. */
   const load = (before = '') =>
     results.load(async (isCurrent) => {
-      const bounds = { from: range.from, to: range.last === null ? range.to : undefined, limit: PAGE_SIZE };
+      const bounds = { from: range.from, to: range.last === null ? range.to : undefined, limit: PAGE_SIZE, scope: scopes.selected };
       let page = await searchLogs(filter, { ...bounds, before });
       while (isCurrent() && page.lines.length === 0 && page.next) page = await searchLogs(filter, { ...bounds, before: page.next });
       if (isCurrent()) lines = mergeLogs(lines, toLogEntries(page.lines));
@@ -54,7 +55,7 @@
   const loadNewer = () =>
     tail.load(async (isCurrent) => {
       const [previous, now] = [until, live.now];
-      const page = await searchLogs(filter, { from: previous - OVERLAP_MS, limit: MAX_LOG_LINES });
+      const page = await searchLogs(filter, { from: previous - OVERLAP_MS, limit: MAX_LOG_LINES, scope: scopes.selected });
       if (!isCurrent()) return;
       until = now;
       const oldest = page.lines.at(-1);

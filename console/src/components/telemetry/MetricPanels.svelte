@@ -7,6 +7,7 @@
   import { formatMetric, t } from '../../i18n/index.svelte';
   import type { Panel } from '../../model/panels';
   import { explorePath } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import { type ChartData, distinguishingLabels, valueAt } from '../../model/series';
   import Section from '../ui/Section.svelte';
   import Chart from './Chart.svelte';
@@ -42,7 +43,7 @@
                 <span>
                   {#if label}
                     <svg width="10" height="8" aria-hidden="true"><path class="c{color}" d="M0 4h10" /></svg>
-                    <span class="muted">{series.labels[label]}</span>
+                    <span class="muted">{withNames(series.labels[label] ?? '')}</span>
                   {/if}
                   {format(valueAt(series, cursor))}
                 </span>

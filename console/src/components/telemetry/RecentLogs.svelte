@@ -31,7 +31,7 @@
     );
   });
 
-  const path = (logs: string) => explorePath({ last: '1d', logs, dc, unit });
+  const path = (logs: string) => explorePath({ last: '1d', logs, dc, unit, scope });
 </script>
 
 {#if allowed}

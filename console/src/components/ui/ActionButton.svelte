@@ -1,6 +1,7 @@
-<!-- A button that runs an action or opens a dialog. Without permission it is disabled and shows the reason. -->
+<!-- A button that runs an action or opens a dialog. If it cannot succeed, it is disabled and shows the reason. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
+  import { getActionScope, isPermitted } from '../../api/permissions.svelte';
   import { session } from '../../api/session.svelte';
   import { t } from '../../i18n/index.svelte';
 
@@ -18,12 +19,17 @@
   let open = $state(false);
   let { label, permission, blocked, primary = false, dialog, onclick = () => (open = true) }: Props = $props();
 
-  const permitted = $derived(typeof permission === 'string' ? session.can(permission) : permission);
+  const scope = getActionScope();
+  const permitted = $derived(typeof permission === 'string' ? isPermitted(permission, scope()) : permission);
+  // Most of what a tenant's user cannot do is the staff's work, and not a role that they could ask for.
+  const isHidden = $derived(!permitted && session.isTenantUser);
   const reason = $derived(permitted ? blocked || undefined : t().notPermitted);
 </script>
 
-<button type="button" class:primary disabled={!!reason} title={reason} {onclick}>{label}{dialog ? '…' : ''}</button>
-{#if reason}<span class="reason small muted">{reason}</span>{/if}
+{#if !isHidden}
+  <button type="button" class:primary disabled={!!reason} title={reason} {onclick}>{label}{dialog ? '…' : ''}</button>
+  {#if reason}<span class="reason small muted">{reason}</span>{/if}
+{/if}
 {#if open}{@render dialog?.(() => (open = false))}{/if}
 
 <style>

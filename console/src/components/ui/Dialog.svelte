@@ -24,7 +24,8 @@
     width: min(640px, calc(100vw - 2 * var(--s4)));
     max-height: calc(100dvh - 2 * var(--s4));
     padding: var(--s5);
-    border: 1px solid var(--border-strong);
+    border: 1px solid var(--border);
+    box-shadow: var(--shadow);
     border-radius: var(--radius);
     background: var(--surface);
     color: var(--foreground);
@@ -58,6 +59,22 @@
   dialog :global(legend) {
     margin-bottom: var(--s2);
     padding: 0;
+  }
+
+  dialog :global(:is(label[for], label:has(> select, > textarea, > input:not([type='radio'], [type='checkbox'])))) {
+    font-weight: 600;
+  }
+
+  dialog :global(:is(input, select, textarea)) {
+    font-weight: 400;
+  }
+
+  dialog :global(details > :not(summary)) {
+    margin-top: var(--s3);
+  }
+
+  dialog :global(summary) {
+    color: var(--accent);
   }
 
   dialog :global(form) {

@@ -14,7 +14,7 @@
   let { title, href, aside, children }: Props = $props();
 </script>
 
-<section>
+<section class="card">
   <div>
     <h2>
       {#if href}<a {href}>{title}</a>{:else}{title}{/if}
@@ -26,7 +26,11 @@
 
 <style>
   section {
-    margin-top: var(--s5);
+    margin-top: var(--s4);
+  }
+
+  div > :global(a:not(:hover)) {
+    text-decoration: none;
   }
 
   div {

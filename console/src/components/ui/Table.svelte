@@ -48,7 +48,7 @@
 <svelte:window {onscroll} onresize={measure} />
 
 <!-- svelte-ignore a11y_no_noninteractive_tabindex: scrollable regions must be focusable -->
-<div class="scroll" tabindex="0" role="region" aria-label={label}>
+<div class="scroll card" tabindex="0" role="region" aria-label={label}>
   <table aria-rowcount={items.length + footer.length + 1}>
     <thead>
       <tr>
@@ -72,6 +72,14 @@
 </div>
 
 <style>
+  .card {
+    padding-block: var(--s3) var(--s1);
+  }
+  :global(:is(.card, dialog)) .card {
+    padding: 0;
+    border: 0;
+    border-radius: 0;
+  }
   tfoot {
     font-weight: 600;
   }

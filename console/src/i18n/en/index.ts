@@ -5,6 +5,7 @@ import * as cloud from './cloud';
 import * as common from './common';
 import * as controllers from './controllers';
 import * as delivery from './delivery';
+import * as home from './home';
 import * as keys from './keys';
 import * as operations from './operations';
 import * as resources from './resources';
@@ -18,6 +19,7 @@ export const en = {
   ...backups.messages,
   ...cloud.messages,
   ...controllers.messages,
+  ...home.messages,
   ...keys.messages,
   ...delivery.messages,
   ...operations.messages,

@@ -39,7 +39,7 @@ export const messages = {
     undrain: 'Undrain',
     'cordon-host': 'Cordon',
     'certify-operator': 'Issue operator certificate to',
-    'drain-host': 'Drain',
+    'drain-host': 'Drain host',
     'rotate-keys': 'Rotate',
     'revoke-host-key': 'Revoke host key',
     'uncordon-host': 'Uncordon',
@@ -116,6 +116,7 @@ export const messages = {
       'Gateways hold requests briefly. The application then deletes the rows that each unit no longer owns.',
       'A split cannot be undone.',
     ],
+    rollback: ['The previous release replaces the running one. Data and schema are not rolled back.'],
     restart: ['New instances start beside the old ones, one data center at a time. The old ones stop once they are ready.'],
     'rotate-keys': [
       'A new version is generated, and used once every host trusts it. Traffic is not interrupted.',

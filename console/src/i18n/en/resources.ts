@@ -1,8 +1,11 @@
 /** English messages: the overview and the resource pages. */
+import { formatTime } from '../../model/format';
 import type { Notice } from '../../model/notices';
 import type { Summary } from '../../model/summary';
 import type { FailoverRisk } from '../../model/unit';
-import { duration } from './common';
+import { messages as common, duration } from './common';
+
+const fieldNames: Record<string, string> = common.fields;
 
 function headline({ units, notServing, risk }: Summary): string {
   const [first, ...others] = notServing;
@@ -43,8 +46,26 @@ function notice(subject: Notice['subject']): string {
       return `${subject.dc} is unreachable${subject.ageMs === null ? '' : ` (${duration(subject.ageMs)})`}`;
     case 'gateway':
       return `The gateway of ${subject.dc} is unreachable`;
-    case 'instance':
-      return `${subject.instance} in ${subject.dc} is not ready`;
+    case 'flapping':
+      return `Automatic failover of ${subject.unit} is suspended after a recent failover`;
+    case 'notServing':
+      return `The database ${subject.unit} is not serving`;
+    case 'host':
+      return `Host ${subject.host} is unreachable`;
+    case 'unready':
+      return `${subject.application} has ${subject.ready} of ${subject.total} instances ready`;
+    case 'rolloutFailed':
+      return `The rollout of ${subject.application} failed`;
+    case 'resource':
+      return subject.state === 'failed' ? `${subject.id} has failed` : `The state of ${subject.id} is unknown`;
+    case 'quota':
+      return `${subject.scope} has used up a quota: ${fieldNames[subject.dimension] ?? subject.dimension}`;
+    case 'budget':
+      return `${subject.scope} has exceeded its monthly budget`;
+    case 'expiry':
+      return `${subject.scope} will be deleted at ${formatTime(subject.at)}`;
+    case 'alert':
+      return subject.summary;
     case 'approval':
       return `An operation requested by ${subject.requester} is awaiting approval`;
     case 'noLeader':
@@ -97,7 +118,7 @@ export const messages = {
     move: 'Current or recent move',
   },
   resources: {
-    tabs: { overview: 'Overview', details: 'Details', form: 'Form', yaml: 'YAML' },
+    tabs: { overview: 'Overview', configuration: 'Configuration', details: 'Details', form: 'Form', yaml: 'YAML' },
     kinds: {
       datacenter: 'data center',
       host: 'host',

@@ -6,6 +6,7 @@ import * as cloud from './cloud';
 import * as common from './common';
 import * as controllers from './controllers';
 import * as delivery from './delivery';
+import * as home from './home';
 import * as keys from './keys';
 import * as operations from './operations';
 import * as resources from './resources';
@@ -19,6 +20,7 @@ export const zh: Messages = {
   ...backups.messages,
   ...cloud.messages,
   ...controllers.messages,
+  ...home.messages,
   ...keys.messages,
   ...delivery.messages,
   ...operations.messages,

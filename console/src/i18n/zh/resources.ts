@@ -1,8 +1,11 @@
 /** Chinese messages: the overview and the resource pages. */
+import { formatTime } from '../../model/format';
 import type { Notice } from '../../model/notices';
 import type { Summary } from '../../model/summary';
 import type { FailoverRisk } from '../../model/unit';
-import { duration } from './common';
+import { messages as common, duration } from './common';
+
+const fieldNames: Record<string, string> = common.fields;
 
 function headline({ units, notServing, risk }: Summary): string {
   const [first, ...others] = notServing;
@@ -43,8 +46,26 @@ function notice(subject: Notice['subject']): string {
       return `${subject.dc} 不可达${subject.ageMs === null ? '' : `（${duration(subject.ageMs)}）`}`;
     case 'gateway':
       return `${subject.dc} 的网关不可达`;
-    case 'instance':
-      return `${subject.dc} 的 ${subject.instance} 未就绪`;
+    case 'flapping':
+      return `${subject.unit} 刚发生过故障切换，暂时无法自动故障切换`;
+    case 'notServing':
+      return `数据库 ${subject.unit} 无法提供服务`;
+    case 'host':
+      return `主机 ${subject.host} 不可达`;
+    case 'unready':
+      return `应用 ${subject.application} 的 ${subject.total} 个实例中有 ${subject.total - subject.ready} 个未就绪`;
+    case 'rolloutFailed':
+      return `应用 ${subject.application} 更新失败`;
+    case 'resource':
+      return subject.state === 'failed' ? `${subject.id} 出现故障` : `${subject.id} 状态未知`;
+    case 'quota':
+      return `${subject.scope} 的配额已用尽：${fieldNames[subject.dimension] ?? subject.dimension}`;
+    case 'budget':
+      return `${subject.scope} 本月费用已超出预算`;
+    case 'expiry':
+      return `环境 ${subject.scope} 将于 ${formatTime(subject.at)} 到期删除`;
+    case 'alert':
+      return subject.summary;
     case 'approval':
       return `${subject.requester} 申请的操作待审批`;
     case 'noLeader':
@@ -97,7 +118,7 @@ export const messages = {
     move: '进行中或最近的迁移',
   },
   resources: {
-    tabs: { overview: '概览', details: '详情', form: '表单', yaml: 'YAML' },
+    tabs: { overview: '概览', configuration: '配置与密钥', details: '详情', form: '表单', yaml: 'YAML' },
     kinds: {
       datacenter: '数据中心',
       host: '主机',

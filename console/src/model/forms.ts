@@ -1,0 +1,91 @@
+/** What admission accepts beyond a kind's schema, so that its form offers only that. A kind needs no entry here. */
+import { type Resource, changedFields, formatValue, resolvePointer } from './resource';
+
+export interface FieldRule {
+  /** The plurals of the kinds that a plain string refers to. */
+  picks?: string[];
+  /** How it names a resource; by default by id. */
+  by?: 'name' | 'path';
+  /** Whether it can refer to a resource outside its own scope. */
+  anyScope?: true;
+  /** Whether the values of a map are secret. */
+  masked?: true;
+  min?: number;
+  max?: number;
+}
+
+/** By field path. */
+export type FieldRules = Record<string, FieldRule>;
+
+const MACHINE = { picks: ['machines'] };
+const DISK_SOURCE = { 'spec.machine': MACHINE, 'spec.volume': { picks: ['volumes'] } };
+const FLOW_END: FieldRule = { picks: ['environments', 'machines', 'applications', 'externalsystems'], by: 'path' };
+const INSTANCES = { min: 1, max: 32 };
+
+const RULES: Record<string, FieldRules> = {
+  applications: { 'spec.instances': INSTANCES, 'spec.autoscale.min': INSTANCES, 'spec.autoscale.max': INSTANCES },
+  configs: { 'metadata.name': { picks: ['applications'], by: 'name' } },
+  diskbackups: DISK_SOURCE,
+  floatingaddresses: { 'spec.machine': MACHINE },
+  flowrules: { 'spec.from': { ...FLOW_END, anyScope: true }, 'spec.to': FLOW_END },
+  loadbalancers: { 'spec.machines': MACHINE },
+  pipelinesecrets: { 'metadata.name': { picks: ['pipelines'], by: 'name' }, 'spec.secrets': { masked: true } },
+  pools: { 'spec.zone': { picks: ['zones'] } },
+  secrets: { 'metadata.name': { picks: ['applications'], by: 'name' }, 'spec.secrets': { masked: true } },
+  snapshots: DISK_SOURCE,
+  volumes: { 'spec.attachment.machine': MACHINE, 'spec.size_gib': { min: 1 } },
+  zones: { 'spec.flavors': { picks: ['flavors'] }, 'spec.images': { picks: ['images'] } },
+};
+
+export function fieldRules(plural: string, original: Resource | undefined): FieldRules {
+  // A volume can only grow.
+  const size = plural === 'volumes' && resolvePointer(original, '/spec/size_gib');
+  return { ...RULES[plural], ...(typeof size === 'number' && { 'spec.size_gib': { min: size } }) };
+}
+
+const IMMUTABLE_SPECS = ['adjustments', 'diskbackups', 'flavors', 'networks', 'pricelists', 'snapshots'];
+
+/** The fields that cannot change after creation, or that have a dialog of their own. */
+const FIXED_FIELDS: Record<string, string[]> = {
+  apis: ['application'],
+  applications: ['sdk'],
+  environments: ['zone', 'template'],
+  flowrules: ['from'],
+  hosts: ['dc', 'address', 'control', 'witness'],
+  images: ['type'],
+  machines: ['flavor', 'image', 'type', 'network', 'ssh_keys', 'user_data', 'anti_affinity', 'restore_from'],
+  pools: ['zone', 'data_center', 'address_range'],
+  subscriptions: ['api'],
+  units: ['application', 'port'],
+};
+
+/** The fields that only workflows and their dialogs set. */
+const MANAGED_FIELDS: Record<string, string[]> = { applications: ['release', 'held_by'], volumes: ['restore_from'] };
+
+/** The fields of an application that a signed release determines. */
+const RELEASE_FIELDS = ['args', 'bucket', 'command', 'cpu_millis', 'env', 'files', 'grace_period_s', 'image', 'memory_mib', 'metrics', 'probe', 'processes', 'services'];
+
+/** Whether a form offers a field of the spec. `original` is absent for a new resource. */
+export function isEditable(plural: string, field: string, original: Resource | undefined): boolean {
+  if (MANAGED_FIELDS[plural]?.includes(field)) return false;
+  if (!original) return true;
+  if (IMMUTABLE_SPECS.includes(plural) || FIXED_FIELDS[plural]?.includes(field)) return false;
+
+  // Changing a program on the SDK takes an operator certificate, which a browser lacks.
+  const hasFixedProgram = plural === 'applications' && (resolvePointer(original, '/spec/release') || resolvePointer(original, '/spec/sdk'));
+  return !(hasFixedProgram && RELEASE_FIELDS.includes(field));
+}
+
+export const MASK = '••••••••';
+
+/** The changes between two documents as text, without the values of masked fields. */
+export function describeChanges(original: unknown, draft: unknown, rules: FieldRules): { path: string; before: string; after: string }[] {
+  const masked = Object.keys(rules).filter((path) => rules[path]?.masked);
+  const overlaps = (a: string, b: string) => `${a}.`.startsWith(`${b}.`) || b.startsWith(`${a}.`);
+
+  return changedFields(original, draft).map(({ path, before, after }) => {
+    const isMasked = masked.some((secret) => overlaps(path, secret));
+    const format = (value: unknown) => (isMasked && value !== undefined ? MASK : formatValue(value) || '–');
+    return { path, before: format(before), after: format(after) };
+  });
+}
