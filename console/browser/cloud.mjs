@@ -77,8 +77,8 @@ export function cloudScenario(page, checkPage) {
       await page.goto('/portal?scope=yibin');
       await link('leshan/loans/dev').waitFor();
       await page.getByText('0.00 / 5,000.00 CNY').waitFor();
-      await link('Pools').waitFor({ state: 'detached' });
-      assert.doesNotMatch(await page.locator('body').innerText(), /yibin|Capacity|Pools|Hosts|Data centers/);
+      await page.getByText('Hosts', { exact: true }).waitFor({ state: 'detached' });
+      assert.doesNotMatch(await page.locator('body').textContent(), /yibin|Capacity|Pools|Hosts|Data centers/);
       await checkPage('portal');
       const [download] = await Promise.all([page.waitForEvent('download'), link('Download FOCUS CSV').click()]);
       assert.equal(await download.failure(), null);
@@ -87,6 +87,8 @@ export function cloudScenario(page, checkPage) {
     async 'estimates the cost of a machine'() {
       await button('Create machine…').click();
       await dialog.getByText('0.1307 CNY per hour, 95.41 CNY per month').waitFor();
+      await dialog.getByText('ask a platform administrator for more capacity').waitFor();
+      assert(await button('Create machine').isDisabled());
       await dialog.getByLabel('Environment').selectOption('leshan/loans/edge');
       await dialog.getByText('take effect after approval').waitFor();
       await checkPage('create-machine');

@@ -19,10 +19,13 @@ await runSteps({
   async 'validates a form with a dry run'() {
     await page.goto('/');
     await signIn('admin', password);
-    await page.getByRole('group', { name: 'Other resources' }).getByRole('link', { name: 'Queues' }).click();
+    await navigate('Queues');
     await button('Create Queue…').click();
     await field('Name').fill('orders');
-    await field('Labels').fill('team: payments');
+    await dialog.getByText('More options').click();
+    await button('Add').click();
+    await field('Key 1').fill('team');
+    await field('Value of team').fill('payments');
     await field('Consumer').selectOption('shop');
     await field('Partitions').fill('65');
     await button('Validate').click();
@@ -60,7 +63,7 @@ await runSteps({
     await field('YAML').fill('spec: [');
     assert(!(await field('YAML').evaluate((input) => input.form.checkValidity())));
     await field('YAML').fill(yaml.replace('partitions: 2', 'partitions: 3').replace(/ +labels:\n.*\n/, ''));
-    await dialog.getByText('spec.partitions: 2 → 3').waitFor();
+    await dialog.getByText('Partitions: 2 → 3').waitFor();
     await checkPage('generic-yaml');
     await button('Save').click();
     await page.locator('pre', { hasText: 'partitions: 3', hasNotText: 'labels' }).waitFor();
@@ -98,7 +101,7 @@ await runSteps({
   async 'starts, pauses, resumes and cancels an operation'() {
     await navigate('Operations');
     await button('Start operation…').click();
-    await field('Reserve').check();
+    await field('Type').selectOption('reserve');
     await field('Key').fill('reserved');
     await button('Validate').click();
     await dialog.getByText('Dry run succeeded').waitFor();
@@ -123,6 +126,6 @@ await runSteps({
     assert(await button('Create data center…').isDisabled());
     await button('Menu').click();
     await link('Units').waitFor();
-    assert.equal(await link('Queues').or(link('Users')).count(), 0);
+    assert.equal(await page.getByRole('link', { name: /^(Queues|Users)$/, includeHidden: true }).count(), 0);
   },
 });

@@ -94,12 +94,22 @@ const steps = {
 
   async 'creates users'() {
     await navigate('Users');
+    passwords.team = await createUser('zhou', 'Application team');
     passwords.operator = await createUser('zhang', 'Operator');
     passwords.approver = await createUser('li', 'Approver');
     passwords.auditor = await createUser('wang', 'Auditor');
     await page.getByRole('row', { name: /zhang/ }).getByText('Password change required').waitFor();
     await checkPage('users');
     await signOut(administrator);
+  },
+
+  async 'shows an application team its applications'() {
+    await signIn('zhou', passwords.team);
+    await setPassword('zhou');
+    await navigate('Overview');
+    await page.getByRole('row', { name: /^bank .*3 of 3 ready/ }).waitFor();
+    await checkPage('team-home');
+    await signOut('zhou');
   },
 
   async 'shows the overview'() {
@@ -112,7 +122,6 @@ const steps = {
       .getByRole('group', { name: 'p99 latency' })
       .getByText(/\d m?s$/)
       .waitFor();
-    await page.getByText(/\d+ firing, \d+ alerting rules/).waitFor();
     await checkPage('overview');
     await coldLoad(page.context(), 'All 3 units are serving');
     // Animations respect the reduced-motion preference.
@@ -144,7 +153,9 @@ const steps = {
   async 'approves the move'() {
     await signIn('li', passwords.approver);
     await setPassword('li');
-    await navigate('Operations');
+    await navigate('Overview');
+    await heading('Requests awaiting approval: 1').waitFor();
+    await checkPage('approver-home');
     await button('Review…').click();
     await page.getByRole('dialog').getByText('move unit-1 from chengdu-1 to chengdu-2').waitFor();
     await checkPage('approve-move');
@@ -224,6 +235,7 @@ const steps = {
   ...delivery.steps,
 
   async 'drains and undrains by keyboard'() {
+    await press(button('Infrastructure'));
     await press(page.getByRole('navigation').getByRole('link', { name: 'Data centers', exact: true }));
     await page.getByText('3 of 3 healthy').waitFor();
     await checkPage('datacenters');
@@ -283,23 +295,19 @@ const steps = {
   },
 
   async 'lists the root keys'() {
-    await page.getByRole('navigation').getByRole('link', { name: 'Root keys' }).click();
+    await navigate('Root keys');
     await page.getByRole('cell', { name: 'platform-ca', exact: true }).waitFor();
     await checkPage('keys');
   },
 
   async 'shows the results of the controllers'() {
-    await page.getByRole('navigation').getByRole('link', { name: 'Controllers' }).click();
+    await navigate('Controllers');
     await page.getByRole('row', { name: /^units/ }).getByText('OK').waitFor();
     await checkPage('controllers');
   },
 
   async 'silences an alert and opens a runbook'() {
-    // The link's name includes the alert count.
-    await page
-      .getByRole('navigation')
-      .getByRole('link', { name: /^Alerts/ })
-      .click();
+    await navigate('Alerts');
     await heading('Alerting rules').waitFor();
     await page
       .getByRole('row', { name: /^DiskAlmostFull/ })
@@ -388,9 +396,9 @@ const steps = {
     await checkPage('preflight-result');
     await button('Close').click();
     await button('Start operation…').click();
-    await page.getByRole('radio', { name: 'Force promotion' }).check();
+    await page.getByLabel('Type', { exact: true }).selectOption('force-promote');
     await checkPage('force-promote');
-    await page.getByRole('radio', { name: 'Reset flap protection' }).check();
+    await page.getByLabel('Type', { exact: true }).selectOption('allow-failover');
     await button('Start operation').click();
     await heading('Reset flap protection unit-3').waitFor();
     await page.locator('.page-header').getByText('Succeeded').waitFor();
@@ -455,6 +463,10 @@ const steps = {
   async 'gives auditors read-only access'() {
     await signIn('wang', passwords.auditor);
     await setPassword('wang');
+    await navigate('Overview');
+    await heading('Audit overview').waitFor();
+    await link('Drill: guiyang-1 outage').first().waitFor();
+    await checkPage('auditor-home');
     await navigate('Audit log');
     await page
       .getByRole('row', { name: /zhang.*operations\.create/ })

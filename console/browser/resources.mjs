@@ -98,7 +98,7 @@ await runSteps({
     await link('shop').click();
     await button('Edit…').click();
     await field(DC).check();
-    await dialog.getByText(`spec.data_centers: a, b, c → a, b, c, ${DC}`).waitFor();
+    await dialog.getByText(`Data centers: a, b, c → a, b, c, ${DC}`).waitFor();
     await checkPage('edit-application');
     await button('Save').click();
     await approve(new RegExp(`spec.data_centers.*${DC}`), 'Applications', 'shop');

@@ -47,7 +47,7 @@ export function servicesScenario(page, checkPage) {
     async 'rolls back a configuration'() {
       await put('configs/bank', { values: { greeting: 'Hello', limit: '10' } });
       await put('configs/bank', { values: { greeting: 'Hello', limit: '20' } });
-      await page.goto('/applications/bank');
+      await page.goto('/applications/bank?tab=configuration');
       await button('Roll back…').click();
       await page.getByRole('dialog').getByText('limit: 20 → 10').waitFor();
       await checkPage('config-rollback');

@@ -49,7 +49,7 @@ describe('headline', () => {
   });
 });
 
-test('sorts notices by severity', () => {
+test('reports an unreachable data center once', () => {
   const status = testStatus(...healthyUnits());
   expect(collectNotices(status, [])).toEqual([]);
   status.agents['chengdu-2'] = { reporting: false, age_ms: 7_000, instances: {} };

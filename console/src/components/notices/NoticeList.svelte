@@ -16,6 +16,10 @@
   const ROWS_AT_FIRST = 6;
   const DEV_TEST_ZONE = 'dev-test';
 
+  // The forms are not part of the first page load. They are fetched before a notice needs them, which may be in an outage.
+  const remedies = import('./Remedy.svelte');
+  remedies.catch(() => {});
+
   let showsAll = $state(false);
   /** The dialog outlives its notice, because it may have a password share to show. */
   let reviewing = $state.raw<Operation | null>(null);
@@ -52,8 +56,7 @@
             {#if scope && !operation && !('scope' in subject)}<span class="tag">{scope}</span>{/if}
             <p class="muted">{operation ? operationTitle(operation) : withNames(serverText(detail))}</p>
           </div>
-          <!-- The forms are not part of the first page load. -->
-          {#await import('./Remedy.svelte') then { default: Remedy }}
+          {#await remedies then { default: Remedy }}
             <Remedy {notice} {href} {operation} onreview={() => (reviewing = operation ?? null)} />
           {:catch}
             <span class="muted">{t().connection.loadFailed}</span>

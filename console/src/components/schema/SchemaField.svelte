@@ -163,7 +163,6 @@
       <input
         {...attributes}
         type="datetime-local"
-        step="1"
         value={typeof value === 'string' ? formatDateInput(Date.parse(value)) : ''}
         onchange={({ currentTarget }) => onchange(currentTarget.value ? new Date(currentTarget.value).toISOString() : undefined)}
       />

@@ -112,6 +112,7 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: visits every page; the default tier has the jobs of a tenant and of an operator"]
 async fn browser_walkthrough() {
     walk_through(&[("CONSOLE_VIEWS", "light")]).await;
 }

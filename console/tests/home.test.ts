@@ -1,0 +1,39 @@
+/** Tests of each role's home page, and of the order of its notices. */
+import { expect, test } from 'vitest';
+import type { Application } from '../src/api/generated';
+import type { Instance } from '../src/model/application';
+import { homeOf } from '../src/model/navigation';
+import { collectNotices, rankNotices } from '../src/model/notices';
+import { applicationNotices } from '../src/model/workload-notices';
+import { testStatus, testUnit } from './fixtures';
+
+const application = (scope: string) => ({ metadata: { scope }, spec: {}, status: {} }) as Application;
+const instance = (application: string, state: Instance['state'], idle = false) => ({ application, state, idle }) as Instance;
+
+test.each([
+  [['approver', 'operator@dc:chengdu-1'], 'platform'],
+  [['approver', 'operator@emei'], 'approver'],
+  [['auditor'], 'auditor'],
+  [['application-team', 'auditor'], 'team'],
+  [['application-team@emei/loans'], 'tenant'],
+])('%j starts at the home page %s', (grants, home) => {
+  expect(homeOf(grants)).toBe(home);
+});
+
+test('puts the loss of failover before unready applications, and dev/test last', () => {
+  const applications = { test: application('emei/web/dev'), shop: application('emei/web/prod') };
+  const instances = [instance('test', 'unready'), instance('test', 'absent'), instance('shop', 'ready'), instance('shop', 'unknown')];
+  const reason = 'it failed over 1 min ago; run `dujiang unit allow-failover unit-1` to allow another failover';
+  const status = testStatus(testUnit('unit-1', 'chengdu-1', { rpo: { automatic: false, reason } }));
+
+  const notices = [...applicationNotices(applications, instances), ...collectNotices(status, [])];
+  expect(rankNotices(notices, (scope) => scope === 'emei/web/dev').map(({ subject }) => subject)).toEqual([
+    { name: 'flapping', unit: 'unit-1' },
+    { name: 'unready', application: 'shop', ready: 1, total: 2 },
+    { name: 'unready', application: 'test', ready: 0, total: 2 },
+  ]);
+});
+
+test('ignores the instances that a rollout is starting', () => {
+  expect(applicationNotices({ shop: application('') }, [instance('shop', 'ready'), instance('shop', 'unready', true)])).toEqual([]);
+});
