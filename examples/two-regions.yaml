@@ -187,13 +187,13 @@ metadata: { name: standard-2025 }
 spec:
   effective_from: "2025-01-01T00:00:00+08:00"
   currency: CNY
-  prices: { cpu: "0.12", memory: "0.04", storage: "0.0007", instance: "0.35", database: "0.90" }  # per hour
+  prices: { cpu: "0.12", memory: "0.04", storage: "0.0007", instance: "0.35", database: "0.90", address: "0.02", balancer: "0.10" }  # per hour
 ---
 kind: Tenant
 metadata: { name: emei }
 spec:
   display: 峨眉山农商银行
-  quota: { cpu: 8, memory_mib: 8192, storage_gib: 50, machines: 8 }
+  quota: { cpu: 8, memory_mib: 8192, storage_gib: 50, machines: 8, networks: 8, floating_addresses: 4, load_balancers: 2 }
   budget: "5000.00"
   shares: { bank: 60 }  # percent
 ---
@@ -201,7 +201,7 @@ kind: Tenant
 metadata: { name: qingshen }
 spec:
   display: 青神农商银行
-  quota: { cpu: 4, memory_mib: 4096, storage_gib: 20, machines: 4 }
+  quota: { cpu: 4, memory_mib: 4096, storage_gib: 20, machines: 4, networks: 4, floating_addresses: 2, load_balancers: 1 }
   budget: "3000.00"
   shares: { bank: 40 }
 ---

@@ -45,8 +45,13 @@ impl ApplicationKey {
 
     /// Compares with the token, in a time that does not reveal how much of it matches.
     pub fn is_token(&self, text: &str) -> bool {
+        self.is_same_secret(text, &self.token())
+    }
+
+    /// Compares any two secrets in that way.
+    pub fn is_same_secret(&self, left: &str, right: &str) -> bool {
         let digest = |text: &str| self.derive(&format!("comparison/{text}"));
-        digest(text).as_ref() == digest(&self.token()).as_ref()
+        digest(left).as_ref() == digest(right).as_ref()
     }
 
     /// The password that only a cache of this generation accepts.

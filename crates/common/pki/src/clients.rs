@@ -71,6 +71,25 @@ impl Connector {
         ))))
     }
 
+    /// Presents a certificate chain and key from outside the platform to a server that one of these CAs has certified. All
+    /// are in PEM.
+    pub fn from_pem(chain: &str, key: &str, ca_certificates: &str) -> Result<Self, Error> {
+        let invalid = |error: rustls::pki_types::pem::Error| {
+            Error::Invalid(format!("the client certificate cannot be read: {error}"))
+        };
+        let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(invalid)?;
+        let key =
+            rustls::pki_types::PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(invalid)?;
+
+        let config = ClientConfig::builder_with_provider(crate::crypto::provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots(ca_certificates)?)
+            .with_client_auth_cert(chain, key)?;
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+
     /// Performs the handshake and verifies the certificate for `address`. The caller sets the timeout.
     pub async fn connect<S>(&self, address: IpAddr, stream: S) -> io::Result<TlsStream<S>>
     where

@@ -172,6 +172,17 @@ impl PublicAcceptor {
         }
     }
 
+    /// Offers this ALPN protocol instead of HTTP.
+    #[must_use]
+    pub fn with_protocol(self, protocol: &[u8]) -> Self {
+        let mut config = ServerConfig::clone(self.tls.config());
+        config.alpn_protocols = vec![protocol.to_vec()];
+        Self {
+            tls: TlsAcceptor::from(Arc::new(config)),
+            ..self
+        }
+    }
+
     /// An acceptor without certificates; handshakes fail until some are set.
     pub fn new() -> Result<Self, Error> {
         let resolver = Arc::new(SniResolver::default());

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use crate::application_flows;
+use crate::flow_check;
 use crate::incus::{self, Incus, text};
 use crate::inventory::inventory;
 
@@ -175,7 +175,9 @@ async fn check_flow(
     let to = parse("to", to)?;
 
     let inventory = inventory(&app).await?;
-    application_flows::check(&app, &inventory, &from, &to, *protocol, *port).map(axum::Json)
+    flow_check::check(&app, &inventory, &from, &to, *protocol, *port)
+        .await
+        .map(axum::Json)
 }
 
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.

@@ -277,6 +277,16 @@ impl Incus {
         self.wait(self.start(method, path, body).await?).await
     }
 
+    /// Creates the object `desired[key]` in a collection, or replaces it if one of the desired fields differs.
+    pub(crate) async fn apply(&self, collection: &str, key: &str, desired: &Value) -> Result<()> {
+        let path = format!("{collection}/{}", text(&desired[key]));
+        match self.find(&path).await? {
+            Some(actual) if !differs(&actual, desired) => Ok(()),
+            Some(_) => self.run(Method::PUT, &path, desired).await.map(drop),
+            None => self.run(Method::POST, collection, desired).await.map(drop),
+        }
+    }
+
     /// Deletes an object if it exists.
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
         match self.start(Method::DELETE, path, &Value::Null).await {
@@ -315,6 +325,12 @@ async fn envelope(response: Response) -> Result<Value> {
             "the response is not from Incus".to_owned(),
         )),
     }
+}
+
+/// Whether a field of the object `desired` has another value in `actual`.
+pub(crate) fn differs(actual: &Value, desired: &Value) -> bool {
+    let mut fields = desired.as_object().into_iter().flatten();
+    fields.any(|(key, value)| actual[key] != *value)
 }
 
 /// A string field; empty if it is absent.

@@ -471,8 +471,8 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
             data_centers: status.data_centers.clone(),
             placement: own.into_iter().collect(),
             flows: ApplicationFlows {
-                egress: status.flows.egress.clone(),
                 callers: BTreeSet::new(),
+                ..status.flows.clone()
             },
             ..ApplicationStatus::default()
         },

@@ -155,6 +155,8 @@ impl HostSpec {
     pub const PORTS_ALLOCATED: Range<u16> = 15_000..20_000;
     /// Ports for application instances and caches. Each host has its own allocation.
     pub const PORTS_INSTANCES: Range<u16> = 12_000..15_000;
+    /// Ports on which machines connect to the databases of applications.
+    pub const PORTS_DATABASE_PROXIES: Range<u16> = 11_000..12_000;
     /// Port of the agent.
     pub const PORT_AGENT: u16 = 7100;
     const PORT_MESH: u16 = 7200;
@@ -175,6 +177,7 @@ impl HostSpec {
             _ if crate::storage_ports::contains(port) => "object store",
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
             _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
+            _ if Self::PORTS_DATABASE_PROXIES.contains(&port) => "database proxies",
             _ => return Ok(()),
         };
         Err(PortError::Reserved { port, user })

@@ -1,11 +1,13 @@
 //! What an application's sandboxes may reach, and what they were observed to enforce.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, SocketAddrV4};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::HostId;
 
 /// The file with an application's [`SandboxPolicy`], in its directory on a host.
 pub const POLICY_FILE: &str = "sandbox.json";
@@ -46,16 +48,24 @@ impl EgressRule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ApplicationFlows {
-    /// The external systems that its programs may connect to.
+    /// The external systems, floating addresses and load balancers that its programs may connect to.
     pub egress: BTreeSet<EgressRule>,
     /// The ids of the applications whose service calls a flow rule admits.
     pub callers: BTreeSet<String>,
+    /// Where machines connect to its database, by host. Empty unless a flow rule allows that.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub database_proxies: BTreeMap<HostId, SocketAddrV4>,
+    /// The addresses from which those proxies accept connections: the ranges of the pools.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub database_clients: BTreeSet<Ipv4Net>,
 }
 
 impl ApplicationFlows {
     /// Whether it allows nothing.
     pub fn is_empty(&self) -> bool {
-        self.egress.is_empty() && self.callers.is_empty()
+        *self == Self::default()
     }
 }
 
@@ -71,6 +81,8 @@ pub struct SandboxPolicy {
     pub mesh: Option<SocketAddr>,
     /// For a program on the SDK, the replicas of its units on the host.
     pub databases: BTreeSet<SocketAddr>,
+    /// See [`ApplicationFlows::database_clients`].
+    pub database_clients: BTreeSet<Ipv4Net>,
 }
 
 /// The isolation of a running instance.

@@ -13,29 +13,30 @@ use dujiang_api::{
 use jiff::Timestamp;
 
 use crate::allocation::{Allocation, Quota};
-use crate::application_flows::{application_at, obstacle};
 use crate::backups::{self, Disk};
+use crate::frontend::Frontend;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    DEFAULT_NETWORK, DiskBackupSpec, Endpoint, EnvironmentSpec, ExternalSystemSpec, FlowRuleSpec,
-    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
-    ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
+    DEFAULT_NETWORK, DNS_DOMAIN, DiskBackupSpec, Endpoint, EnvironmentSpec, ExternalSystemSpec,
+    FloatingAddressSpec, FlowRuleSpec, ImageSpec, LoadBalancerSpec, MachineSpec, NetworkSpec,
+    PoolSpec, PriceListSpec, ProjectSpec, ProvisionState, ProvisionStatus, SnapshotSpec,
+    TenantSpec, VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
 use crate::rejection::{invalid, rejected};
-use crate::{applications, flow, lineage};
+use crate::{applications, lineage, network_admission};
 
 /// The maximum number of projects, of environments, and of resources in them, per tenant.
 const PER_TENANT_MAX: usize = 5_000;
-/// The maximum number of networks per environment, whose ACLs grow with its square.
-const NETWORKS_MAX: usize = 8;
 
-const FINALIZED_KINDS: [&str; 7] = [
+const FINALIZED_KINDS: [&str; 9] = [
     MachineSpec::KIND,
     VolumeSpec::KIND,
     SnapshotSpec::KIND,
     DiskBackupSpec::KIND,
     NetworkSpec::KIND,
+    FloatingAddressSpec::KIND,
+    LoadBalancerSpec::KIND,
     EnvironmentSpec::KIND,
     ImageSpec::KIND,
 ];
@@ -124,8 +125,13 @@ pub fn admit_deletion(
         NetworkSpec::KIND => {
             let live = within(&inventory.machines, scope)
                 .filter(|machine| inventory.is_live(&machine.metadata));
+            let frontends = Frontend::all(inventory, scope)
+                .into_iter()
+                .filter(|frontend| frontend.is_in(old.id()) && inventory.is_live(frontend.metadata))
+                .map(|frontend| frontend.metadata.name.as_str());
             live.filter(|machine| network_of(machine) == old.id())
                 .map(Resource::name)
+                .chain(frontends)
                 .collect()
         }
 
@@ -135,21 +141,11 @@ pub fn admit_deletion(
             .filter(|metadata| metadata.deleted_at.is_none())
             .map(|metadata| metadata.name.as_str())
             .collect(),
-        PoolSpec::KIND => {
-            let networks = inventory
-                .networks
-                .values()
-                .filter(|network| network.status.pool == name)
-                .map(|network| network.name());
-            networks
-                .chain(
-                    inventory
-                        .workloads()
-                        .filter(|(.., status)| status.pool == name)
-                        .map(|(_, metadata, _)| metadata.name.as_str()),
-                )
-                .collect()
-        }
+        PoolSpec::KIND => inventory
+            .workloads()
+            .filter(|(.., status)| status.pool == name)
+            .map(|(_, metadata, _)| metadata.name.as_str())
+            .collect(),
         PriceListSpec::KIND
             if inventory
                 .price_lists
@@ -208,8 +204,19 @@ impl<'a> Plan<'a> {
                     })?
                 }
                 NetworkSpec::KIND => self.apply(&new, old, Self::network)?,
-                FlowRuleSpec::KIND => self.apply(&new, old, Self::flow_rule)?,
-                ExternalSystemSpec::KIND => self.apply(&new, old, Self::external_system)?,
+                FloatingAddressSpec::KIND => self.apply(&new, old, Self::floating_address)?,
+                LoadBalancerSpec::KIND => self.apply(&new, old, Self::load_balancer)?,
+                FlowRuleSpec::KIND => self.apply::<FlowRuleSpec>(&new, old, |plan, rule, _| {
+                    network_admission::flow_rule(&plan.inventory, rule)
+                })?,
+                ExternalSystemSpec::KIND => {
+                    self.apply::<ExternalSystemSpec>(&new, old, |plan, system, _| {
+                        network_admission::external_system(&plan.inventory, &system.spec)
+                    })?
+                }
+                PoolSpec::KIND => self.apply::<PoolSpec>(&new, old, |plan, pool, _| {
+                    network_admission::pool(&plan.inventory, &pool.spec)
+                })?,
                 EnvironmentSpec::KIND => self.apply(&new, old, Self::environment)?,
                 TenantSpec::KIND => self.apply(&new, old, Self::tenant)?,
                 PriceListSpec::KIND => self.apply(&new, old, Self::price_list)?,
@@ -265,7 +272,7 @@ impl<'a> Plan<'a> {
         let is_scope =
             [TenantSpec::KIND, ProjectSpec::KIND, EnvironmentSpec::KIND].contains(&&*new.kind);
         let is_content = [FlowRuleSpec::KIND, ExternalSystemSpec::KIND].contains(&&*new.kind)
-            || FINALIZED_KINDS[..5].contains(&&*new.kind);
+            || FINALIZED_KINDS[..7].contains(&&*new.kind);
         if FINALIZED_KINDS.contains(&&*new.kind) {
             new.metadata.finalizers = [RETENTION_FINALIZER.to_owned()].into();
         } else if is_scope || is_content {
@@ -472,7 +479,14 @@ impl<'a> Plan<'a> {
                     .data_center
                     .clone(),
             );
-            self.create(new.scope(), DEFAULT_NETWORK, NetworkSpec { data_center })?;
+            self.create(
+                new.scope(),
+                DEFAULT_NETWORK,
+                NetworkSpec {
+                    data_center,
+                    subnet: None,
+                },
+            )?;
         }
 
         let network = self
@@ -488,6 +502,7 @@ impl<'a> Plan<'a> {
         })?;
         new.status.pool.clone_from(&network.status.pool);
         new.status.address = Some(placement::free_address(&self.inventory, network)?);
+        new.status.dns_name = Some(format!("{}.{DNS_DOMAIN}", new.id()));
         self.reserve(&mut new.status, requested, Some(&spec))?;
         new.status.member = placement::exclusive_member(&self.inventory, new)?;
 
@@ -586,90 +601,40 @@ impl<'a> Plan<'a> {
         new: &mut Object<NetworkSpec>,
         _: Option<&Object<NetworkSpec>>,
     ) -> Result<(), Problem> {
-        let environment = new.scope();
-        if within(&self.inventory.networks, environment).count() >= NETWORKS_MAX {
-            return Err(Problem::new(
-                Code::QuotaExceeded,
-                format!("{environment} has {NETWORKS_MAX} networks; delete one"),
-            ));
-        }
-
-        let needs = Needs {
-            data_center: new.spec.data_center.as_ref(),
-            ..Needs::default()
+        network_admission::network(&self.inventory, new)?;
+        let requested = Allocation {
+            networks: 1,
+            ..Allocation::default()
         };
-        let pool = placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?;
-        new.status.address = Some(placement::free_subnet(&self.inventory, pool)?.to_string());
-        pool.name().clone_into(&mut new.status.pool);
-
-        self.reserve(&mut new.status, Allocation::default(), None)
+        self.reserve(&mut new.status, requested, None)
     }
 
-    fn flow_rule(
+    fn floating_address(
         &mut self,
-        new: &mut Object<FlowRuleSpec>,
-        _: Option<&Object<FlowRuleSpec>>,
+        new: &mut Object<FloatingAddressSpec>,
+        _: Option<&Object<FloatingAddressSpec>>,
     ) -> Result<(), Problem> {
-        let endpoint = |field, text: &str| {
-            Endpoint::parse(new.scope(), text)
-                .filter(|endpoint| {
-                    flow::resolve(&self.inventory, endpoint).is_some()
-                        || application_at(&self.inventory, endpoint).is_some()
-                })
-                .ok_or_else(|| {
-                    invalid(
-                        field,
-                        format!(
-                            "{text} is not an environment, application, machine or external system"
-                        ),
-                    )
-                })
+        let machines = std::slice::from_ref(&new.spec.machine);
+        network_admission::frontend(&self.inventory, "spec.machine", machines, &mut new.status)?;
+        let requested = Allocation {
+            floating_addresses: 1,
+            ..Allocation::default()
         };
-
-        let source = endpoint("spec.from", &new.spec.from)?;
-        let destination = endpoint("spec.to", &new.spec.to)?;
-        for port in &new.spec.ports {
-            if let Some(cause) = obstacle(
-                &self.inventory,
-                &source,
-                &destination,
-                new.spec.protocol,
-                *port,
-            ) {
-                return Err(invalid("spec.to", cause.to_owned()));
-            }
-        }
-
-        let from = source.environment;
-        let to = destination.environment;
-        if from == to {
-            return Err(invalid(
-                "spec.from",
-                "traffic within an environment needs no rule".to_owned(),
-            ));
-        }
-
-        flow::environment_uid(&self.inventory, &from).clone_into(&mut new.status.from_uid);
-        new.status.from_zone = self.zone(&from);
-        new.status.to_zone = self.zone(&to);
-        Ok(())
+        self.reserve(&mut new.status, requested, None)
     }
 
-    fn external_system(
+    fn load_balancer(
         &mut self,
-        new: &mut Object<ExternalSystemSpec>,
-        _: Option<&Object<ExternalSystemSpec>>,
+        new: &mut Object<LoadBalancerSpec>,
+        _: Option<&Object<LoadBalancerSpec>>,
     ) -> Result<(), Problem> {
-        match self.inventory.pools.values().find(|pool| {
-            let range = pool.spec.address_range.net();
-            range.contains(&new.spec.address) || new.spec.network().contains(&range)
-        }) {
-            Some(pool) => Err(invalid(
-                "spec.address",
-                format!("belongs to pool {}", pool.name()),
-            )),
-            None => Ok(()),
-        }
+        let machines = &new.spec.machines;
+        network_admission::frontend(&self.inventory, "spec.machines", machines, &mut new.status)?;
+        let requested = Allocation {
+            load_balancers: 1,
+            ..Allocation::default()
+        };
+        self.reserve(&mut new.status, requested, None)
     }
 
     fn environment(

@@ -20,6 +20,12 @@ pub struct Allocation {
     pub machines: u64,
     /// Number of unit databases.
     pub databases: u64,
+    /// Number of networks, each of which has a NAT address.
+    pub networks: u64,
+    /// Number of floating addresses.
+    pub floating_addresses: u64,
+    /// Number of load balancers.
+    pub load_balancers: u64,
 }
 
 impl Allocation {
@@ -42,6 +48,11 @@ impl Add for Allocation {
             storage_gib: self.storage_gib.saturating_add(other.storage_gib),
             machines: self.machines.saturating_add(other.machines),
             databases: self.databases.saturating_add(other.databases),
+            networks: self.networks.saturating_add(other.networks),
+            floating_addresses: self
+                .floating_addresses
+                .saturating_add(other.floating_addresses),
+            load_balancers: self.load_balancers.saturating_add(other.load_balancers),
         }
     }
 }
@@ -71,6 +82,15 @@ pub struct Quota {
     /// Number of unit databases of the applications in which a tenant has a share.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub databases: Option<u64>,
+    /// Number of networks, each of which has a NAT address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub networks: Option<u64>,
+    /// Number of floating addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub floating_addresses: Option<u64>,
+    /// Number of load balancers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load_balancers: Option<u64>,
 }
 
 impl Quota {
@@ -112,6 +132,19 @@ impl Quota {
                 self.databases,
                 before.databases,
                 after.databases,
+            ),
+            ("networks", self.networks, before.networks, after.networks),
+            (
+                "floating_addresses",
+                self.floating_addresses,
+                before.floating_addresses,
+                after.floating_addresses,
+            ),
+            (
+                "load_balancers",
+                self.load_balancers,
+                before.load_balancers,
+                after.load_balancers,
             ),
         ]
         .into_iter()

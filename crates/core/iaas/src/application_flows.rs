@@ -1,31 +1,30 @@
 //! The flow policy for applications, which have no address of their own.
 //!
-//! An application opens TCP connections to external systems, and calls other applications through the gateways. [`compile`]
-//! yields what sandboxes and gateways enforce, and [`check`] explains one connection from the same rules.
+//! An application opens TCP connections to external systems and machines, and calls other applications through the gateways.
+//! [`compile`] yields what sandboxes and gateways enforce, and [`check`] explains one connection from the same rules.
 
 use dujiang_api::isolation::{ApplicationFlows, EgressRule};
 use dujiang_api::platform::Application;
-use dujiang_api::{Code, Object, Problem};
+use dujiang_api::{Code, Problem};
 
 use crate::applications::DEV_TEST;
-use crate::flow::{FlowVerdict, active_rules, resolve};
-use crate::inventory::{Inventory, within};
-use crate::kinds::{Endpoint, ExternalSystemSpec, FlowRuleSpec, Protocol};
+use crate::database_proxies::{self, DATABASE_PORT};
+use crate::flow::{FlowVerdict, Peer, Rule, active_rules, destinations, grants, resolve, systems};
+use crate::inventory::Inventory;
+use crate::kinds::{Endpoint, ExternalSystemSpec, Protocol};
 
 /// The port that stands for service calls in a flow rule.
 pub const SERVICE_PORT: u16 = 443;
-
-type Rule = Object<FlowRuleSpec>;
 
 /// The application that an endpoint names. A machine or external system of the same name takes precedence.
 pub fn application_at<'a>(
     inventory: &'a Inventory,
     endpoint: &Endpoint,
 ) -> Option<&'a Application> {
-    let application: &Application = inventory.applications.get(&endpoint.id()?)?;
-    let is_named =
-        inventory.is_live(&application.metadata) && resolve(inventory, endpoint).is_none();
-    is_named.then_some(application)
+    match resolve(inventory, endpoint)? {
+        Peer::Application(application) => Some(application),
+        _ => None,
+    }
 }
 
 fn system_at<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Option<&'a ExternalSystemSpec> {
@@ -51,57 +50,88 @@ pub(crate) fn obstacle(
     protocol: Protocol,
     port: u16,
 ) -> Option<&'static str> {
-    let is_from_application = application_at(inventory, from).is_some();
-    let is_to_application = application_at(inventory, to).is_some();
+    let source = resolve(inventory, from)?;
+    let destination = resolve(inventory, to)?;
+    let on_kubernetes = "applications on Kubernetes have no flows with machines";
 
-    if !is_from_application && !is_to_application {
-        None
-    } else if protocol != Protocol::Tcp {
-        Some("applications use only TCP")
-    } else if !is_to_application {
-        let is_machine = to.name.is_some() && system_at(inventory, to).is_none();
-        is_machine.then_some("an application cannot connect to a machine")
-    } else if from.name.is_some() && !is_from_application {
-        Some("machines and external systems reach an application only as clients of a gateway")
-    } else if port != SERVICE_PORT {
-        Some("an application accepts only service calls, which count as port 443")
-    } else {
-        crosses_dev_test(inventory, from, to)
-            .then_some("calls cannot enter or leave the dev/test zone")
+    match (source, destination) {
+        (Peer::Application(_), _) | (_, Peer::Application(_)) if protocol != Protocol::Tcp => {
+            Some("applications use only TCP")
+        }
+        (Peer::Application(caller), Peer::Machine(_) | Peer::LoadBalancer(_)) => {
+            caller.spec.image.is_some().then_some(on_kubernetes)
+        }
+        (Peer::Machine(_) | Peer::Environment, Peer::Application(owner))
+            if port == DATABASE_PORT =>
+        {
+            if owner.spec.image.is_some() {
+                Some(on_kubernetes)
+            } else if owner.spec.sdk || !owner.spec.database {
+                Some(
+                    "machines can use only the database of an application that has `database: true` and is not on the SDK",
+                )
+            } else {
+                crosses_dev_test(inventory, from, to)
+                    .then_some("database connections cannot enter or leave the dev/test zone")
+            }
+        }
+        (Peer::Application(_) | Peer::Environment, Peer::Application(_)) => {
+            if port == SERVICE_PORT {
+                crosses_dev_test(inventory, from, to)
+                    .then_some("calls cannot enter or leave the dev/test zone")
+            } else {
+                Some("an application accepts only service calls, which count as port 443")
+            }
+        }
+        (_, Peer::Application(_)) => {
+            Some("machines and external systems call an application only as clients of a gateway")
+        }
+        _ => None,
     }
 }
 
+/// The application whose database a rule opens to machines. The rule must name it.
+pub(crate) fn database_of<'a>(
+    inventory: &'a Inventory,
+    rule: &Rule,
+    from: &Endpoint,
+    to: &Endpoint,
+) -> Option<&'a Application> {
+    application_at(inventory, to).filter(|_| {
+        rule.spec.ports.contains(&DATABASE_PORT)
+            && obstacle(inventory, from, to, rule.spec.protocol, DATABASE_PORT).is_none()
+    })
+}
+
 /// What an application may connect to, with the rule that allows it. Its own environment needs none.
-fn egress<'a>(
+pub(crate) fn egress<'a>(
     inventory: &'a Inventory,
     application: &Application,
 ) -> Vec<(EgressRule, Option<&'a Rule>)> {
     let mut allowed = Vec::new();
-    for system in within(&inventory.external_systems, application.scope()) {
-        let network = system.spec.network();
-        allowed.push((
-            EgressRule {
-                network,
-                port: None,
-            },
-            None,
-        ));
-    }
-
-    for (rule, from, to) in active_rules(inventory) {
-        if rule.spec.protocol != Protocol::Tcp
+    for (rule, from, to) in grants(inventory, application.scope()) {
+        if rule.is_some_and(|rule| rule.spec.protocol != Protocol::Tcp)
             || !covers(inventory, &from, application)
-            || !inventory.has_environment(&to.environment)
         {
             continue;
         }
 
-        for system in within(&inventory.external_systems, &to.environment) {
-            if to.name.as_deref().is_none_or(|name| name == system.name()) {
-                let network = system.spec.network();
-                let ports = rule.spec.ports.iter().copied().map(Some);
-                allowed.extend(ports.map(|port| (EgressRule { network, port }, Some(rule))));
-            }
+        // The source address of a Pod is unknown, so no machine's ACL could admit it.
+        let networks = if application.spec.image.is_some() {
+            systems(inventory, &to)
+        } else {
+            destinations(inventory, &to)
+        };
+        let ports: Vec<Option<u16>> = match rule {
+            Some(rule) => rule.spec.ports.iter().copied().map(Some).collect(),
+            None => vec![None],
+        };
+        for network in networks {
+            allowed.extend(
+                ports
+                    .iter()
+                    .map(|&port| (EgressRule { network, port }, rule)),
+            );
         }
     }
 
@@ -111,7 +141,7 @@ fn egress<'a>(
 /// The applications that a rule lets call `callee`.
 fn callers<'a>(inventory: &'a Inventory, callee: &Application) -> Vec<(&'a Application, &'a Rule)> {
     let mut allowed = Vec::new();
-    for (rule, from, to) in active_rules(inventory) {
+    for (rule, from, to) in active_rules(inventory, callee.scope()) {
         let is_for_calls =
             rule.spec.protocol == Protocol::Tcp && rule.spec.ports.contains(&SERVICE_PORT);
         if !is_for_calls
@@ -133,7 +163,7 @@ fn callers<'a>(inventory: &'a Inventory, callee: &Application) -> Vec<(&'a Appli
 
 /// Compiles the policy for one application.
 pub fn compile(inventory: &Inventory, application: &Application) -> ApplicationFlows {
-    ApplicationFlows {
+    let mut flows = ApplicationFlows {
         egress: egress(inventory, application)
             .into_iter()
             .map(|(allowed, _)| allowed)
@@ -142,10 +172,26 @@ pub fn compile(inventory: &Inventory, application: &Application) -> ApplicationF
             .into_iter()
             .map(|(caller, _)| caller.id().to_owned())
             .collect(),
+        ..ApplicationFlows::default()
+    };
+
+    let serves_machines = active_rules(inventory, application.scope())
+        .iter()
+        .filter_map(|(rule, from, to)| database_of(inventory, rule, from, to))
+        .any(|owner| owner.id() == application.id());
+    if serves_machines {
+        flows.database_proxies = database_proxies::allocate(inventory, application);
+        flows.database_clients = inventory
+            .pools
+            .values()
+            .map(|pool| pool.spec.address_range.net())
+            .collect();
     }
+
+    flows
 }
 
-/// Decides on a connection of which one end is an application. The caller fills in [`FlowVerdict::enforced`].
+/// Decides on a connection of an application with another, or with an external system. The caller fills in [`FlowVerdict::enforced`].
 ///
 /// `grant` describes the subscription or the entry in `services` that lets `from` call `to`, if there is one. Fails if the
 /// other end does not exist, or is a whole environment.
@@ -158,29 +204,14 @@ pub fn check(
     grant: Option<String>,
 ) -> Result<FlowVerdict, Problem> {
     for endpoint in [from, to] {
-        let exists =
-            resolve(inventory, endpoint).is_some() || application_at(inventory, endpoint).is_some();
-        if !exists || endpoint.name.is_none() {
+        if resolve(inventory, endpoint).is_none() || endpoint.name.is_none() {
             let detail = format!("{endpoint} is not an application, machine or external system");
             return Err(Problem::new(Code::NotFound, detail));
         }
     }
 
-    let verdict = |allowed: bool, reason: String| FlowVerdict {
-        allowed,
-        rule: None,
-        reason,
-        enforced: false,
-    };
-    let allowed_by = |rule: &Rule| FlowVerdict {
-        rule: Some(rule.name().to_owned()),
-        ..verdict(
-            true,
-            format!("flow rule {} allows it: {}", rule.name(), rule.spec.reason),
-        )
-    };
     if let Some(reason) = obstacle(inventory, from, to, protocol, port) {
-        return Ok(verdict(false, reason.to_owned()));
+        return Ok(FlowVerdict::new(false, reason));
     }
 
     let source = application_at(inventory, from);
@@ -191,15 +222,8 @@ pub fn check(
         });
 
         return Ok(match found {
-            Some((_, Some(rule))) => allowed_by(rule),
-            Some((_, None)) => verdict(
-                true,
-                format!("both are in the environment {}", from.environment),
-            ),
-            None => verdict(
-                false,
-                format!("no flow rule allows tcp port {port} from {from} to {to}"),
-            ),
+            Some((_, rule)) => FlowVerdict::granted(rule, from),
+            None => FlowVerdict::without_rule(from, to, protocol, port),
         });
     }
 
@@ -209,9 +233,9 @@ pub fn check(
         .find(|(caller, _)| covers(inventory, from, caller));
 
     Ok(match (found, grant) {
-        (Some((_, rule)), _) => allowed_by(rule),
-        (None, Some(grant)) => verdict(true, grant),
-        (None, None) => verdict(
+        (Some((_, rule)), _) => FlowVerdict::granted(Some(rule), from),
+        (None, Some(grant)) => FlowVerdict::new(true, grant),
+        (None, None) => FlowVerdict::new(
             false,
             format!("no flow rule, subscription or entry in `services` lets {from} call {to}"),
         ),

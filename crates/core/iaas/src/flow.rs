@@ -1,57 +1,22 @@
 //! The flow policy: traffic is allowed within an environment, and otherwise only by a flow rule.
 //!
-//! [`check`] explains the policy for one connection, and [`acl`] compiles it for one network.
+//! This module resolves the ends of rules. `acl` and `application_flows` compile the policy for machines and for applications.
 
-use std::collections::BTreeSet;
-use std::fmt;
 use std::net::Ipv4Addr;
 
-use dujiang_api::validation::join;
+use dujiang_api::platform::Application;
 use dujiang_api::{Code, Object, Problem, Scope};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::frontend::Frontend;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    Endpoint, FlowRuleSpec, NetworkSpec, Protocol, ProvisionStatus, is_ready, network_of,
+    Endpoint, ExternalSystemSpec, FlowRuleSpec, MachineSpec, Protocol, ProvisionStatus,
 };
 
-/// The direction of traffic relative to a network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Direction {
-    /// Into it.
-    Ingress,
-    /// Out of it.
-    Egress,
-}
-
-/// Traffic that a network's ACL allows. Everything else is rejected, except the replies of allowed connections.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AclRule {
-    /// The direction.
-    pub direction: Direction,
-    /// The source addresses.
-    pub source: Ipv4Net,
-    /// The destination addresses.
-    pub destination: Ipv4Net,
-    /// The protocol and destination ports; `None` for all traffic.
-    pub service: Option<(Protocol, BTreeSet<u16>)>,
-}
-
-impl fmt::Display for AclRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let direction = if self.direction == Direction::Ingress {
-            "ingress"
-        } else {
-            "egress"
-        };
-        write!(f, "{direction} {} -> {}", self.source, self.destination)?;
-        self.service
-            .iter()
-            .try_for_each(|(protocol, ports)| write!(f, " {protocol} {}", join(ports)))
-    }
-}
+pub(crate) type Rule = Object<FlowRuleSpec>;
 
 /// The subnet of a network, or the /32 of a machine.
 pub fn address_of(status: &ProvisionStatus) -> Option<Ipv4Net> {
@@ -67,33 +32,79 @@ pub fn gateway(subnet: Ipv4Net) -> Ipv4Addr {
     subnet.hosts().next().unwrap_or(subnet.addr())
 }
 
-/// The addresses of an environment, machine or external system; `None` if it does not exist or is deleted.
-pub fn resolve(inventory: &Inventory, endpoint: &Endpoint) -> Option<Vec<Ipv4Net>> {
-    let environment = &endpoint.environment;
-    if !inventory.has_environment(environment) {
-        return None;
-    }
+/// What an endpoint names. Of several resources with one name, the first in this order applies.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Peer<'a> {
+    Environment,
+    System(&'a ExternalSystemSpec),
+    Machine(&'a Object<MachineSpec>),
+    Application(&'a Application),
+    LoadBalancer(Frontend<'a>),
+}
 
+/// `None` if the endpoint does not exist or is deleted.
+pub(crate) fn resolve<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Option<Peer<'a>> {
+    let has_environment = inventory.has_environment(&endpoint.environment);
     let Some(id) = endpoint.id() else {
-        let systems =
-            within(&inventory.external_systems, environment).map(|system| system.spec.network());
-        let subnets = within(&inventory.networks, environment)
-            .filter_map(|network| address_of(&network.status));
-        return Some(systems.chain(subnets).collect());
+        return has_environment.then_some(Peer::Environment);
     };
 
-    let system = inventory
-        .external_systems
-        .get(&id)
-        .map(|system| system.spec.network());
-    let machine = inventory
-        .machines
-        .get(&id)
-        .filter(|machine| inventory.is_live(&machine.metadata))
-        .and_then(|machine| address_of(&machine.status));
-    let addresses: Vec<Ipv4Net> = system.into_iter().chain(machine).collect();
+    if let Some(system) = inventory.external_systems.get(&id)
+        && has_environment
+    {
+        return Some(Peer::System(&system.spec));
+    }
+    if let Some(machine) = inventory.machines.get(&id)
+        && inventory.is_live(&machine.metadata)
+    {
+        return Some(Peer::Machine(machine));
+    }
+    if let Some(application) = inventory.applications.get(&id)
+        && inventory.is_live(&application.metadata)
+    {
+        return Some(Peer::Application(application));
+    }
 
-    (!addresses.is_empty()).then_some(addresses)
+    let balancer = Frontend::from(&**inventory.load_balancers.get(&id)?);
+    inventory
+        .is_live(balancer.metadata)
+        .then_some(Peer::LoadBalancer(balancer))
+}
+
+/// The floating addresses and load balancers through which an endpoint is reached.
+pub(crate) fn frontends<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Vec<Frontend<'a>> {
+    let mut all = Frontend::all(inventory, &endpoint.environment);
+    match resolve(inventory, endpoint) {
+        Some(Peer::Environment) => all.retain(|frontend| inventory.is_live(frontend.metadata)),
+        Some(Peer::Machine(machine)) => {
+            all.retain(|frontend| frontend.ports.is_none() && frontend.serves(inventory, machine));
+        }
+        Some(Peer::LoadBalancer(balancer)) => return vec![balancer],
+        _ => all.clear(),
+    }
+
+    all
+}
+
+/// The addresses of an endpoint's external systems.
+pub(crate) fn systems(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
+    match resolve(inventory, endpoint) {
+        Some(Peer::Environment) => within(&inventory.external_systems, &endpoint.environment)
+            .map(|system| system.spec.network())
+            .collect(),
+        Some(Peer::System(system)) => vec![system.network()],
+        _ => Vec::new(),
+    }
+}
+
+/// The addresses at which an endpoint accepts connections from outside its networks.
+pub(crate) fn destinations(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
+    frontends(inventory, endpoint)
+        .into_iter()
+        .filter_map(|frontend| frontend.status.external_address)
+        .map(Ipv4Net::from)
+        .chain(systems(inventory, endpoint))
+        .collect()
 }
 
 /// Distinguishes an environment from earlier ones with the same scope. Empty for the built-in one, which never ends.
@@ -104,63 +115,43 @@ pub(crate) fn environment_uid<'a>(inventory: &'a Inventory, scope: &Scope) -> &'
         .map_or("", |environment| &environment.metadata.uid)
 }
 
-/// The rules whose source is still the environment that they were approved for, each with its source and destination.
-pub(crate) fn active_rules(
-    inventory: &Inventory,
-) -> impl Iterator<Item = (&Object<FlowRuleSpec>, Endpoint, Endpoint)> {
-    inventory.flow_rules.values().filter_map(|rule| {
-        let (from, to) = Endpoint::of_rule(rule)?;
-        let is_active = environment_uid(inventory, &from.environment) == rule.status.from_uid;
-        is_active.then_some((&**rule, from, to))
-    })
-}
-
-/// Compiles the ACL of a network.
-pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<AclRule> {
-    let mut rules = BTreeSet::new();
-    let own = Endpoint {
-        environment: network.scope().clone(),
-        name: None,
-    };
-    let Some(subnet) = address_of(&network.status) else {
-        return rules;
-    };
-
-    let mut allow = |from: &Endpoint, to: &Endpoint, service: Option<(Protocol, BTreeSet<u16>)>| {
-        let [sources, destinations] =
-            [from, to].map(|endpoint| resolve(inventory, endpoint).unwrap_or_default());
-        for (&source, &destination) in sources
-            .iter()
-            .flat_map(|from| destinations.iter().map(move |to| (from, to)))
+/// The rules with an end in `environment`, each with its source and destination. It omits those whose source is not the
+/// environment that they were approved for.
+pub(crate) fn active_rules<'a>(
+    inventory: &'a Inventory,
+    environment: &Scope,
+) -> Vec<(&'a Rule, Endpoint, Endpoint)> {
+    let mut active = Vec::new();
+    for rule in inventory.flow_rules.values() {
+        // Comparing the text first saves parsing every rule for every machine.
+        let is_inbound = rule.scope() == environment;
+        if (is_inbound || rule.spec.from.starts_with(environment.as_str()))
+            && let Some((from, to)) = Endpoint::of_rule(rule)
+            && (is_inbound || from.environment == *environment)
+            && environment_uid(inventory, &from.environment) == rule.status.from_uid
         {
-            for (direction, local) in [
-                (Direction::Egress, source),
-                (Direction::Ingress, destination),
-            ] {
-                if subnet.contains(&local) {
-                    rules.insert(AclRule {
-                        direction,
-                        source,
-                        destination,
-                        service: service.clone(),
-                    });
-                }
-            }
-        }
-    };
-
-    allow(&own, &own, None);
-    for (rule, from, to) in active_rules(inventory) {
-        if own.contains(&from) || own.contains(&to) {
-            allow(
-                &from,
-                &to,
-                Some((rule.spec.protocol, rule.spec.ports.clone())),
-            );
+            active.push((&**rule, from, to));
         }
     }
 
-    rules
+    active
+}
+
+/// Like [`active_rules`], preceded by the traffic within the environment, which has no rule.
+pub(crate) fn grants<'a>(
+    inventory: &'a Inventory,
+    environment: &Scope,
+) -> Vec<(Option<&'a Rule>, Endpoint, Endpoint)> {
+    let own = Endpoint {
+        environment: environment.clone(),
+        name: None,
+    };
+    let mut grants = vec![(None, own.clone(), own)];
+    for (rule, from, to) in active_rules(inventory, environment) {
+        grants.push((Some(rule), from, to));
+    }
+
+    grants
 }
 
 /// The policy's decision about a connection.
@@ -175,9 +166,53 @@ pub struct FlowVerdict {
     pub reason: String,
     /// Whether the engines, sandboxes and gateways of both ends were observed to have the current rules.
     pub enforced: bool,
+    /// Where the source connects, as `ADDRESS:PORT`. Only for an allowed connection from or to a machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
 }
 
-/// Decides on a connection between two environments, machines or external systems. Fails if one does not exist.
+impl FlowVerdict {
+    pub(crate) fn new(allowed: bool, reason: impl Into<String>) -> Self {
+        Self {
+            allowed,
+            rule: None,
+            reason: reason.into(),
+            enforced: false,
+            addresses: Vec::new(),
+        }
+    }
+
+    /// Allowed by a rule, or else by being within the environment of `from`.
+    pub(crate) fn granted(rule: Option<&Rule>, from: &Endpoint) -> Self {
+        let Some(rule) = rule else {
+            return Self::new(
+                true,
+                format!("both are in the environment {}", from.environment),
+            );
+        };
+
+        let reason = format!("flow rule {} allows it: {}", rule.name(), rule.spec.reason);
+        Self {
+            rule: Some(rule.name().to_owned()),
+            ..Self::new(true, reason)
+        }
+    }
+
+    pub(crate) fn without_rule(
+        from: &Endpoint,
+        to: &Endpoint,
+        protocol: Protocol,
+        port: u16,
+    ) -> Self {
+        Self::new(
+            false,
+            format!("no flow rule allows {protocol} port {port} from {from} to {to}"),
+        )
+    }
+}
+
+/// Looks up the rule for a whole environment, or for two external systems. No single path belongs to such a question, so the
+/// verdict is never `enforced`. Fails if an end does not exist.
 pub fn check(
     inventory: &Inventory,
     from: &Endpoint,
@@ -191,61 +226,19 @@ pub fn check(
     {
         return Err(Problem::new(
             Code::NotFound,
-            format!("{missing} is not an environment, application, machine or external system"),
+            format!(
+                "{missing} is not an environment, application, machine, load balancer or external system"
+            ),
         ));
     }
 
-    let rule = active_rules(inventory)
-        .filter(|(_, source, destination)| source.contains(from) && destination.contains(to))
-        .map(|(rule, ..)| rule)
-        .find(|rule| rule.spec.protocol == protocol && rule.spec.ports.contains(&port));
+    for (rule, source, destination) in grants(inventory, &to.environment) {
+        let has_port = rule
+            .is_none_or(|rule| rule.spec.protocol == protocol && rule.spec.ports.contains(&port));
+        if has_port && source.contains(from) && destination.contains(to) {
+            return Ok(FlowVerdict::granted(rule, from));
+        }
+    }
 
-    let is_internal = from.environment == to.environment;
-    let reason = match rule {
-        _ if is_internal => format!("both are in the environment {}", from.environment),
-        Some(rule) => format!("flow rule {} allows it: {}", rule.name(), rule.spec.reason),
-        None => format!(
-            "no flow rule allows {protocol} port {port} from {} in {} to {} in {}",
-            from,
-            inventory.zone_name(&from.environment),
-            to,
-            inventory.zone_name(&to.environment)
-        ),
-    };
-
-    let is_current = |network: &Object<NetworkSpec>| {
-        is_ready(&network.status.conditions)
-            && acl(inventory, network)
-                .iter()
-                .map(ToString::to_string)
-                .eq(network.status.acl.iter().cloned())
-    };
-    let networks: Vec<_> = [from, to]
-        .into_iter()
-        .flat_map(|endpoint| networks_of(inventory, endpoint))
-        .collect();
-
-    Ok(FlowVerdict {
-        allowed: is_internal || rule.is_some(),
-        rule: rule
-            .filter(|_| !is_internal)
-            .map(|rule| rule.name().to_owned()),
-        reason,
-        enforced: !networks.is_empty() && networks.into_iter().all(is_current),
-    })
-}
-
-/// The networks of an environment, or the network of a machine.
-fn networks_of<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Vec<&'a Object<NetworkSpec>> {
-    let Some(id) = endpoint.id() else {
-        return within(&inventory.networks, &endpoint.environment).collect();
-    };
-
-    inventory
-        .machines
-        .get(&id)
-        .and_then(|machine| inventory.networks.get(&network_of(machine)))
-        .map(AsRef::as_ref)
-        .into_iter()
-        .collect()
+    Ok(FlowVerdict::without_rule(from, to, protocol, port))
 }

@@ -11,9 +11,10 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::kinds::{
-    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, INTERNAL,
-    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus,
-    SnapshotSpec, TemplateSpec, TenantSpec, VolumeSpec, ZoneSpec,
+    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FloatingAddressSpec,
+    FlowRuleSpec, INTERNAL, ImageSpec, LoadBalancerSpec, MachineSpec, NetworkSpec, PoolSpec,
+    PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TemplateSpec, TenantSpec,
+    VolumeSpec, ZoneSpec,
 };
 pub use crate::table::{Indexed, Table, within};
 
@@ -71,6 +72,8 @@ inventory! {
     volumes: VolumeSpec,
     snapshots: SnapshotSpec,
     disk_backups: DiskBackupSpec,
+    floating_addresses: FloatingAddressSpec,
+    load_balancers: LoadBalancerSpec,
     external_systems: ExternalSystemSpec,
     flow_rules: FlowRuleSpec,
     applications: ApplicationSpec,
@@ -139,7 +142,7 @@ impl Inventory {
         self.deleted_at(metadata)?.checked_add(retention).ok()
     }
 
-    /// The plural, metadata and status of every machine, volume, snapshot and backup.
+    /// The plural, metadata and status of everything that is provisioned and metered.
     pub fn workloads(&self) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)> {
         fn rows<K>(
             table: &Table<K>,
@@ -152,6 +155,9 @@ impl Inventory {
                 .map(|resource| (K::PLURAL, &resource.metadata, &resource.status))
         }
         rows(&self.machines)
+            .chain(rows(&self.networks))
+            .chain(rows(&self.floating_addresses))
+            .chain(rows(&self.load_balancers))
             .chain(rows(&self.volumes))
             .chain(rows(&self.snapshots))
             .chain(rows(&self.disk_backups))
@@ -189,6 +195,8 @@ impl Inventory {
         );
         all.extend(within(&self.snapshots, scope).map(|snapshot| &snapshot.metadata));
         all.extend(within(&self.networks, scope).map(|network| &network.metadata));
+        all.extend(within(&self.floating_addresses, scope).map(|address| &address.metadata));
+        all.extend(within(&self.load_balancers, scope).map(|balancer| &balancer.metadata));
         all.extend(within(&self.external_systems, scope).map(|system| &system.metadata));
         all.extend(within(&self.flow_rules, scope).map(|rule| &rule.metadata));
 
@@ -282,6 +290,9 @@ impl Inventory {
                 cpu: cpu_millis.div_ceil(1_000),
                 memory_mib,
                 databases,
+                networks: within(&self.networks, scope).count() as u64,
+                floating_addresses: within(&self.floating_addresses, scope).count() as u64,
+                load_balancers: within(&self.load_balancers, scope).count() as u64,
                 ..Allocation::default()
             }])
             .sum()

@@ -1,9 +1,9 @@
-//! Chooses the pool, subnet and address of a new resource. Incus chooses the host, except under anti-affinity.
+//! Chooses the pool and address of a new resource. Incus chooses the host, except under anti-affinity.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use dujiang_api::{Code, DcId, Object, Problem};
-use ipnet::Ipv4Net;
 
 use crate::allocation::{Allocation, Quota};
 use crate::flow::address_of;
@@ -11,8 +11,6 @@ use crate::inventory::{Inventory, within};
 use crate::kinds::{
     MachineSpec, MachineType, NetworkSpec, PoolMemberState, PoolSpec, is_ready, network_of,
 };
-
-const SUBNET_PREFIX: u8 = 24;
 
 /// Why a pool cannot take a machine or a volume.
 #[derive(Debug, thiserror::Error)]
@@ -143,41 +141,46 @@ pub(crate) fn choose_pool<'a>(
     })
 }
 
-/// The first free subnet of a pool.
-pub(crate) fn free_subnet(
+/// The first free address of a pool's range.
+pub(crate) fn free_external_address(
     inventory: &Inventory,
-    pool: &Object<PoolSpec>,
-) -> Result<Ipv4Net, Problem> {
-    let used: BTreeSet<Ipv4Net> = inventory
-        .networks
-        .values()
-        .filter_map(|network| address_of(&network.status))
+    pool: &str,
+) -> Result<Ipv4Addr, Problem> {
+    let used: BTreeSet<Ipv4Addr> = inventory
+        .workloads()
+        .filter_map(|(.., status)| status.external_address)
         .collect();
-    let mut subnets = pool
-        .spec
-        .address_range
-        .net()
-        .subnets(SUBNET_PREFIX)
-        .into_iter()
-        .flatten();
 
-    subnets
-        .find(|subnet| !used.contains(subnet))
-        .ok_or_else(|| no_capacity(format!("pool {} has no free subnet", pool.name())))
+    inventory
+        .pools
+        .get(pool)
+        .and_then(|pool| {
+            pool.spec
+                .address_range
+                .net()
+                .hosts()
+                .find(|address| !used.contains(address))
+        })
+        .ok_or_else(|| no_capacity(format!("pool {pool} has no free external address")))
 }
 
-/// The first free address of a network. The first host address is the gateway's.
+/// The first free address of a network. The first host address is the gateway's, and health checks come from the last.
 pub(crate) fn free_address(
     inventory: &Inventory,
     network: &Object<NetworkSpec>,
 ) -> Result<String, Problem> {
     let machines = within(&inventory.machines, network.scope());
     let used: BTreeSet<_> = machines
+        .filter(|machine| network_of(machine) == network.id())
         .filter_map(|machine| machine.status.address.as_ref())
         .collect();
     let mut addresses = address_of(&network.status)
         .into_iter()
-        .flat_map(|subnet| subnet.hosts().skip(1))
+        .flat_map(|subnet| {
+            let mut hosts = subnet.hosts();
+            hosts.next_back();
+            hosts.skip(1)
+        })
         .map(|ip| ip.to_string());
 
     let full = || {

@@ -5,8 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::inventory::Inventory;
 use crate::kinds::{
-    DiskBackupSpec, EnvironmentSpec, MachineSpec, NetworkSpec, Power, SnapshotSpec, VolumeSpec,
-    network_of,
+    DiskBackupSpec, EnvironmentSpec, FloatingAddressSpec, LoadBalancerSpec, MachineSpec,
+    NetworkSpec, Power, SnapshotSpec, VolumeSpec, network_of,
 };
 use crate::lineage;
 use crate::rejection::{invalid, rejected};
@@ -26,6 +26,13 @@ pub fn undelete(
         inventory
             .workload(plural, name)
             .is_some_and(|(metadata, _)| metadata.deleted_at.is_none())
+    };
+    let in_network = |document: Document, network: Option<String>| {
+        let is_deleted = |id: &String| {
+            let found = inventory.networks.get(id);
+            found.is_none_or(|network| network.metadata.deleted_at.is_some())
+        };
+        (document, network.filter(is_deleted))
     };
     let found = match plural {
         EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|environment| {
@@ -56,21 +63,18 @@ pub fn undelete(
                 None,
             )
         }),
-        MachineSpec::PLURAL => inventory.machines.get(name).map(|machine| {
-            let has_network = inventory
-                .networks
-                .get(&network_of(machine))
-                .is_some_and(|network| network.metadata.deleted_at.is_none());
-
-            let mut restored = (**machine).clone();
-            if lineage::admit_power(inventory, &mut restored).is_err() {
-                restored.spec.power = Power::Stopped;
-            }
-            (
-                restored.to_document(),
-                (!has_network).then(|| network_of(machine)),
-            )
-        }),
+        MachineSpec::PLURAL => inventory
+            .machines
+            .get(name)
+            .map(|machine| in_network(machine.to_document(), Some(network_of(machine)))),
+        FloatingAddressSpec::PLURAL => inventory
+            .floating_addresses
+            .get(name)
+            .map(|address| in_network(address.to_document(), address.status.network.clone())),
+        LoadBalancerSpec::PLURAL => inventory
+            .load_balancers
+            .get(name)
+            .map(|balancer| in_network(balancer.to_document(), balancer.status.network.clone())),
         SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|snapshot| {
             let (plural, source) = snapshot.spec.source();
             (

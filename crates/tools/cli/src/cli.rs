@@ -156,6 +156,8 @@ register! {
         Gateway => gateway,
         S3Gateway => s3_gateway,
         Sidecar => sidecar,
+        DatabaseProxy => database_proxy,
+        Relay => relay,
         Sandbox => sandbox,
         Runner => runner,
         Telemetry => telemetry,

@@ -42,6 +42,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
+pub use crate::database::serve_database_proxy;
 use crate::egress::Egress;
 use crate::ingress::Upstream;
 use crate::program::Program;

@@ -59,7 +59,6 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
         "url": format!("https://{}", tcp.local_addr().unwrap()),
         "fingerprint": HEXLOWER.encode(&Sha256::digest(&certificate)),
         "storage_pool": "dujiang",
-        "vxlan_interface": "eth0",
     });
     let router = Router::new()
         .fallback(respond)
@@ -69,9 +68,9 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
 
     let path = format!("/v1/pools/{zone}");
     let range = if zone == "dev-test" {
-        "10.201.0.0/16"
+        "10.201.1.0/24"
     } else {
-        "10.202.0.0/16"
+        "10.201.2.0/24"
     };
     let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "incus": incus});
     server.put(&path, &json!({"spec": pool})).await;
@@ -125,6 +124,10 @@ impl Objects {
         let environment = json!({"server_clustered": true, "server_name": MEMBERS[0], "driver": "lxc", "architectures": ["x86_64"]});
         let fixed = [
             ("", json!({"auth": "trusted", "environment": environment})),
+            (
+                "/networks/dujiang",
+                json!({"config": {"ipv4.gateway": "10.201.0.1/16", "ipv4.routes": "10.201.0.0/16"}}),
+            ),
             ("/operations", json!({})),
             (
                 "/resources",
@@ -232,7 +235,6 @@ impl Objects {
                 snapshot["name"] = body["name"].clone();
                 self.insert(path, snapshot)?;
             }
-            ("POST", ("", "networks")) => self.create_network(&body, target)?,
             ("POST", _) => self.create(path, body, target)?,
             ("PUT", (instance, "state")) => {
                 let wanted = if body["action"] == "start" {
@@ -268,7 +270,7 @@ impl Objects {
 
     fn create(&mut self, collection: &str, mut object: Value, target: Option<&str>) -> Reply<()> {
         ensure(
-            ["/instances", "/network-acls", VOLUMES].contains(&collection),
+            ["/instances", "/networks", "/network-acls", VOLUMES].contains(&collection),
             "the fake cannot create this",
         )?;
         if collection == "/instances" {
@@ -277,34 +279,12 @@ impl Objects {
                 text(&object["source"]["fingerprint"])
             ))?;
             object["status"] = json!("Stopped");
+        } else if collection == "/networks" {
+            object["status"] = json!("Created");
         }
 
         object["location"] = json!(target.unwrap_or(MEMBERS[0]));
         self.insert(collection, object)
-    }
-
-    /// A network is defined on each member, and then created without a target.
-    fn create_network(&mut self, body: &Value, target: Option<&str>) -> Reply<()> {
-        let path = format!("/networks/{}", text(&body["name"]));
-        if let Some(member) = target {
-            let network = self
-                .0
-                .entry(path)
-                .or_insert_with(|| json!({"status": "Pending", "locations": []}));
-            let locations = network["locations"].as_array_mut().unwrap();
-            ensure(!locations.contains(&json!(member)), "it is already defined")?;
-            locations.push(json!(member));
-            return Ok(());
-        }
-
-        let network = self.find(&path)?;
-        ensure(
-            network["locations"].as_array().unwrap().len() == MEMBERS.len(),
-            "it is not defined on all members",
-        )?;
-        network["status"] = json!("Created");
-        network["config"] = body["config"].clone();
-        Ok(())
     }
 
     /// Replaces an object's settings by those in `body`, or by those of the snapshot that it names.

@@ -1,4 +1,4 @@
-//! The cloud on a real Incus cluster in a private test host: machines, storage, packets, faults and a second member.
+//! The cloud on a real Incus cluster in a private test host: machines, storage, faults and a second member.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -18,7 +18,7 @@ const URL: &str = "https://10.200.0.1:8443";
 const WEB: &str = "emei/web/dev/web";
 const DATA: &str = "emei/web/dev/data";
 
-fn run(command: &mut Command) -> String {
+pub(crate) fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -35,7 +35,7 @@ impl Drop for PrivateHost {
 }
 
 /// Runs a scenario in the network namespace of a new Incus cluster with one member, which `DIR/join` extends.
-fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
+pub(crate) fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
     run(Command::new(SCRIPT).arg("image").arg(dir.join("image.tar")));
@@ -78,9 +78,9 @@ fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
     std::thread::scope(|scope| drop(scope.spawn(thread)));
 }
 
-struct Cloud {
-    server: TestServer,
-    dir: std::path::PathBuf,
+pub(crate) struct Cloud {
+    pub(crate) server: TestServer,
+    pub(crate) dir: std::path::PathBuf,
 }
 
 impl Cloud {
@@ -107,8 +107,8 @@ impl Cloud {
 
         let fingerprint = cloud.query("/1.0")["environment"]["certificate_fingerprint"].take();
         for (index, zone) in ["dev-test", "internal"].into_iter().enumerate() {
-            let incus = json!({"url": URL, "fingerprint": fingerprint, "storage_pool": "dujiang", "vxlan_interface": "eth0"});
-            let range = format!("10.{}.0.0/16", 201 + index);
+            let incus = json!({"url": URL, "fingerprint": fingerprint, "storage_pool": "dujiang"});
+            let range = format!("10.201.{}.0/24", index + 1);
             let share = [80, 20][index];
             let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "share_percent": share, "cpu_overcommit": 16, "incus": incus});
             cloud.apply(&format!("pools/{zone}"), pool).await;
@@ -129,7 +129,7 @@ impl Cloud {
             .args(args))
     }
 
-    fn query(&self, path: &str) -> Value {
+    pub(crate) fn query(&self, path: &str) -> Value {
         serde_json::from_str(&self.incus(&["query", path])).unwrap()
     }
 
@@ -149,14 +149,14 @@ impl Cloud {
     }
 
     /// Writes a resource and waits until it is ready.
-    async fn apply(&self, key: &str, spec: Value) -> Value {
+    pub(crate) async fn apply(&self, key: &str, spec: Value) -> Value {
         self.server
             .put(&format!("/v1/{key}"), &Value::from_iter([("spec", spec)]))
             .await;
         self.wait(key, "/status/conditions/0/status", "True").await
     }
 
-    async fn wait(&self, key: &str, pointer: &str, expected: &str) -> Value {
+    pub(crate) async fn wait(&self, key: &str, pointer: &str, expected: &str) -> Value {
         self.server
             .wait_for(&format!("/v1/{key}"), |document| {
                 document
@@ -166,7 +166,7 @@ impl Cloud {
             .await
     }
 
-    async fn machine(&self, name: &str, flavor: &str, power: &str) -> Value {
+    pub(crate) async fn machine(&self, name: &str, flavor: &str, power: &str) -> Value {
         self.apply(
             &format!("machines/{}", id(name)),
             json!({"flavor": flavor, "image": "linux", "power": power}),
@@ -184,7 +184,7 @@ impl Cloud {
         address
     }
 
-    async fn wait_for_address(&self, name: &str) {
+    pub(crate) async fn wait_for_address(&self, name: &str) {
         assert!(
             self.shell(name, "until ip route | grep -q default; do sleep 0.1; done")
                 .await
@@ -193,7 +193,7 @@ impl Cloud {
     }
 
     /// The output of a script, or `None` if it fails.
-    async fn shell(&self, name: &str, script: &str) -> Option<String> {
+    pub(crate) async fn shell(&self, name: &str, script: &str) -> Option<String> {
         let request = self
             .server
             .request(Method::POST, &format!("/v1/machines/{}/exec", id(name)));
@@ -213,13 +213,13 @@ impl Cloud {
             .then(|| result["stdout"].as_str().unwrap().trim().to_owned())
     }
 
-    async fn connects(&self, from: &str, address: &str, port: u16) -> bool {
+    pub(crate) async fn connects(&self, from: &str, address: &str, port: u16) -> bool {
         self.shell(from, &format!("nc -w 2 {address} {port} </dev/null"))
             .await
             .is_some()
     }
 
-    async fn delete(&self, key: &str) -> u16 {
+    pub(crate) async fn delete(&self, key: &str) -> u16 {
         self.server
             .request(Method::DELETE, &format!("/v1/{key}"))
             .send()
@@ -229,7 +229,7 @@ impl Cloud {
             .as_u16()
     }
 
-    async fn request(&self, kind: &str, params: Value) -> reqwest::Response {
+    pub(crate) async fn request(&self, kind: &str, params: Value) -> reqwest::Response {
         let body = Value::from_iter([("type", json!(kind)), ("params", params)]);
         self.server
             .request(Method::POST, "/v1/operations")
@@ -239,22 +239,13 @@ impl Cloud {
             .unwrap()
     }
 
-    async fn finish(&self, response: reqwest::Response) {
+    pub(crate) async fn finish(&self, response: reqwest::Response) {
         let operation: Value = response.json().await.unwrap();
         let name = operation["metadata"]["name"]
             .as_str()
             .unwrap_or_else(|| panic!("{operation}"));
         self.wait(&format!("operations/{name}"), "/status/state", "succeeded")
             .await;
-    }
-
-    /// Waits until the ACLs are applied, and returns the verdict for port 80.
-    async fn is_allowed(&self, from: &str, to: &str) -> bool {
-        let path = format!("/v1/flows/check?from={from}&to={to}&port=80");
-        self.server
-            .wait_for(&path, |verdict| verdict["enforced"] == true)
-            .await["allowed"]
-            == true
     }
 }
 
@@ -286,6 +277,18 @@ fn incus_conforms() {
 fn incus_machine_lifecycle() {
     with_cluster(async |mut cloud| {
         cloud.booted(WEB).await;
+        cloud
+            .apply(
+                "floatingaddresses/web?scope=emei/web/dev",
+                json!({"machine": "web"}),
+            )
+            .await;
+        cloud
+            .apply(
+                "loadbalancers/front?scope=emei/web/dev",
+                json!({"machines": ["web"], "ports": [80]}),
+            )
+            .await;
         let volume = |size: u32| json!({"size_gib": size, "attachment": {"machine": id(WEB), "path": "/data"}});
         cloud
             .apply(&format!("volumes/{}", id(DATA)), volume(1))
@@ -447,110 +450,6 @@ fn incus_machine_lifecycle() {
                 .await["meters"]["cpu"]
                 .is_string()
         );
-    });
-}
-
-#[test]
-#[ignore = "engines: needs root to run Incus"]
-fn incus_enforces_flow_rules() {
-    with_cluster(async |cloud| {
-        let sibling = "emei/web/dev/db";
-        let other = "emeishan/web/dev/web";
-        let prod = "emei/web/prod/web";
-        cloud
-            .server
-            .put(
-                "/v1/environments/prod?scope=emei/web",
-                &json!({"spec": {"zone": "internal"}}),
-            )
-            .await;
-        let addresses = futures_util::future::join_all(
-            [WEB, sibling, other, prod].map(|name| cloud.booted(name)),
-        )
-        .await;
-        let [web_ip, sibling_ip, other_ip, prod_ip] = &addresses[..] else {
-            unreachable!()
-        };
-        let agrees = async |from: &str, to: &str, address: &str| {
-            let allowed = cloud.is_allowed(from, to).await;
-            assert_eq!(
-                cloud.connects(from, address, 80).await,
-                allowed,
-                "{from} -> {to}"
-            );
-            allowed
-        };
-        assert!(agrees(WEB, sibling, sibling_ip).await);
-        assert!(!agrees(WEB, other, other_ip).await && !agrees(WEB, prod, prod_ip).await);
-        let rule = json!({"spec": {"from": WEB, "to": prod, "ports": [80], "reason": "test"}});
-        cloud
-            .server
-            .put("/v1/flowrules/http?scope=emei/web/prod", &rule)
-            .await;
-        assert!(agrees(WEB, prod, prod_ip).await);
-        assert!(
-            !agrees(sibling, prod, prod_ip).await
-                && !agrees(prod, WEB, web_ip).await
-                && !agrees(other, prod, prod_ip).await
-        );
-        cloud.shell(prod, "httpd -p 81").await.unwrap();
-        assert!(!cloud.connects(WEB, prod_ip, 81).await);
-
-        // Neither the host nor a forged source address is a way around the rules.
-        let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
-        let gateway = format!("{}.1", web_ip.rsplit_once('.').unwrap().0);
-        let port = listener.local_addr().unwrap().port();
-        assert!(
-            !cloud.connects(WEB, &gateway, port).await
-                && !cloud.connects(WEB, "10.200.0.1", 8443).await
-        );
-        let lookup = cloud
-            .shell(
-                other,
-                &format!("timeout 5 nslookup {web_ip} {gateway} || true"),
-            )
-            .await
-            .unwrap();
-        assert!(!lookup.contains(&id(WEB)), "{lookup}");
-        cloud.machine(WEB, "small", "stopped").await;
-        let forge = format!(
-            "killall udhcpc; ip address flush eth0; ip address add {web_ip}/24 dev eth0; ip route add default via {gateway}"
-        );
-        cloud.shell(sibling, &forge).await.unwrap();
-        assert!(!cloud.connects(sibling, prod_ip, 80).await);
-
-        cloud.booted(WEB).await;
-        assert_eq!(
-            cloud.delete("flowrules/http?scope=emei/web/prod").await,
-            204
-        );
-        assert!(!agrees(WEB, prod, prod_ip).await);
-
-        // A deleted production machine is stopped and retained.
-        cloud.shell(prod, "echo kept >/file").await.unwrap();
-        assert_eq!(cloud.delete(&format!("machines/{}", id(prod))).await, 200);
-        cloud
-            .wait(
-                &format!("machines/{}", id(prod)),
-                "/status/state",
-                "deleted",
-            )
-            .await;
-        cloud
-            .finish(
-                cloud
-                    .request("undelete", json!({"kind": "machines", "object": id(prod)}))
-                    .await,
-            )
-            .await;
-        cloud
-            .wait(
-                &format!("machines/{}", id(prod)),
-                "/status/state",
-                "running",
-            )
-            .await;
-        assert_eq!(cloud.shell(prod, "cat /file").await.unwrap(), "kept");
     });
 }
 

@@ -95,7 +95,7 @@ pub(crate) async fn check(server: &TestServer) {
     let image = server.get("/v1/images/linux").await["status"]["pools"]["dev-test"].take();
 
     describes_itself(engine).await;
-    creates_a_network_member_by_member(engine).await;
+    creates_a_network(engine).await;
     creates_an_instance(engine, &image).await;
     restores_an_instance_with_its_settings(engine).await;
     evacuates_and_restores_a_member(engine).await;
@@ -125,7 +125,7 @@ async fn describes_itself(engine: &Engine) {
     }
 }
 
-async fn creates_a_network_member_by_member(engine: &Engine) {
+async fn creates_a_network(engine: &Engine) {
     let rule = json!({"action": "reject", "state": "enabled", "destination": "10.209.0.1/32"});
     engine
         .accepts_once(Method::POST, "/network-acls", &json!({"name": "suite"}))
@@ -142,18 +142,11 @@ async fn creates_a_network_member_by_member(engine: &Engine) {
         json!([rule])
     );
 
-    let definition = json!({"name": "suite", "type": "bridge"});
-    let network = json!({"name": "suite", "type": "bridge", "config": {"ipv4.address": "10.209.0.1/24", "ipv6.address": "none"}});
+    let config = json!({"network": "dujiang", "ipv4.address": "10.209.0.1/24", "ipv4.nat": "true", "ipv6.address": "none"});
+    let network = json!({"name": "suite", "type": "ovn", "config": config});
     engine
-        .accepts_once(Method::POST, "/networks?target=node1", &definition)
+        .accepts_once(Method::POST, "/networks", &network)
         .await;
-    assert_eq!(engine.get(NETWORK).await["locations"], json!(["node1"]));
-    engine.refuses(Method::POST, "/networks", &network).await;
-
-    engine
-        .accepts(Method::POST, "/networks?target=node2", &definition)
-        .await;
-    engine.accepts(Method::POST, "/networks", &network).await;
     assert_eq!(engine.get(NETWORK).await["status"], "Created");
 }
 

@@ -33,6 +33,7 @@ mod fleet;
 mod hosts;
 mod incus;
 mod incus_conformance;
+mod incus_networks;
 mod isolation;
 mod join;
 mod keys;

@@ -204,6 +204,8 @@ impl Context {
             status.backed_up_at = observed.backed_up_at;
             status.member.clone_from(&observed.member);
             status.acl.clone_from(&observed.acl);
+            status.targets.clone_from(&observed.targets);
+            status.healthy_targets.clone_from(&observed.healthy_targets);
 
             // A newer spec has not been applied yet.
             if stored.metadata.generation == object.metadata.generation {

@@ -13,9 +13,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress, UID_KEY, require_new, size};
-use super::network::bridge_name;
-use super::{backup, fencing, restore};
-use crate::incus::{self, Error, Incus, target};
+use super::network::engine_name;
+use super::{backup, fencing, nic, restore};
+use crate::incus::{self, Error, Incus, differs, target};
 
 /// Time for a clean shutdown before the machine is killed.
 const SHUTDOWN_TIMEOUT_S: u64 = 30;
@@ -57,6 +57,9 @@ async fn converge(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
+
+    // Flows change even while the machine's host is down, but fencing must also work without the engine.
+    let acl = nic::apply_acl(ctx, &incus, machine, status).await;
     if let Some(progress) = fencing::check_host(ctx, &incus, machine, status).await? {
         return Ok(progress);
     }
@@ -74,10 +77,12 @@ async fn converge(
         }
 
         incus.delete(&path).await?;
+        nic::delete_acl(&incus, machine).await?;
         delete_imported_image(&incus, status).await?;
         return Ok(Progress::Purged);
     }
 
+    acl?;
     let is_live = ctx.inventory.is_live(&machine.metadata);
     let network = ctx
         .inventory
@@ -95,7 +100,7 @@ async fn converge(
         return waiting("waiting for its network");
     };
 
-    let (config, devices) = desired(ctx, &incus, machine, &bridge_name(&network.metadata));
+    let (config, devices) = desired(ctx, &incus, machine, &engine_name(&network.metadata));
     let mut instance = if let Some(instance) = found {
         instance
     } else {
@@ -120,13 +125,7 @@ async fn converge(
     }
 
     observe(ctx, &instance, status);
-    let differs = config
-        .as_object()
-        .into_iter()
-        .flatten()
-        .any(|(key, value)| instance["config"][key] != *value);
-
-    if is_live && (differs || instance["devices"] != devices) {
+    if is_live && (differs(&instance["config"], &config) || instance["devices"] != devices) {
         for (key, value) in config.as_object().into_iter().flatten() {
             instance["config"][key] = value.clone();
         }
@@ -258,7 +257,7 @@ fn desired(
     ctx: &Context,
     incus: &Incus,
     machine: &Object<MachineSpec>,
-    bridge: &str,
+    network: &str,
 ) -> (Value, Value) {
     let MachineSpec {
         kind,
@@ -306,8 +305,7 @@ fn desired(
 
     let mut devices = json!({
         "root": {"type": "disk", "path": "/", "pool": pool, "size": format!("{}GiB", size.storage_gib)},
-        "eth0": {"type": "nic", "name": "eth0", "network": bridge, "ipv4.address": machine.status.address,
-            "security.ipv4_filtering": "true", "security.ipv6_filtering": "true"},
+        "eth0": nic::device(machine, network),
     });
     for (volume, path) in mounts {
         devices[&volume] = json!({"type": "disk", "pool": pool, "source": volume, "path": path});

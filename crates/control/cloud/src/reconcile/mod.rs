@@ -3,8 +3,10 @@
 mod backup;
 mod context;
 mod fencing;
+mod frontend;
 mod machine;
 mod network;
+mod nic;
 mod pool;
 mod restore;
 mod scope;
@@ -15,14 +17,16 @@ use std::sync::Arc;
 use dujiang_api::{Kind, Object, Scope};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
+use dujiang_iaas::Inventory;
+use dujiang_iaas::acl::Acl;
 use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete};
+use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
-    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec,
-    PoolSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready,
-    network_of,
+    DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, FloatingAddressSpec, ImageSpec,
+    LoadBalancerSpec, MachineSpec, NetworkSpec, PoolSpec, ProjectSpec, ProvisionStatus,
+    SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
 };
-use dujiang_iaas::{Inventory, flow};
 
 use self::context::Context;
 pub(crate) use self::context::Outcome;
@@ -115,25 +119,31 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
         )
     });
     all.add(&inventory.networks, |network| {
-        in_pool(
-            &network.status,
-            format!("{:?}", flow::acl(inventory, network)),
-        )
+        in_pool(&network.status, String::new())
     });
     all.add(&inventory.machines, |machine| {
         let network = inventory
             .networks
             .get(&network_of(machine))
             .map(|network| network.status.provisioned.is_some());
+        let acl = Acl::of(inventory, machine).summary();
         let volumes = machine::mounts(inventory, machine);
         let inputs = in_pool(
             &machine.status,
             format!(
-                "{network:?} {volumes:?} {:?}",
+                "{network:?} {acl:?} {volumes:?} {:?}",
                 machine.status.imported_image
             ),
         );
         with_backups(inventory, Disk::of_machine(machine), inputs)
+    });
+    let forwards =
+        |frontend: Frontend<'_>| in_pool(frontend.status, frontend.targets(inventory).join(" "));
+    all.add(&inventory.floating_addresses, |address| {
+        forwards(address.into())
+    });
+    all.add(&inventory.load_balancers, |balancer| {
+        forwards(balancer.into())
     });
     all.add(&inventory.volumes, |volume| {
         let machine = volume
@@ -186,6 +196,8 @@ pub(crate) async fn run(
         PoolSpec, pools => pool::reconcile;
         ImageSpec, images => pool::reconcile_image;
         NetworkSpec, networks => network::reconcile;
+        FloatingAddressSpec, floating_addresses => frontend::reconcile_address;
+        LoadBalancerSpec, load_balancers => frontend::reconcile_balancer;
         ExternalSystemSpec, external_systems => network::check_health;
         MachineSpec, machines => machine::reconcile;
         VolumeSpec, volumes => storage::reconcile_volume;

@@ -7,6 +7,7 @@ use dujiang_iaas::kinds::{ImageSpec, PoolMemberState, PoolSpec, PoolStatus, set_
 use serde_json::Value;
 
 use super::context::{Context, Outcome};
+use super::network::observe_uplink;
 use crate::incus::{self, Error, Incus, target, text};
 
 /// Storage drivers whose capacity all members share.
@@ -81,6 +82,8 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
         disk_limits_enforced: driver != "dir",
         ..PoolStatus::default()
     };
+
+    observe_uplink(incus, spec, &mut status).await?;
 
     if status.clustered {
         for member in incus

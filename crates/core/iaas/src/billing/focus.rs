@@ -179,6 +179,8 @@ impl Export<'_> {
             Meter::Storage => ("Storage", "Disks", "Block Storage"),
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),
             Meter::Database => ("Databases", "Unit databases", "Relational Databases"),
+            Meter::Address => ("Networking", "External addresses", "Network Infrastructure"),
+            Meter::Balancer => ("Networking", "Load balancers", "Application Networking"),
         };
 
         let environment = charge.interval.environment().map(String::from);

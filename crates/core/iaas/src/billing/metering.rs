@@ -146,11 +146,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             .provisioned
             .filter(|_| deleted_at.is_none())
             .unwrap_or_default();
-        let quantities = [
-            (Meter::Cpu, used.cpu),
-            (Meter::Memory, used.memory_mib),
-            (Meter::Storage, used.storage_gib),
-        ];
+        let quantities = Meter::of_allocation(used);
 
         add(
             metadata.scope.tenant().unwrap_or(UNALLOCATED),

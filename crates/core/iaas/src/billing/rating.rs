@@ -168,11 +168,7 @@ impl Tariff {
             .0
             .iter()
             .rfind(|list| list.spec.effective_from <= now)?;
-        let quantities = [
-            (Meter::Cpu, allocation.cpu),
-            (Meter::Memory, allocation.memory_mib),
-            (Meter::Storage, allocation.storage_gib),
-        ];
+        let quantities = Meter::of_allocation(allocation);
 
         let cost = |(meter, units): (Meter, u64)| {
             Some(Decimal(

@@ -108,7 +108,7 @@ impl FlavorSpec {
             memory_mib: self.memory_mib,
             storage_gib: self.disk_gib,
             machines: 1,
-            databases: 0,
+            ..Allocation::default()
         }
     }
 }

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 
 use super::provision::{validate_text, validate_unchanged};
 use super::scopes::TenantSpec;
+use crate::allocation::Allocation;
 use crate::money::{Decimal, Money};
 
 /// The maximum hourly price, which keeps rating within 128 bits.
@@ -34,22 +35,44 @@ pub enum Meter {
     Instance,
     /// Database replicas; measured in percent.
     Database,
+    /// External addresses: the NAT address of each network, and floating addresses.
+    Address,
+    /// Load balancers, each with its address.
+    Balancer,
 }
 
 impl Meter {
     /// Every meter.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::Cpu,
         Self::Memory,
         Self::Storage,
         Self::Instance,
         Self::Database,
+        Self::Address,
+        Self::Balancer,
     ];
+
+    /// The measured units of what a pool provides.
+    pub fn of_allocation(allocation: Allocation) -> [(Self, u64); 5] {
+        [
+            (Self::Cpu, allocation.cpu),
+            (Self::Memory, allocation.memory_mib),
+            (Self::Storage, allocation.storage_gib),
+            (
+                Self::Address,
+                allocation
+                    .networks
+                    .saturating_add(allocation.floating_addresses),
+            ),
+            (Self::Balancer, allocation.load_balancers),
+        ]
+    }
 
     /// The number of measured units in one priced unit.
     pub fn divisor(self) -> i128 {
         match self {
-            Self::Cpu | Self::Storage => 1,
+            Self::Cpu | Self::Storage | Self::Address | Self::Balancer => 1,
             Self::Memory => 1024,
             Self::Instance | Self::Database => 100,
         }
@@ -62,6 +85,8 @@ impl Meter {
             Self::Memory | Self::Storage => "GiB-Hours",
             Self::Instance => "Instance-Hours",
             Self::Database => "Replica-Hours",
+            Self::Address => "Address-Hours",
+            Self::Balancer => "Balancer-Hours",
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod disk_backup;
+mod frontend;
 mod invoice;
 mod machine;
 mod machine_type;
@@ -14,6 +15,7 @@ mod storage;
 pub use catalog::*;
 pub use disk_backup::*;
 use dujiang_api::Registry;
+pub use frontend::*;
 pub use invoice::*;
 pub use machine::*;
 pub use machine_type::*;
@@ -46,6 +48,8 @@ pub fn register(registry: &mut Registry) {
     registry.register::<VolumeSpec>();
     registry.register::<SnapshotSpec>();
     registry.register::<DiskBackupSpec>();
+    registry.register::<FloatingAddressSpec>();
+    registry.register::<LoadBalancerSpec>();
     registry.register::<ExternalSystemSpec>();
     registry.register::<FlowRuleSpec>();
     registry.register::<InvoiceSpec>();

@@ -22,13 +22,20 @@ use super::provision::{
 };
 use super::scopes::EnvironmentSpec;
 
-/// An isolated /24 subnet in one pool.
+/// The domain of the machines' DNS names, which ICANN reserves for private use.
+pub const DNS_DOMAIN: &str = "internal";
+
+/// A private subnet that spans the hosts of one pool. Its machines reach other networks through NAT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkSpec {
     /// The data center of its machines. By default, the one whose pool has the most free memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_center: Option<DcId>,
+    /// A private IPv4 subnet, from /16 to /28, which other networks may use too. By default `172.16.0.0/24`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "192.168.1.0/24")]
+    pub subnet: Option<Ipv4Net>,
 }
 
 impl Kind for NetworkSpec {
@@ -40,6 +47,7 @@ impl Kind for NetworkSpec {
     const COLUMNS: &'static [(&'static str, &'static str)] = &[
         ("State", "/status/state"),
         ("Subnet", "/status/address"),
+        ("External address", "/status/external_address"),
         ("Pool", "/status/pool"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
@@ -59,6 +67,15 @@ impl Kind for NetworkSpec {
     ) {
         validate_in_environment(&new.metadata, others, errors);
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+        if let Some(subnet) = new.spec.subnet {
+            errors.require(
+                subnet.addr().is_private()
+                    && subnet == subnet.trunc()
+                    && (16..=28).contains(&subnet.prefix_len()),
+                "spec.subnet",
+                "must be a private subnet from /16 to /28, such as 192.168.1.0/24",
+            );
+        }
     }
 }
 
@@ -233,12 +250,12 @@ impl fmt::Display for Endpoint {
 pub struct FlowRuleSpec {
     /// The source: the scope of an environment, or `SCOPE/NAME` of an application, machine or external system.
     pub from: String,
-    /// The destination: the rule's own scope, or the name of an application, machine or external system in it.
+    /// The destination: the rule's own scope, or the name of an application, machine, load balancer or external system in it.
     pub to: String,
     /// The protocol.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The destination ports. Service calls to an application count as port 443.
+    /// The destination ports. Service calls to an application count as port 443, and its database as port 5432.
     pub ports: BTreeSet<u16>,
     /// The business reason, for approvers and auditors.
     pub reason: String,
@@ -317,11 +334,12 @@ impl Kind for FlowRuleSpec {
             "spec.reason",
             "must not be empty",
         );
-        errors.length("spec.ports", new.spec.ports.len(), 1..=16);
-        errors.require(
-            !new.spec.ports.contains(&0),
-            "spec.ports",
-            "0 is not a port",
-        );
+        validate_ports(&new.spec.ports, errors);
     }
+}
+
+/// Checks the field `spec.ports`.
+pub(super) fn validate_ports(ports: &BTreeSet<u16>, errors: &mut FieldErrors) {
+    errors.length("spec.ports", ports.len(), 1..=16);
+    errors.require(!ports.contains(&0), "spec.ports", "0 is not a port");
 }

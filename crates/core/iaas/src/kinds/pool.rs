@@ -1,6 +1,7 @@
 //! Pools: the capacity of one Incus server or cluster in one zone and data center.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use dujiang_api::platform::{DataCenterSpec, Network};
 use dujiang_api::validation::check_url;
@@ -8,6 +9,7 @@ use dujiang_api::{
     AccessClass, AuthzAttributes, Condition, DcId, FieldErrors, Kind, Object, Reference,
     ResourceSet,
 };
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -24,7 +26,7 @@ pub struct PoolSpec {
     pub zone: String,
     /// The data center of its hosts.
     pub data_center: DcId,
-    /// The range from which each network gets a /24.
+    /// The external addresses of its networks, floating addresses and load balancers. It lies in the uplink's subnet.
     pub address_range: Network,
     /// The engine.
     pub incus: IncusSpec,
@@ -54,9 +56,13 @@ pub struct IncusSpec {
     pub fingerprint: String,
     /// The Incus storage pool for root disks and volumes.
     pub storage_pool: String,
-    /// The host interface over which multicast VXLAN extends each network to all cluster members.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vxlan_interface: Option<String>,
+    /// The Incus network that connects OVN networks to the data center.
+    #[serde(default = "default_uplink")]
+    pub uplink: String,
+}
+
+fn default_uplink() -> String {
+    "dujiang".to_owned()
 }
 
 /// The status of a pool. While the engine is unreachable, it keeps the last observation.
@@ -75,6 +81,13 @@ pub struct PoolStatus {
     pub virtual_machines: bool,
     /// Whether the storage driver enforces disk sizes.
     pub disk_limits_enforced: bool,
+    /// The uplink's gateway, with the prefix length of its subnet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub gateway: Option<Ipv4Net>,
+    /// The uplink's DNS servers, which every machine may query.
+    #[schema(value_type = Vec<String>)]
+    pub name_servers: Vec<Ipv4Addr>,
     /// The `Ready` condition.
     pub conditions: Vec<Condition>,
 }
@@ -135,7 +148,7 @@ impl Kind for PoolSpec {
             url,
             fingerprint,
             storage_pool,
-            ..
+            uplink,
         } = &spec.incus;
         errors.check("spec.incus.url", check_url(url));
         errors.require(
@@ -156,6 +169,20 @@ impl Kind for PoolSpec {
         errors.check(
             "spec.incus.storage_pool",
             dujiang_api::ids::check_name(storage_pool).map_err(|error| error.to_string()),
+        );
+        errors.require(
+            !uplink.is_empty()
+                && uplink
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)),
+            "spec.incus.uplink",
+            "must be the name of an Incus network",
+        );
+        validate_unchanged(
+            "spec.incus.uplink",
+            uplink,
+            old.map(|old| &old.incus.uplink),
+            errors,
         );
         errors.range("spec.share_percent", spec.share_percent, 1..=100);
         errors.range("spec.cpu_overcommit", spec.cpu_overcommit, 1..=32);

@@ -1,5 +1,7 @@
 //! The status of resources that an engine provisions, and the validation rules that they share.
 
+use std::net::Ipv4Addr;
+
 use dujiang_api::{Condition, ConditionStatus, FieldErrors, ObjectMeta, ResourceSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -48,6 +50,22 @@ pub struct ProvisionStatus {
     /// A machine's IPv4 address, or a network's subnet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The name under which the machines of its network resolve a machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dns_name: Option<String>,
+    /// The address from the pool's range: a network's NAT address, a floating address, or a load balancer's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub external_address: Option<Ipv4Addr>,
+    /// The network of a floating address or load balancer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
+    /// Where the engine forwards the traffic of a floating address or load balancer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub targets: Vec<String>,
+    /// The targets of a load balancer that pass its health check.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub healthy_targets: Vec<String>,
     /// What it counts toward quotas and pool capacity.
     pub requested: Allocation,
     /// What the engine was last observed to provide, which is what is billed. Absent until it is created.
@@ -76,7 +94,7 @@ pub struct ProvisionStatus {
     /// A complete backup's objects in the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content: Option<DiskBackupContent>,
-    /// The rules of a network's ACL in the engine.
+    /// The rules of a machine's ACL in the engine.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub acl: Vec<String>,
     /// The `Ready` condition.

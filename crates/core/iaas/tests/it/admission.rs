@@ -35,27 +35,27 @@ fn first_machine_creates_the_default_network() {
     let first = cloud.put("Machine", WEB, machine("small"));
     assert_eq!(
         (first.created[0].name(), &first.created[0].status["address"]),
-        ("default", &json!("10.0.0.0/24"))
+        ("default", &json!("172.16.0.0/24"))
     );
     assert_eq!(
         (
             &first.document.status["address"],
             &*first.document.metadata.labels["zone"]
         ),
-        (&json!("10.0.0.2"), "dev-test")
+        (&json!("172.16.0.2"), "dev-test")
     );
 
     let second = cloud.put("Machine", "emei/web/dev/db", machine("small"));
     assert_eq!(
         (second.created.len(), &second.document.status["address"]),
-        (0, &json!("10.0.0.3"))
+        (0, &json!("172.16.0.3"))
     );
     assert_eq!(
         cloud
             .put("Machine", "leshan/web/dev/web", machine("small"))
             .document
             .status["address"],
-        "10.0.1.2"
+        "172.16.0.2"
     );
 }
 
@@ -415,4 +415,79 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
             .inventory
             .is_live(&after(&cloud, "machines", WEB, 1).unwrap().metadata)
     );
+}
+
+#[test]
+fn external_addresses_are_unique_and_count_until_they_are_purged() {
+    let mut cloud = Cloud::new();
+    let quota = json!({"networks": 1, "floating_addresses": 1, "load_balancers": 1});
+    cloud.put("Tenant", "emei", json!({"quota": quota}));
+    cloud.put("Machine", WEB, machine("small"));
+    cloud.assert_rejects(
+        "VirtualNetwork",
+        "emei/web/dev/more",
+        json!({}),
+        "over quota for networks",
+    );
+
+    for (kind, spec, address) in [
+        ("FloatingAddress", json!({"machine": "web"}), "10.0.0.2"),
+        (
+            "LoadBalancer",
+            json!({"machines": ["web"], "ports": [80]}),
+            "10.0.0.3",
+        ),
+    ] {
+        let created = cloud.put(kind, "emei/web/dev/front", spec.clone());
+        assert_eq!(created.document.status["external_address"], address);
+
+        cloud.mark_deleted(kind, "emei/web/dev/front");
+        cloud.assert_rejects(kind, "emei/web/dev/more", spec, "over quota");
+    }
+}
+
+#[test]
+fn rejects_addresses_that_could_not_be_routed() {
+    let mut cloud = Cloud::new();
+    cloud.put("Machine", WEB, machine("small"));
+    cloud.put(
+        "VirtualNetwork",
+        "emei/web/dev/back",
+        json!({"subnet": "192.168.0.0/28"}),
+    );
+    cloud.put(
+        "Machine",
+        "emei/web/dev/db",
+        json!({"flavor": "small", "network": "back"}),
+    );
+
+    for (kind, spec, expected) in [
+        (
+            "VirtualNetwork",
+            json!({"subnet": "10.1.0.0/16"}),
+            "overlaps the uplink",
+        ),
+        (
+            "VirtualNetwork",
+            json!({"subnet": "8.8.8.0/24"}),
+            "private subnet",
+        ),
+        (
+            "FloatingAddress",
+            json!({"machine": "none"}),
+            "does not exist",
+        ),
+        (
+            "FloatingAddress",
+            json!({"machine": id("leshan/web/dev/web")}),
+            "must be in the scope",
+        ),
+        (
+            "LoadBalancer",
+            json!({"machines": ["web", "db"], "ports": [80]}),
+            "not in the network",
+        ),
+    ] {
+        cloud.assert_rejects(kind, "emei/web/dev/new", spec, expected);
+    }
 }

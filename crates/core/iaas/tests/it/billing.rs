@@ -280,3 +280,35 @@ fn invoice_follows_price_changes_and_matches_its_export() {
     });
     assert_eq!(billed, invoice.spec.total.into());
 }
+
+#[test]
+fn external_addresses_and_load_balancers_are_metered() {
+    let mut simulation = Simulation::new();
+    let cloud = &mut simulation.cloud;
+    let path = "emei/web/dev/default";
+    cloud.put("Machine", "emei/web/dev/web", machine("small"));
+    cloud.put("FloatingAddress", path, json!({"machine": "web"}));
+    cloud.put(
+        "LoadBalancer",
+        path,
+        json!({"machines": ["web"], "ports": [80]}),
+    );
+    for kind in ["FloatingAddress", "LoadBalancer", "VirtualNetwork"] {
+        cloud.provision(kind, path);
+    }
+
+    simulation.scan();
+    let usage: Vec<_> = simulation
+        .intervals()
+        .into_iter()
+        .flat_map(|interval| interval.quantities)
+        .collect();
+    assert_eq!(
+        usage,
+        [
+            (Meter::Address, 1),
+            (Meter::Balancer, 1),
+            (Meter::Address, 1)
+        ]
+    );
+}

@@ -40,7 +40,7 @@ impl Cloud {
         );
         cloud.put("Image", "linux", json!({}));
 
-        let prices = json!({"cpu": "0.12", "memory": "0.04", "storage": "0.0007", "instance": "0.35", "database": "0.9"});
+        let prices = json!({"cpu": "0.12", "memory": "0.04", "storage": "0.0007", "instance": "0.35", "database": "0.9", "address": "0.02", "balancer": "0.1"});
         cloud.put(
             "PriceList",
             "first",

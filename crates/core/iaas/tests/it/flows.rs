@@ -3,9 +3,9 @@
 use std::net::SocketAddrV4;
 
 use dujiang_api::Scope;
-use dujiang_iaas::application_flows;
-use dujiang_iaas::flow::{self, Direction};
-use dujiang_iaas::kinds::{Endpoint, Protocol, network_of};
+use dujiang_iaas::flow::{self, FlowVerdict};
+use dujiang_iaas::kinds::{Endpoint, Protocol};
+use dujiang_iaas::{application_flows, machine_flows};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -23,33 +23,28 @@ fn cloud() -> Cloud {
     let mut cloud = Cloud::new();
     for name in MACHINES {
         cloud.put("Machine", name, machine("small"));
+        cloud.put("FloatingAddress", name, json!({"machine": id(name)}));
     }
     cloud
 }
 
-/// Evaluates a packet as the engine does: it needs egress from its source's network and ingress into its destination's.
+/// The verdict that follows from the compiled ACLs.
+fn check(cloud: &Cloud, from: &str, to: &str, port: u16) -> FlowVerdict {
+    machine_flows::check(
+        &cloud.inventory,
+        &parse(from),
+        &parse(to),
+        Protocol::Tcp,
+        port,
+    )
+    .unwrap()
+    .0
+}
+
 fn passes(cloud: &Cloud, from: &str, to: &str, port: u16) -> bool {
-    let inventory = &cloud.inventory;
-    let [source, destination] =
-        [from, to].map(|name| flow::address_of(&inventory.machines[&id(name)].status).unwrap());
-    [(Direction::Egress, from), (Direction::Ingress, to)]
-        .into_iter()
-        .all(|(direction, name)| {
-            flow::acl(
-                inventory,
-                &inventory.networks[&network_of(&inventory.machines[&id(name)])],
-            )
-            .iter()
-            .any(|rule| {
-                let has_service = rule.service.as_ref().is_none_or(|(protocol, ports)| {
-                    *protocol == Protocol::Tcp && ports.contains(&port)
-                });
-                rule.direction == direction
-                    && rule.source.contains(&source)
-                    && rule.destination.contains(&destination)
-                    && has_service
-            })
-        })
+    let verdict = check(cloud, from, to, port);
+    assert!(!verdict.enforced, "no engine has applied the ACLs");
+    verdict.allowed
 }
 
 fn parse(text: &str) -> Endpoint {
@@ -75,7 +70,6 @@ proptest! {
         for (from, to) in MACHINES.into_iter().flat_map(|from| MACHINES.map(|to| (from, to))) {
             let verdict = flow::check(&cloud.inventory, &parse(from), &parse(to), Protocol::Tcp, 80).unwrap();
             prop_assert_eq!(verdict.allowed, passes(&cloud, from, to, 80), "{} -> {}", from, to);
-            prop_assert!(!verdict.enforced, "no engine has applied the ACLs");
         }
     }
 }
@@ -187,11 +181,94 @@ fn rejects_rules_that_cannot_apply_to_an_application() {
         (RATES, SHOP, 8080, "only service calls"),
         (TRIAL, SHOP, 443, "dev/test"),
         (LEGACY, SHOP, 443, "clients of a gateway"),
-        (RATES, "emei/web/prod/a", 80, "to a machine"),
+        ("emei/web/prod/a", SHOP, 5432, "database: true"),
     ] {
         let problem = cloud
             .try_put("FlowRule", "emei/web/prod/rule", rule(from, to, port))
             .err();
         assert!(format!("{problem:?}").contains(cause), "{problem:?}");
+    }
+}
+
+#[test]
+fn rule_allows_nothing_without_a_usable_address() {
+    let mut cloud = cloud();
+    let [from, _, to, ..] = MACHINES;
+    cloud.put(
+        "FlowRule",
+        "emei/web/prod/all",
+        rule(from, "emei/web/prod", 80),
+    );
+    cloud.put(
+        "ExternalSystem",
+        "emei/web/prod/hidden",
+        json!({"address": "172.16.0.9", "health_port": 80}),
+    );
+    cloud.put(
+        "LoadBalancer",
+        "emei/web/prod/idle",
+        json!({"machines": ["a"], "ports": [80]}),
+    );
+    assert_eq!(check(&cloud, from, to, 80).addresses, ["10.2.0.2:80"]);
+
+    cloud.mark_deleted("FloatingAddress", to);
+    for (to, cause) in [
+        (to, "create a FloatingAddress"),
+        ("emei/web/prod/hidden", "overlaps its subnet"),
+        ("emei/web/prod/idle", "no running machine"),
+    ] {
+        let verdict = check(&cloud, from, to, 80);
+        assert!(
+            !verdict.allowed && verdict.reason.contains(cause),
+            "{verdict:?}"
+        );
+    }
+}
+
+#[test]
+fn machines_and_applications_connect_only_as_rules_say() {
+    let mut cloud = cloud_with_applications();
+    let [trial, _, named, neighbor, _] = MACHINES;
+    cloud.put("Host", "one", json!({"dc": "a", "address": "127.0.11.1"}));
+    cloud.edit("Host", "one", |host| {
+        host.spec["address"] = json!("10.9.0.1")
+    });
+    cloud.edit("Application", RATES, |application| {
+        application.spec["database"] = json!(true);
+        application.status["placement"] =
+            json!({"one": {"dc": "a", "has_replica": true, "cache_port": 1, "ports": []}});
+    });
+
+    cloud.put("FlowRule", "emei/web/prod/http", rule(RATES, named, 80));
+    cloud.put("FlowRule", "leshan/web/prod/sql", rule(named, RATES, 5432));
+    cloud.assert_rejects(
+        "FlowRule",
+        "leshan/web/prod/trial",
+        rule(trial, RATES, 5432),
+        "dev/test",
+    );
+    let flows =
+        application_flows::compile(&cloud.inventory, &cloud.inventory.applications[&id(RATES)]);
+    cloud.edit("Application", RATES, |application| {
+        application.status["flows"] = json!(flows)
+    });
+
+    assert_eq!(
+        check(&cloud, named, RATES, 5432).addresses,
+        ["10.9.0.1:11000"]
+    );
+    for (from, to, port, expected) in [
+        (RATES, named, 80, true),
+        (RATES, named, 22, false),
+        (RATES, neighbor, 80, false),
+        (TRIAL, named, 80, false),
+        (neighbor, RATES, 5432, false),
+        (named, RATES, 443, false),
+    ] {
+        assert_eq!(
+            passes(&cloud, from, to, port),
+            expected,
+            "{from} -> {to}:{port}"
+        );
     }
 }

@@ -298,6 +298,11 @@ impl Runtime for Processes {
                 });
                 reservations.insert(name, reservation.clone());
             }
+
+            if let Some(proxy) = database_proxy(view, workload, &reservation, obstacle.is_none()) {
+                reservations.insert(proxy.spec.name.clone(), reservation.clone());
+                desired.push(proxy);
+            }
             used.push(reservation);
         }
 
@@ -501,6 +506,54 @@ fn sidecar(
     );
 
     spec
+}
+
+/// The process through which machines use the application's database. It accompanies the web process of the serving revision.
+fn database_proxy(
+    view: &HostView<'_>,
+    workload: &Workload,
+    reservation: &Reservation,
+    can_start: bool,
+) -> Option<DesiredProcess> {
+    let options = view.options;
+    let status = &workload.application.status;
+    let address = SocketAddr::V4(*status.flows.database_proxies.get(&options.host)?);
+    if workload.process_type != ProcessType::Web
+        || workload.set != status.instances_in(&options.dc).serving
+    {
+        return None;
+    }
+
+    let identity = options.application_identity_file(&workload.name);
+    let args = vec![
+        "database-proxy".to_owned(),
+        format!("--listen={address}"),
+        format!("--identity={}", identity.display()),
+        format!(
+            "--bindings={}",
+            reservation.dir.join(BINDINGS_FILE).display()
+        ),
+    ];
+    let name = format!("{}-proxy", workload.name);
+    let mut spec = options.process(
+        &name,
+        options.program.clone(),
+        args,
+        String::new(),
+        Priority::Serving,
+    );
+    spec.ready = None;
+    spec.env.insert(
+        ENV_APPLICATION_UID.to_owned(),
+        reservation.application_uid.clone(),
+    );
+
+    Some(DesiredProcess {
+        spec,
+        address,
+        can_start,
+        revision: 0,
+    })
 }
 
 /// Resolves a bare command name next to the agent's executable, falling back to `PATH`.

@@ -67,6 +67,7 @@ pub(super) fn write_files(
     let policy = SandboxPolicy {
         is_required: is_required(view),
         egress: application.status.flows.egress.clone(),
+        database_clients: application.status.flows.database_clients.clone(),
         mesh: application.spec.sdk.then(|| view.host.mesh_address()),
         databases: replicas
             .map(|replica| view.host.socket(replica.port))

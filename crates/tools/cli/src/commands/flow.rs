@@ -9,7 +9,7 @@ use crate::output::{self, Format, Paint};
 
 /// Explain whether a connection is allowed
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  dujiang flow check emei/loans/dev emei/loans/prod 5432")]
+#[command(after_help = "Example:\n  dujiang flow check web emei/loans/prod/api 80")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -24,9 +24,9 @@ enum Command {
     Check {
         /// The source: an environment's scope, or an application, machine or external system as NAME or SCOPE/NAME
         from: String,
-        /// The destination
+        /// The destination, which can also be a load balancer
         to: String,
-        /// The destination port; 443 for a service call
+        /// The destination port; 443 for a service call, and 5432 for an application's database
         port: u16,
         /// Check UDP instead of TCP
         #[arg(long)]
@@ -66,11 +66,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             paint.red("denied")
         };
         output::line(format_args!("{result}: {}", verdict.reason))?;
+        if !verdict.addresses.is_empty() {
+            output::line(format_args!("connect to: {}", verdict.addresses.join(",")))?;
+        }
         output::line(if verdict.enforced {
             "enforced: both ends have the current rules".to_owned()
         } else {
             format!(
-                "{}: an end is in neither a pool nor a sandbox, or a rule is not applied yet",
+                "{}: an end is neither a running machine nor a sandbox, or a rule is not confirmed yet",
                 paint.yellow("not enforced")
             )
         })?;

@@ -10,7 +10,7 @@ use dujiang_api::validation::join;
 use dujiang_api::{Epoch, UnitId};
 use dujiang_service::lock;
 use futures_util::FutureExt as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
@@ -121,7 +121,7 @@ impl Startup {
 }
 
 /// Reads a length and that many bytes, less the four of the length. For the small messages before authentication.
-async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub(super) async fn read_packet(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = (stream.read_u32().await? as usize)
         .checked_sub(4)
         .filter(|length| *length <= STARTUP_BYTES_MAX);

@@ -10,6 +10,7 @@ mod forecast;
 mod outbox;
 mod proof;
 mod protocol;
+mod proxy;
 mod relay;
 mod server;
 mod session_state;
@@ -19,3 +20,4 @@ mod wire;
 
 pub(crate) use endpoint::serve;
 pub(crate) use outbox::relay_outbox;
+pub use proxy::serve_database_proxy;

@@ -82,8 +82,7 @@ async fn rules_match_real_metrics_and_fire() {
     let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();
     // A pool without an engine and a tenant with a budget, for the cloud's metrics.
     let incus = json!({"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "none"});
-    let prices =
-        json!({"cpu": "1", "memory": "1", "storage": "1", "instance": "1", "database": "1"});
+    let prices = json!({"cpu": "1", "memory": "1", "storage": "1", "instance": "1", "database": "1", "address": "1", "balancer": "1"});
     for (plural, name, spec) in [
         ("zones", "dmz", json!({"approval": false})),
         (

@@ -1,0 +1,169 @@
+//! Decides on one connection, and finds out whether the engines, sandboxes and gateways on its path have the current rules.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_api::Object;
+use dujiang_api::isolation::Isolation;
+use dujiang_api::platform::Application;
+use dujiang_api::validation::join;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cluster::Cluster;
+use dujiang_iaas::application_flows::{self, application_at, compile};
+use dujiang_iaas::flow::{self, FlowVerdict};
+use dujiang_iaas::kinds::{Endpoint, MachineSpec, Protocol};
+use dujiang_iaas::{Inventory, machine_flows};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::incus::Incus;
+use crate::ovn;
+
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(6);
+const PROXY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Decides on a connection between any two endpoints.
+pub(crate) async fn check(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    from: &Endpoint,
+    to: &Endpoint,
+    protocol: Protocol,
+    port: u16,
+) -> ApiResult<FlowVerdict> {
+    let caller = application_at(inventory, from);
+    let callee = application_at(inventory, to);
+
+    if let Some((mut verdict, machines)) = machine_flows::check(inventory, from, to, protocol, port)
+    {
+        verdict.enforced &= caller.is_none_or(|caller| is_enforced(cluster, inventory, caller));
+        if let Some(owner) = callee {
+            verdict.enforced &= compile(inventory, owner) == owner.status.flows
+                && are_listening(&verdict.addresses).await;
+        }
+
+        if verdict.enforced
+            && let Some(cause) = unconfirmed(cluster, &machines).await?
+        {
+            verdict.enforced = false;
+            verdict.reason = format!("{}; {cause}", verdict.reason);
+        }
+        return Ok(verdict);
+    }
+    if caller.is_none() && callee.is_none() {
+        return flow::check(inventory, from, to, protocol, port).map_err(ApiError);
+    }
+
+    let call = caller.zip(callee);
+    let grant = call.and_then(|(caller, callee)| describe_grant(cluster, caller, callee));
+    let mut verdict =
+        application_flows::check(inventory, from, to, protocol, port, grant).map_err(ApiError)?;
+
+    let mut applications = caller.into_iter().chain(callee);
+    verdict.enforced = applications.all(|application| is_enforced(cluster, inventory, application))
+        && call.is_none_or(|(caller, _)| has_current_routes(cluster, caller));
+    Ok(verdict)
+}
+
+/// Why OVN may not yet treat the packets of these machines as Incus has configured.
+async fn unconfirmed(
+    cluster: &Cluster,
+    machines: &[&Object<MachineSpec>],
+) -> ApiResult<Option<ovn::Error>> {
+    let mut by_pool: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for machine in machines {
+        let addresses = by_pool.entry(&machine.status.pool).or_default();
+        addresses.extend(machine.status.address.as_deref());
+    }
+
+    for (pool, addresses) in by_pool {
+        let incus = Incus::of_pool(cluster, pool).await?;
+        match timeout(ENGINE_TIMEOUT, Box::pin(ovn::confirm(&incus, &addresses))).await {
+            Ok(Ok(())) => {}
+            Ok(Err(cause)) => return Ok(Some(cause)),
+            Err(elapsed) => return Ok(Some(ovn::Error::Unreachable(elapsed.into()))),
+        }
+    }
+
+    Ok(None)
+}
+
+/// Whether the database proxies at these addresses accept connections.
+async fn are_listening(addresses: &[String]) -> bool {
+    for address in addresses {
+        let connection = timeout(PROXY_TIMEOUT, TcpStream::connect(address.as_str())).await;
+        if !matches!(connection, Ok(Ok(_))) {
+            return false;
+        }
+    }
+    true
+}
+
+/// What the gateways' routing table lets one application call of another.
+fn describe_grant(cluster: &Cluster, caller: &Application, callee: &Application) -> Option<String> {
+    if caller.id() == callee.id() {
+        return Some("an application may call itself".to_owned());
+    }
+
+    let tables = cluster.routing_tables();
+    let table = tables.borrow();
+    let (_, route) = table
+        .applications
+        .iter()
+        .find(|(id, _)| id.as_str() == callee.id())?;
+    let prefixes: Vec<&String> = route
+        .grants
+        .iter()
+        .filter(|grant| grant.caller == caller.id() && grant.key_sha256.is_none())
+        .flat_map(|grant| &grant.prefixes)
+        .collect();
+
+    (!prefixes.is_empty()).then(|| {
+        format!(
+            "a subscription or an entry in `services` allows calls to {}",
+            join(prefixes)
+        )
+    })
+}
+
+/// A call is authorized by the gateway of the caller's host.
+fn has_current_routes(cluster: &Cluster, caller: &Application) -> bool {
+    let version = cluster.routing_version();
+    let observed = cluster.observed();
+
+    caller.status.placement.keys().all(|host| {
+        observed
+            .gateways
+            .get(host)
+            .is_some_and(|seen| seen.report.table >= version)
+    })
+}
+
+/// Whether every instance has reported a sandbox with the current rules.
+fn is_enforced(cluster: &Cluster, inventory: &Inventory, application: &Application) -> bool {
+    let flows = compile(inventory, application);
+    let hosts = &application.status.placement;
+    if flows != application.status.flows || !hosts.keys().all(|host| cluster.is_reporting(host)) {
+        return false;
+    }
+
+    let expected = Isolation::Enforced {
+        egress: flows.egress,
+    };
+    let is_own = |name: &str| {
+        name.rsplit_once('-')
+            .is_some_and(|(id, _)| id == application.id())
+    };
+    let observed = cluster.observed();
+    let instances: Vec<_> = hosts
+        .keys()
+        .filter_map(|host| observed.agents.get(host))
+        .flat_map(|seen| &seen.report.instances)
+        .filter(|(name, instance)| is_own(name) && instance.revision > 0 && !instance.waiting)
+        .collect();
+
+    !instances.is_empty()
+        && instances
+            .iter()
+            .all(|(_, instance)| instance.isolation.as_ref() == Some(&expected))
+}

@@ -1,0 +1,70 @@
+//! The network interface of a machine, and its ACL.
+//!
+//! Incus does not filter source addresses on OVN networks. So each interface has its own ACL, which a neighbor cannot use by
+//! forging an address.
+
+use dujiang_api::Object;
+use dujiang_api::validation::join;
+use dujiang_iaas::acl::{Acl, DHCP_PORT, Direction};
+use dujiang_iaas::kinds::{MachineSpec, ProvisionStatus};
+use serde_json::{Value, json};
+
+use super::context::Context;
+use super::network::engine_name;
+use crate::incus::{self, Incus};
+
+const ACLS: &str = "/network-acls";
+
+/// The device on the Incus network `network`. Its ACL must exist.
+pub(super) fn device(machine: &Object<MachineSpec>, network: &str) -> Value {
+    json!({
+        "type": "nic",
+        "name": "eth0",
+        "network": network,
+        "ipv4.address": machine.status.address,
+        "security.acls": engine_name(&machine.metadata),
+        "security.acls.default.ingress.action": "reject",
+        "security.acls.default.egress.action": "reject",
+    })
+}
+
+/// Makes the ACL match the flow policy, and records its rules.
+pub(super) async fn apply_acl(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    status: &mut ProvisionStatus,
+) -> incus::Result<()> {
+    let acl = Acl::of(&ctx.inventory, machine);
+    let mut ingress = Vec::new();
+    let mut egress = vec![
+        json!({"action": "reject", "state": "enabled", "protocol": "udp", "destination_port": DHCP_PORT.to_string()}),
+    ];
+
+    for rule in acl.rules() {
+        let (list, local, remote) = match rule.direction {
+            Direction::Ingress => (&mut ingress, "destination", "source"),
+            Direction::Egress => (&mut egress, "source", "destination"),
+        };
+
+        let mut entry = json!({"action": "allow", "state": "enabled", local: machine.status.address, remote: rule.remote.to_string()});
+        if let Some((protocol, ports)) = &rule.service {
+            entry["protocol"] = json!(protocol);
+            entry["destination_port"] = json!(join(ports).replace(' ', ""));
+        }
+        list.push(entry);
+    }
+
+    let desired =
+        json!({"name": engine_name(&machine.metadata), "ingress": ingress, "egress": egress});
+    incus.apply(ACLS, "name", &desired).await?;
+    status.acl = acl.summary();
+    Ok(())
+}
+
+/// Deletes the ACL, once the instance is gone.
+pub(super) async fn delete_acl(incus: &Incus, machine: &Object<MachineSpec>) -> incus::Result<()> {
+    incus
+        .delete(&format!("{ACLS}/{}", engine_name(&machine.metadata)))
+        .await
+}

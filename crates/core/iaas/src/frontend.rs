@@ -1,0 +1,99 @@
+//! What floating addresses and load balancers have in common: an external address that forwards to machines of one network.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::{Object, ObjectMeta, Scope};
+
+use crate::inventory::{Inventory, within};
+use crate::kinds::{
+    FloatingAddressSpec, LoadBalancerSpec, MachineSpec, ProvisionState, ProvisionStatus, network_of,
+};
+
+/// A floating address or a load balancer.
+#[derive(Debug, Clone, Copy)]
+pub struct Frontend<'a> {
+    /// Its metadata.
+    pub metadata: &'a ObjectMeta,
+    /// Its status.
+    pub status: &'a ProvisionStatus,
+    /// A load balancer's TCP ports; `None` for a floating address, which forwards all traffic.
+    pub ports: Option<&'a BTreeSet<u16>>,
+    machine_ids: &'a [String],
+}
+
+impl<'a> From<&'a Object<FloatingAddressSpec>> for Frontend<'a> {
+    fn from(address: &'a Object<FloatingAddressSpec>) -> Self {
+        Self {
+            metadata: &address.metadata,
+            status: &address.status,
+            ports: None,
+            machine_ids: std::slice::from_ref(&address.spec.machine),
+        }
+    }
+}
+
+impl<'a> From<&'a Object<LoadBalancerSpec>> for Frontend<'a> {
+    fn from(balancer: &'a Object<LoadBalancerSpec>) -> Self {
+        Self {
+            metadata: &balancer.metadata,
+            status: &balancer.status,
+            ports: Some(&balancer.spec.ports),
+            machine_ids: &balancer.spec.machines,
+        }
+    }
+}
+
+impl<'a> Frontend<'a> {
+    /// Those of an environment, including deleted ones.
+    pub fn all(inventory: &'a Inventory, environment: &Scope) -> Vec<Self> {
+        let addresses = within(&inventory.floating_addresses, environment).map(Self::from);
+        let balancers = within(&inventory.load_balancers, environment).map(Self::from);
+        addresses.chain(balancers).collect()
+    }
+
+    /// Whether it belongs to the network with this id.
+    pub fn is_in(&self, network: &str) -> bool {
+        self.status.network.as_deref() == Some(network)
+    }
+
+    /// Whether it lists a machine of its network, and neither is deleted.
+    pub fn serves(&self, inventory: &Inventory, machine: &Object<MachineSpec>) -> bool {
+        self.machine_ids.iter().any(|id| id == machine.id())
+            && self.is_in(&network_of(machine))
+            && inventory.is_live(self.metadata)
+            && inventory.is_live(&machine.metadata)
+    }
+
+    /// The machines that get its traffic. OVN has no port, and so no health check, for a machine that has not started.
+    pub fn backends(&self, inventory: &'a Inventory) -> Vec<&'a Object<MachineSpec>> {
+        let mut backends = Vec::new();
+        for machine in self
+            .machine_ids
+            .iter()
+            .filter_map(|id| inventory.machines.get(id))
+        {
+            // A machine whose state is unknown may still serve, which the health check finds out.
+            let has_started = machine.status.state != ProvisionState::Stopped
+                && machine.status.provisioned.is_some_and(|used| used.cpu > 0);
+            if self.serves(inventory, machine) && (has_started || self.ports.is_none()) {
+                backends.push(&**machine);
+            }
+        }
+
+        backends
+    }
+
+    /// The desired value of [`ProvisionStatus::targets`]: `ADDRESS`, or `ADDRESS:PORT` for a load balancer.
+    pub fn targets(&self, inventory: &'a Inventory) -> Vec<String> {
+        let mut targets = Vec::new();
+        for machine in self.backends(inventory) {
+            let address = machine.status.address.clone().unwrap_or_default();
+            match self.ports {
+                Some(ports) => targets.extend(ports.iter().map(|port| format!("{address}:{port}"))),
+                None => targets.push(address),
+            }
+        }
+
+        targets
+    }
+}

@@ -1,0 +1,291 @@
+//! Decides on a connection from or to a machine by following its packets: to an address, out of the source and into the backends.
+//!
+//! It evaluates the compiled rules and not the names in flow rules, because addresses can overlap or be missing.
+
+use std::net::SocketAddrV4;
+
+use dujiang_api::Object;
+use ipnet::Ipv4Net;
+
+use crate::acl::{Acl, DHCP_PORT, Direction, sources, subnet_of};
+use crate::application_flows;
+use crate::flow::{FlowVerdict, Peer, Rule, address_of, frontends, resolve};
+use crate::frontend::Frontend;
+use crate::inventory::Inventory;
+use crate::kinds::{Endpoint, MachineSpec, Protocol, ProvisionState, is_ready, network_of};
+
+type Machine = Object<MachineSpec>;
+/// The flow rules that let a packet pass one filter, with `None` for what needs no rule. Empty if it is rejected.
+type Causes<'a> = Vec<Option<&'a Rule>>;
+
+/// Why no rule can allow a connection between any two endpoints.
+pub(crate) fn obstacle(
+    inventory: &Inventory,
+    from: &Endpoint,
+    to: &Endpoint,
+    protocol: Protocol,
+    port: u16,
+) -> Option<&'static str> {
+    if matches!(resolve(inventory, from), Some(Peer::LoadBalancer(_))) {
+        Some("a load balancer opens no connections")
+    } else if protocol == Protocol::Udp && port == DHCP_PORT {
+        Some("UDP port 67 is reserved for DHCP")
+    } else {
+        application_flows::obstacle(inventory, from, to, protocol, port)
+    }
+}
+
+/// Returns the verdict and the machines at both ends; `None` unless both are named, and one is a machine or load balancer.
+///
+/// [`FlowVerdict::enforced`] covers only what Incus has accepted. The caller must confirm OVN's hosts and any application.
+pub fn check<'a>(
+    inventory: &'a Inventory,
+    from: &Endpoint,
+    to: &Endpoint,
+    protocol: Protocol,
+    port: u16,
+) -> Option<(FlowVerdict, Vec<&'a Machine>)> {
+    let source = resolve(inventory, from).filter(|_| from.name.is_some())?;
+    let destination = resolve(inventory, to).filter(|_| to.name.is_some())?;
+    let is_in_pool = |peer: Peer<'_>| matches!(peer, Peer::Machine(_) | Peer::LoadBalancer(_));
+    if !is_in_pool(source) && !is_in_pool(destination) {
+        return None;
+    }
+
+    let mut machines = machines_of(inventory, source);
+    machines.extend(machines_of(inventory, destination));
+
+    let connection = Connection {
+        inventory,
+        from,
+        to,
+        source,
+        destination,
+        protocol,
+        port,
+    };
+    let mut verdict = connection.decide();
+    verdict.enforced &= !machines.is_empty()
+        && machines
+            .iter()
+            .all(|machine| is_current(inventory, machine))
+        && Frontend::all(inventory, &to.environment)
+            .iter()
+            .all(|frontend| frontend.status.targets == frontend.targets(inventory));
+
+    Some((verdict, machines))
+}
+
+fn machines_of<'a>(inventory: &'a Inventory, peer: Peer<'a>) -> Vec<&'a Machine> {
+    match peer {
+        Peer::Machine(machine) => vec![machine],
+        Peer::LoadBalancer(balancer) => balancer.backends(inventory),
+        _ => Vec::new(),
+    }
+}
+
+fn is_current(inventory: &Inventory, machine: &Machine) -> bool {
+    let network = inventory.networks.get(&network_of(machine));
+    network.is_some_and(|network| is_ready(&network.status.conditions))
+        && is_ready(&machine.status.conditions)
+        && machine.status.state == ProvisionState::Running
+        && machine.status.acl == Acl::of(inventory, machine).summary()
+}
+
+struct Connection<'a> {
+    inventory: &'a Inventory,
+    from: &'a Endpoint,
+    to: &'a Endpoint,
+    source: Peer<'a>,
+    destination: Peer<'a>,
+    protocol: Protocol,
+    port: u16,
+}
+
+impl<'a> Connection<'a> {
+    /// The verdict. It is `enforced` if it holds for every packet, once the rules are applied.
+    fn decide(&self) -> FlowVerdict {
+        let Self {
+            inventory,
+            from,
+            to,
+            protocol,
+            port,
+            ..
+        } = *self;
+        let enforced = |verdict: FlowVerdict| FlowVerdict {
+            enforced: true,
+            ..verdict
+        };
+        if let Some(reason) = obstacle(inventory, from, to, protocol, port) {
+            return enforced(FlowVerdict::new(false, reason));
+        }
+
+        if let (Peer::Machine(source), Peer::Machine(destination)) = (self.source, self.destination)
+            && network_of(source) == network_of(destination)
+            && let Some(address) = address_of(&destination.status)
+        {
+            return FlowVerdict {
+                addresses: vec![format!("{}:{port}", address.addr())],
+                ..enforced(FlowVerdict::granted(None, from))
+            };
+        }
+
+        let addresses = self.addresses();
+        if addresses.is_empty() {
+            return enforced(self.without_address());
+        }
+        if let Some(address) = self.unroutable(&addresses) {
+            let reason = format!(
+                "a machine has no route to {address}, which is a loopback address or overlaps its subnet"
+            );
+            return FlowVerdict::new(false, reason);
+        }
+
+        let egress = self.egress(&addresses);
+        let ingress = self.ingress();
+        let rejects =
+            |checks: &[Causes<'_>]| !checks.is_empty() && checks.iter().all(Vec::is_empty);
+        if rejects(&egress) || rejects(&ingress) {
+            return enforced(FlowVerdict::without_rule(from, to, protocol, port));
+        }
+
+        let checks = [egress, ingress].concat();
+        if checks.iter().any(Vec::is_empty) {
+            return FlowVerdict::new(
+                false,
+                format!("only some addresses or machines of {to} accept it"),
+            );
+        }
+
+        let mut verdict = match checks.first().and_then(|causes| causes[0]) {
+            None if from.environment != to.environment => FlowVerdict::new(
+                true,
+                "the address also belongs to a name server or to the machine's environment",
+            ),
+            rule => FlowVerdict::granted(rule, from),
+        };
+        verdict.addresses = addresses.iter().map(ToString::to_string).collect();
+        verdict.enforced = frontends(inventory, to)
+            .iter()
+            .all(|frontend| is_ready(&frontend.status.conditions));
+        verdict
+    }
+
+    /// Where the source must connect.
+    fn addresses(&self) -> Vec<SocketAddrV4> {
+        match self.destination {
+            Peer::System(system) => vec![SocketAddrV4::new(system.address, self.port)],
+            Peer::Application(owner) => owner
+                .status
+                .flows
+                .database_proxies
+                .values()
+                .copied()
+                .collect(),
+            _ => frontends(self.inventory, self.to)
+                .into_iter()
+                .filter(|frontend| {
+                    let has_port = frontend.ports.is_none_or(|ports| {
+                        self.protocol == Protocol::Tcp && ports.contains(&self.port)
+                    });
+                    has_port && !frontend.backends(self.inventory).is_empty()
+                })
+                .filter_map(|frontend| frontend.status.external_address)
+                .map(|address| SocketAddrV4::new(address, self.port))
+                .collect(),
+        }
+    }
+
+    fn without_address(&self) -> FlowVerdict {
+        let Self {
+            from,
+            to,
+            protocol,
+            port,
+            ..
+        } = *self;
+        let reason = match self.destination {
+            Peer::Machine(_) => {
+                format!("{to} has no address outside its network; create a FloatingAddress for it")
+            }
+            Peer::LoadBalancer(_) => {
+                format!("{to} forwards {protocol} port {port} to no running machine")
+            }
+            _ => return FlowVerdict::without_rule(from, to, protocol, port),
+        };
+
+        FlowVerdict::new(false, reason)
+    }
+
+    /// An address of one end that the machine at the other end would not send to its router.
+    fn unroutable(&self, addresses: &[SocketAddrV4]) -> Option<Ipv4Net> {
+        let destinations: Vec<Ipv4Net> = addresses
+            .iter()
+            .map(|address| Ipv4Net::from(*address.ip()))
+            .collect();
+
+        for (peer, remotes) in [
+            (self.source, destinations),
+            (self.destination, sources(self.inventory, self.from)),
+        ] {
+            if let Some(machine) = machines_of(self.inventory, peer).first()
+                && let Some(subnet) = subnet_of(self.inventory, machine)
+                && let Some(remote) = remotes
+                    .into_iter()
+                    .find(|remote| remote.addr().is_loopback() || subnet.contains(remote))
+            {
+                return Some(remote);
+            }
+        }
+
+        None
+    }
+
+    /// What lets the connection leave its source, for each address. Nothing filters an external system.
+    fn egress(&self, addresses: &[SocketAddrV4]) -> Vec<Causes<'a>> {
+        let mut checks = Vec::new();
+        for address in addresses {
+            match self.source {
+                Peer::Machine(machine) => {
+                    let acl = Acl::of(self.inventory, machine);
+                    checks.push(acl.causes(
+                        Direction::Egress,
+                        Ipv4Net::from(*address.ip()),
+                        self.protocol,
+                        address.port(),
+                    ));
+                }
+                Peer::Application(application) => {
+                    let causes: Causes<'a> = application_flows::egress(self.inventory, application)
+                        .into_iter()
+                        .filter(|(allowed, _)| allowed.allows(*address))
+                        .map(|(_, rule)| rule)
+                        .collect();
+                    checks.push(causes);
+                }
+                _ => {}
+            }
+        }
+
+        checks
+    }
+
+    /// What lets it enter, for each machine of the destination and each address of the source.
+    fn ingress(&self) -> Vec<Causes<'a>> {
+        let remotes = match self.source {
+            Peer::System(system) => vec![Ipv4Net::from(system.address)],
+            _ => sources(self.inventory, self.from),
+        };
+
+        let mut checks = Vec::new();
+        for machine in machines_of(self.inventory, self.destination) {
+            let acl = Acl::of(self.inventory, machine);
+            for remote in &remotes {
+                checks.push(acl.causes(Direction::Ingress, *remote, self.protocol, self.port));
+            }
+        }
+
+        checks
+    }
+}

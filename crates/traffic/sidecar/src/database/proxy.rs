@@ -1,0 +1,189 @@
+//! The database proxy: the database endpoint for machines, behind TLS and a password that the tenant chooses.
+//!
+//! It relays each session to an ordinary endpoint in the same process, so fencing, commit proofs and moves apply unchanged.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::bindings::SECRETS_FILE;
+use dujiang_api::isolation::POLICY_FILE;
+use dujiang_pki::{CertificateReloader, Identity, PublicAcceptor};
+use dujiang_service::files;
+use dujiang_service::sandbox::read_policy;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+
+use super::endpoint::{self, read_packet};
+use super::protocol::{ENCRYPTION_REFUSED, backend, frontend, sqlstate};
+use super::wire::{CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, strings};
+use crate::context::{Context, accept};
+
+/// The application's secret that holds the password.
+const PASSWORD_SECRET: &str = "DATABASE_PROXY_PASSWORD";
+const PASSWORD_BYTES_MIN: usize = 16;
+const ENCRYPTION_ACCEPTED: u8 = b'S';
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// A machine that is lost, or whose flow rule is deleted, closes nothing. Its session would keep its locks.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+struct Proxy {
+    context: Arc<Context>,
+    acceptor: PublicAcceptor,
+    /// The application's directory on the host.
+    dir: PathBuf,
+    endpoint: SocketAddr,
+}
+
+/// Serves an application's database on `listen`. Returns only if it cannot start.
+///
+/// `identity` is the file with the application's certificate. Its policy and secrets are beside the file `bindings`.
+pub async fn serve_database_proxy(
+    listen: SocketAddr,
+    identity: &Path,
+    bindings: &Path,
+) -> io::Result<()> {
+    let certificates =
+        CertificateReloader::open(&[identity.to_owned()]).map_err(io::Error::other)?;
+    let identity = Identity::from_file(identity).map_err(io::Error::other)?;
+    let context = Arc::new(Context::new(identity, bindings.to_owned())?);
+    let sessions = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let clients = TcpListener::bind(listen).await?;
+
+    let proxy = Arc::new(Proxy {
+        context: context.clone(),
+        acceptor: certificates.acceptor().with_protocol(b"postgresql"),
+        dir: files::parent(bindings).to_owned(),
+        endpoint: sessions.local_addr()?,
+    });
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(context.clone().follow_routes());
+    tasks.spawn(endpoint::serve(context, sessions));
+    tokio::spawn(certificates.run());
+
+    accept(clients, |client| proxy.clone().serve_client(client)).await;
+    Ok(())
+}
+
+impl Proxy {
+    async fn serve_client(self: Arc<Self>, client: TcpStream) {
+        match timeout(STARTUP_TIMEOUT, Box::pin(self.admit(client))).await {
+            Ok(Ok(Some((mut client, mut session)))) => {
+                let _ = copy_bidirectional(&mut client, &mut session).await;
+            }
+            Ok(Err(error)) => tracing::debug!(%error, "a database client has not logged in"),
+            _ => {}
+        }
+    }
+
+    /// Returns the client and its authenticated session; `None` if it is refused, or has only cancelled a statement.
+    async fn admit(
+        &self,
+        mut client: TcpStream,
+    ) -> io::Result<Option<(TlsStream<TcpStream>, TcpStream)>> {
+        let peer = client.peer_addr()?.ip();
+        let pools = read_policy(&self.dir.join(POLICY_FILE))?.database_clients;
+        if !matches!(peer, IpAddr::V4(address) if pools.iter().any(|range| range.contains(&address)))
+        {
+            return Ok(None);
+        }
+
+        client.set_nodelay(true)?;
+        SockRef::from(&client).set_tcp_keepalive(
+            &TcpKeepalive::new()
+                .with_time(KEEPALIVE)
+                .with_interval(KEEPALIVE),
+        )?;
+        let Some(mut client) = self.encrypt(client).await? else {
+            return Ok(None);
+        };
+
+        // The endpoint may negotiate the protocol version before it asks for the password.
+        let startup = read_packet(&mut client).await?;
+        let mut session = self.open_session(&startup).await?;
+        loop {
+            let kind = session.read_u8().await?;
+            let body = read_packet(&mut session).await?;
+            client.write_all(&frame(Some(kind), &body)).await?;
+            client.flush().await?;
+            if kind == backend::AUTHENTICATION {
+                break;
+            }
+        }
+
+        let kind = client.read_u8().await?;
+        let password = read_packet(&mut client).await?;
+        if kind != frontend::PASSWORD_MESSAGE || !self.is_password(&password)? {
+            tracing::warn!(%peer, "refused a machine's database password");
+            let message = format!(
+                "password authentication failed; use the application's secret {PASSWORD_SECRET}, of at least {PASSWORD_BYTES_MIN} characters"
+            );
+            client
+                .write_all(&Fatal::new(sqlstate::INVALID_PASSWORD, message).encode())
+                .await?;
+            client.shutdown().await?;
+            return Ok(None);
+        }
+
+        tracing::info!(%peer, "a machine has logged in to the database");
+        let token = format!("{}\0", self.context.key.token());
+        session
+            .write_all(&frame(Some(kind), token.as_bytes()))
+            .await?;
+        Ok(Some((client, session)))
+    }
+
+    /// Negotiates TLS. Only a cancel request may do without, because libpq before version 17 sends it that way.
+    async fn encrypt(&self, mut client: TcpStream) -> io::Result<Option<TlsStream<TcpStream>>> {
+        loop {
+            let packet = read_packet(&mut client).await?;
+            match integer(&packet) {
+                Some(GSS_REQUEST) => client.write_u8(ENCRYPTION_REFUSED).await?,
+                Some(SSL_REQUEST) => {
+                    client.write_u8(ENCRYPTION_ACCEPTED).await?;
+                    return self.acceptor.accept(client).await.map(Some);
+                }
+                Some(CANCEL_REQUEST) => {
+                    // The client takes the end of the connection as a sign that the request has been handled.
+                    let mut session = self.open_session(&packet).await?;
+                    tokio::io::copy(&mut session, &mut client).await?;
+                    return Ok(None);
+                }
+                _ => {
+                    let refusal = Fatal::new(
+                        sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
+                        "the connection must use TLS; set sslmode=require",
+                    );
+                    client.write_all(&refusal.encode()).await?;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    async fn open_session(&self, startup: &[u8]) -> io::Result<TcpStream> {
+        let mut session = TcpStream::connect(self.endpoint).await?;
+        session.set_nodelay(true)?;
+        session.write_all(&frame(None, startup)).await?;
+        Ok(session)
+    }
+
+    fn is_password(&self, message: &[u8]) -> io::Result<bool> {
+        let secrets: BTreeMap<String, String> =
+            files::read_json(&self.dir.join(SECRETS_FILE))?.unwrap_or_default();
+        let given = String::from_utf8_lossy(strings(message).next().unwrap_or_default());
+
+        Ok(secrets.get(PASSWORD_SECRET).is_some_and(|password| {
+            password.len() >= PASSWORD_BYTES_MIN
+                && self.context.key.is_same_secret(&given, password)
+        }))
+    }
+}
