@@ -73,7 +73,7 @@ export const messages = {
     'export-database': '导出数据库',
     'split-unit': '拆分单元',
     migrate: '迁移表结构',
-    'reconcile-unit': '强制提升后对账',
+    'reconcile-unit': '强制升主后对账',
     'rotate-credentials': '轮换密码',
     'grant-write-access': '授予写权限',
     fleet: '批量操作',
