@@ -1,5 +1,5 @@
 /** Requests for the cloud's resources and cost estimates. */
-import type { Resource } from '../model/resource';
+import { type Resource, toDraft } from '../model/resource';
 import { queryString } from '../model/routes';
 import type {
   Api,
@@ -16,11 +16,12 @@ import type {
   Subscription,
   Template,
   Tenant,
+  VirtualNetwork,
   Zone,
 } from './generated';
 import { get, getOptional } from './http';
 import type { Query } from './request.svelte';
-import { listResources, putResource } from './resources';
+import { listResources, putResource, updateResource } from './resources';
 import { session } from './session.svelte';
 
 export const CLOUD_POLL_MS = 5_000;
@@ -32,6 +33,7 @@ interface Kinds {
   projects: Project;
   environments: Environment;
   machines: Machine;
+  networks: VirtualNetwork;
   zones: Zone;
   flavors: Flavor;
   images: Image;
@@ -53,6 +55,10 @@ export async function listKinds<Plural extends keyof Kinds>(...plurals: Plural[]
 /** Returns the new resource, or the operation that awaits approval. */
 export const createResource = (plural: string, scope: string, name: string, spec: unknown): Promise<Resource> =>
   putResource(plural, { metadata: { name, scope }, spec }, undefined, false);
+
+/** Changes some fields of a spec. Returns the resource, or the operation that awaits approval. */
+export const updateSpec = (plural: string, resource: Resource, change: object): Promise<Resource> =>
+  updateResource(plural, { ...toDraft(resource), spec: { ...(resource.spec as object), ...change } }, resource, false);
 
 /** The price of a running machine; `null` without a price list or the permission to read costs. */
 export const getEstimate = async (flavor: string) =>

@@ -1,11 +1,9 @@
-<!-- Toolbar buttons of a machine: start or stop, resize, run a command, and take a snapshot. -->
+<!-- Toolbar buttons of a machine: start or stop, resize, open a terminal, run a command, and take a snapshot. -->
 <script lang="ts">
-  import { type Lists, createResource, listKinds } from '../api/cloud';
+  import { type Lists, createResource, listKinds, updateSpec } from '../api/cloud';
   import { discovery } from '../api/discovery.svelte';
   import type { Machine } from '../api/generated';
-  import { apiPath, get } from '../api/http';
   import { Query } from '../api/request.svelte';
-  import { putResource } from '../api/resources';
   import CommandDialog from '../components/cloud/CommandDialog.svelte';
   import FlavorSelect from '../components/cloud/FlavorSelect.svelte';
   import NameInput from '../components/cloud/NameInput.svelte';
@@ -13,10 +11,11 @@
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
-  import { type Resource, toDraft } from '../model/resource';
+  import type { Resource } from '../model/resource';
   import { resultPath } from '../model/routes';
   import { idOf } from '../model/scope';
   import { navigate } from '../router.svelte';
+  import MachineTerminal from './MachineTerminal.svelte';
 
   let { resource }: { resource: Resource } = $props();
 
@@ -31,11 +30,8 @@
 
   void catalog.load(() => listKinds('zones', 'flavors'));
 
-  /** Reads the machine again, because status updates also change its revision. */
   async function update(change: Partial<Machine['spec']>) {
-    const current = await get<Machine>(apiPath('machines', idOf(metadata)));
-    const draft = { ...toDraft(current), spec: { ...current.spec, ...change } };
-    navigate(resultPath('machines', await putResource('machines', draft, current, false)));
+    navigate(resultPath('machines', await updateSpec('machines', resource, change)));
   }
 
   async function takeSnapshot() {
@@ -67,6 +63,9 @@
       <FlavorSelect {zone} flavors={catalog.value?.flavors ?? []} bind:value={() => flavor || spec.flavor, (value) => (flavor = value)} />
     </FormDialog>
   {/snippet}
+</ActionButton>
+<ActionButton label={t().terminal.title} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
+  {#snippet dialog(onclose)}<MachineTerminal name={idOf(metadata)} {onclose} />{/snippet}
 </ActionButton>
 <ActionButton label={t().cloud.exec} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
   {#snippet dialog(onclose)}<CommandDialog name={idOf(metadata)} {onclose} />{/snippet}

@@ -18,6 +18,8 @@ import ApplicationConfiguration from './ApplicationConfiguration.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
+import DiskBackupActions from './DiskBackupActions.svelte';
+import DiskOverview from './DiskOverview.svelte';
 import EnvironmentActions from './EnvironmentActions.svelte';
 import EnvironmentOverview from './EnvironmentOverview.svelte';
 import HostActions from './HostActions.svelte';
@@ -131,7 +133,9 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   apis: { Actions: ApiActions, Overview: ApiOverview },
   environments: { Actions: EnvironmentActions, Overview: EnvironmentOverview, hasSummary: true },
   hosts: { Actions: HostActions, Overview: HostOverview },
-  machines: { Actions: MachineActions },
+  diskbackups: { Actions: DiskBackupActions },
+  machines: { Actions: MachineActions, Overview: DiskOverview },
+  volumes: { Overview: DiskOverview },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },
   snapshots: { Actions: SnapshotActions },

@@ -4,7 +4,7 @@ import { environmentOf, pathOf, resolve } from './scope';
 import type { Tone } from './unit';
 
 /** The kinds whose deletion can be cancelled within their zone's retention period. */
-export const RESTORABLE = ['applications', 'pipelines', 'tenants', 'projects', 'environments', 'machines', 'volumes', 'snapshots', 'networks'];
+export const RESTORABLE = ['applications', 'pipelines', 'tenants', 'projects', 'environments', 'machines', 'volumes', 'snapshots', 'diskbackups', 'networks'];
 
 export const PROVISION_TONES = {
   pending: 'warning',
@@ -16,7 +16,7 @@ export const PROVISION_TONES = {
   unknown: 'warning',
 } satisfies Record<string, Tone>;
 
-export const MEMBER_TONES = { online: 'ok', draining: 'warning', drained: 'warning', offline: 'critical' } satisfies Record<string, Tone>;
+export const MEMBER_TONES = { online: 'ok', draining: 'warning', drained: 'warning', offline: 'critical', fenced: 'critical' } satisfies Record<string, Tone>;
 
 export const DIMENSIONS = ['cpu', 'memory_mib', 'storage_gib'] as const;
 

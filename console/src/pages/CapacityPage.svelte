@@ -55,9 +55,12 @@
           <li>
             <span>
               <strong>{member}</strong>
-              <StatusLabel tone={observed ? MEMBER_TONES[state] : 'warning'}>{t().values[observed ? state : 'unknown']}</StatusLabel>
+              <StatusLabel tone={observed ? MEMBER_TONES[state] : 'warning'}>{t().values[observed || state === 'fenced' ? state : 'unknown']}</StatusLabel>
             </span>
             <div class="toolbar">
+              {#if state === 'offline' || (state !== 'fenced' && readyCondition(status)?.status === 'Unknown')}
+                <WorkflowButton type="fence-member" params={{ pool: metadata.name, member }} subject={member} permission="operations.create" />
+              {/if}
               <WorkflowButton
                 type={state === 'drained' || state === 'draining' ? 'undrain-member' : 'drain-member'}
                 params={{ pool: metadata.name, member }}

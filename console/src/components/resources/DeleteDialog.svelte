@@ -13,7 +13,7 @@
 
   let { kind, resource, onclose }: { kind: KindInfo; resource: Resource; onclose: () => void } = $props();
 
-  const RETAINED_WITHOUT_PARTS = ['machines', 'volumes', 'snapshots'];
+  const RETAINED_WITHOUT_PARTS = ['machines', 'volumes', 'snapshots', 'diskbackups'];
 
   const plural = $derived(kind.plural);
   // svelte-ignore state_referenced_locally

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { type Snippet, onMount } from 'svelte';
 
-  let { title, onclose, children }: { title: string; onclose: () => void; children: Snippet } = $props();
+  let { title, wide = false, onclose, children }: { title: string; wide?: boolean; onclose: () => void; children: Snippet } = $props();
 
   const id = $props.id();
   let dialog: HTMLDialogElement;
@@ -14,7 +14,7 @@
   });
 </script>
 
-<dialog bind:this={dialog} aria-labelledby={id} {onclose}>
+<dialog bind:this={dialog} class:wide aria-labelledby={id} {onclose}>
   <h2 {id}>{title}</h2>
   {@render children()}
 </dialog>
@@ -31,6 +31,10 @@
     color: var(--foreground);
     text-align: left;
     white-space: normal;
+  }
+
+  .wide {
+    width: min(1100px, calc(100vw - 2 * var(--s4)));
   }
 
   dialog::backdrop {

@@ -25,6 +25,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     delete: `Delete ${kind}/${object}`,
     apply: `Apply ${kind}/${object}`,
     'drain-member': `Drain ${member} of ${pool}`,
+    'fence-member': `Fence ${member} of ${pool}`,
     'undrain-member': `Undrain ${member} of ${pool}`,
     join: `Let the host ${host} join`,
     drill: moves ? `Drill: move ${object} (${moves}×)` : `Drill: ${object} ${fault}`,
@@ -80,6 +81,7 @@ export const messages = {
     undelete: 'Undelete',
     'restore-snapshot': 'Restore snapshot',
     'drain-member': 'Drain member',
+    'fence-member': 'Fence member',
     'undrain-member': 'Undrain member',
     exec: 'Run command',
     'scheduled-run': 'Scheduled run',
@@ -168,6 +170,7 @@ export const messages = {
     undelete: ['The deletion is cancelled, and the resource keeps its data.'],
     'restore-snapshot': ['The disk reverts to the snapshot. All later changes are lost.'],
     'drain-member': ['The member accepts no new machines. Its machines are moved or stopped, which can interrupt them.'],
+    'fence-member': ['You confirm that the member is powered off, so that restored copies of its machines may start. If it is not, they run twice.'],
     'undrain-member': ['The member returns to service with the machines that it had.'],
   } as Record<string, string[]>,
   events: {

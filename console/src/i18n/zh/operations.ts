@@ -25,6 +25,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     delete: `删除 ${kind}/${object}`,
     apply: `变更 ${kind}/${object}`,
     'drain-member': `排空 ${pool} 的节点 ${member}`,
+    'fence-member': `隔离 ${pool} 的节点 ${member}`,
     'undrain-member': `恢复 ${pool} 的节点 ${member}`,
     join: `主机 ${host} 加入`,
     drill: moves ? `演练：迁移 ${object} ${moves} 次` : `演练：${object} ${fault}`,
@@ -80,6 +81,7 @@ export const messages = {
     undelete: '撤销删除',
     'restore-snapshot': '回滚快照',
     'drain-member': '排空节点',
+    'fence-member': '隔离节点',
     'undrain-member': '恢复节点',
     exec: '执行命令',
     'scheduled-run': '定时运行',
@@ -165,6 +167,7 @@ export const messages = {
     undelete: ['撤销删除，资源及其数据保持不变。'],
     'restore-snapshot': ['磁盘回滚至该快照，快照之后的所有变更将丢失。'],
     'drain-member': ['该节点不再接收新的云主机；其上的云主机将被迁移或关机，业务可能中断。'],
+    'fence-member': ['确认该节点已断电，其云主机的恢复副本随后可以开机。若节点并未断电，同一云主机将同时运行两份。'],
     'undrain-member': ['该节点恢复服务，原有云主机迁回。'],
   } as Record<string, string[]>,
   events: {

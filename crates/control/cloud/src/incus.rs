@@ -240,6 +240,14 @@ impl Incus {
         }
     }
 
+    /// The path of the volume on which a member stages exports and imports. Without one, a tenant could fill the host's
+    /// root file system.
+    pub(crate) async fn staging_volume(&self, member: Option<&str>) -> Result<String> {
+        let server = self.get(&target(member)).await?;
+        let (pool, volume) = text(&server["config"]["storage.backups_volume"]).split_once('/').ok_or_else(|| Error::failed("the host has no volume for exports; an operator must set `storage.backups_volume` in Incus"))?;
+        Ok(format!("/storage-pools/{pool}/volumes/custom/{volume}"))
+    }
+
     async fn running_operations(&self) -> Result<Vec<Value>> {
         let operations = self.get("/operations?recursion=1").await?;
         Ok(operations["running"]

@@ -586,6 +586,39 @@ tests:
               summary: "Tenant over has used 110% of its monthly budget"
               runbook_url: docs/runbooks/BudgetExceeded.md
 
+  - name: a lost Incus host and overdue disk backups
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_pool_member_down{name="a",member="node1"}', values: "0x10" }
+      - { series: 'dujiang_control_pool_member_down{name="a",member="node2"}', values: "1x10" }
+      - { series: 'dujiang_control_machine_unknown{name="a",dujiang_owner="machines/a"}', values: "1x10" }
+      - { series: 'dujiang_control_disk_backup_timestamp_seconds{name="a",dujiang_owner="machines/a"}', values: "0x130" }
+      - { series: 'dujiang_control_disk_backup_interval_seconds{name="a",dujiang_owner="machines/a"}', values: "120x130" }
+      - { series: 'dujiang_control_disk_backup_timestamp_seconds{name="b"}', values: "0+60x130" }
+      - { series: 'dujiang_control_disk_backup_interval_seconds{name="b"}', values: "120x130" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PoolMemberDown
+        exp_alerts:
+          - exp_labels: { severity: critical, name: a, member: node2 }
+            exp_annotations:
+              summary: "Host node2 of pool a does not respond"
+              runbook_url: docs/runbooks/PoolMemberDown.md
+      - eval_time: 5m
+        alertname: MachineUnknown
+        exp_alerts:
+          - exp_labels: { severity: warning, name: a, dujiang_owner: machines/a }
+            exp_annotations:
+              summary: "The state of machine a is unknown"
+              runbook_url: docs/runbooks/MachineUnknown.md
+      - eval_time: 125m
+        alertname: DiskBackupStale
+        exp_alerts:
+          - exp_labels: { severity: warning, name: a, dujiang_owner: machines/a }
+            exp_annotations:
+              summary: "The scheduled backup of a is overdue"
+              runbook_url: docs/runbooks/DiskBackupStale.md
+
   - name: a record that one server cannot read
     interval: 1m
     input_series:

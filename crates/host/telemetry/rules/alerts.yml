@@ -342,6 +342,29 @@ groups:
         annotations:
           summary: "The engine of pool {{ $labels.name }} is unreachable or unusable"
           runbook_url: docs/runbooks/PoolNotReady.md
+      - alert: PoolMemberDown
+        expr: max by (name, member) (dujiang_control_pool_member_down) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Host {{ $labels.member }} of pool {{ $labels.name }} does not respond"
+          runbook_url: docs/runbooks/PoolMemberDown.md
+      - alert: MachineUnknown
+        expr: max by (name, dujiang_owner) (dujiang_control_machine_unknown) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The state of machine {{ $labels.name }} is unknown"
+          runbook_url: docs/runbooks/MachineUnknown.md
+      - alert: DiskBackupStale
+        expr: >-
+          time() - max by (name, dujiang_owner) (last_over_time(dujiang_control_disk_backup_timestamp_seconds[5m]))
+          > max by (name, dujiang_owner) (last_over_time(dujiang_control_disk_backup_interval_seconds[5m]))
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "The scheduled backup of {{ $labels.name }} is overdue"
+          runbook_url: docs/runbooks/DiskBackupStale.md
       - alert: BudgetExceeded
         expr: max by (name) (dujiang_control_tenant_cost) / max by (name) (dujiang_control_tenant_budget) > 1
         for: 1m

@@ -21,7 +21,7 @@ pub(crate) struct Browser {
     console: SocketAddr,
     /// As they are sent: `name=value`, by name.
     cookies: BTreeMap<String, String>,
-    csrf: String,
+    pub(crate) csrf: String,
 }
 
 impl Browser {

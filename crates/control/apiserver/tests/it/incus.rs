@@ -1,5 +1,7 @@
 //! The cloud on a real Incus cluster in a private test host: machines, storage, faults and a second member.
 
+mod recovery;
+
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -432,11 +434,13 @@ fn incus_machine_lifecycle() {
                 !list.to_string().contains(&id("emei/web/dev"))
             })
             .await;
-        for collection in [
-            "instances",
-            "network-acls",
-            "storage-pools/dujiang/volumes/custom",
-        ] {
+        assert!(
+            !cloud
+                .query("/1.0/storage-pools/dujiang/volumes/custom")
+                .to_string()
+                .contains(&id(DATA))
+        );
+        for collection in ["instances", "network-acls"] {
             assert_eq!(
                 cloud.query(&format!("/1.0/{collection}")),
                 json!([]),

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::context::{Context, Outcome, Progress, find_owned};
 use crate::backup_objects::{self, BackupObjects};
-use crate::incus::{self, Engines, Error, Incus, TRANSFER_TIMEOUT, target, text};
+use crate::incus::{self, Engines, Error, TRANSFER_TIMEOUT};
 
 /// After this time, Incus deletes an export that the controller could not.
 const EXPORT_LIFETIME: Duration = Duration::from_secs(48 * 3600);
@@ -94,11 +94,9 @@ async fn take(
     let source = source.ok_or_else(|| Error::failed("its source was removed from the engine"))?;
 
     let member = source["location"].as_str();
-    require_staging_volume(
-        &incus,
-        member.filter(|_| ctx.is_clustered(&disk.status.pool)),
-    )
-    .await?;
+    incus
+        .staging_volume(member.filter(|_| ctx.is_clustered(&disk.status.pool)))
+        .await?;
 
     // A previous leader may have started the same export.
     let name = &backup.metadata.uid;
@@ -145,15 +143,4 @@ async fn take(
         objects.delete().await?;
     }
     result.map(|()| content)
-}
-
-/// Incus writes an export to a file first. Without a volume for it, a tenant could fill the host's root file system.
-async fn require_staging_volume(incus: &Incus, member: Option<&str>) -> incus::Result<()> {
-    let server = incus.get(&target(member)).await?;
-    if text(&server["config"]["storage.backups_volume"]).is_empty() {
-        return Err(Error::failed(
-            "the host has no volume for exports; an operator must set `storage.backups_volume` in Incus",
-        ));
-    }
-    Ok(())
 }

@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use dujiang_api::error::chain;
 use dujiang_iaas::backups::{Disk, DiskBackup};
 use dujiang_iaas::kinds::{MachineType, PoolMemberState};
 use futures_util::stream::{self, BoxStream};
@@ -107,7 +108,12 @@ pub(super) async fn run(
     if let Some(error) = failure.get() {
         return Err(report(ctx, backup, error.clone()).await);
     }
-    incus.wait(incus::operation_id(response?).await?).await?;
+
+    let response = response.map_err(|error| {
+        tracing::warn!(error = chain(&error), "cannot upload a backup");
+        Error::failed("the host aborted the upload; it is unreachable, or its storage is full")
+    })?;
+    incus.wait(incus::operation_id(response).await?).await?;
 
     let complete = json!({"config": {PARTIAL_KEY: ""}});
     incus
@@ -167,7 +173,13 @@ async fn choose_host(
 
     let (free, member) =
         best.ok_or_else(|| Error::failed(format!("pool {pool} has no online host for it")))?;
-    if free < bytes {
+
+    let staging = incus.staging_volume(member).await?;
+    let state = incus
+        .get(&format!("{staging}/state{}", target(member)))
+        .await?;
+    let staging_size = state["usage"]["total"].as_u64().filter(|size| *size > 0);
+    if free < bytes || staging_size.is_some_and(|size| size < bytes) {
         let needed_mib = bytes.div_ceil(1 << 20);
         return Err(Error::failed(format!(
             "the storage of pool {pool} is full, and the backup needs {needed_mib} MiB; ask an operator for more capacity"

@@ -26,6 +26,8 @@ const COMMON: [&str; 7] = [
 ];
 /// Labels whose values the rules match. Other values, such as unit names, differ from the fixtures.
 const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
+/// Series that exist only with a real Incus. The API server's tests on Incus check their names.
+const NEED_INCUS: [&str; 3] = ["_disk_backup_", "_machine_unknown", "_pool_member_down"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
@@ -37,7 +39,8 @@ fn fixture_series() -> Vec<(String, Labels)> {
     let series = text
         .split("series: '")
         .skip(1)
-        .map(|rest| rest.split_once('\'').unwrap().0);
+        .map(|rest| rest.split_once('\'').unwrap().0)
+        .filter(|series| !NEED_INCUS.iter().any(|name| series.contains(name)));
 
     let read = |series: &str| {
         let (name, labels) = series.split_once('{').unwrap();

@@ -1,0 +1,342 @@
+//! Backups, restores, a lost host and terminals on a real Incus cluster.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::{Cloud, WEB, run, with_cluster};
+use crate::browser::{Browser, signed_in};
+use crate::server::{DEADLINE, problem};
+use crate::tenants::id;
+
+const COPY: &str = "emei/web/dev/copy";
+const STATE: &str = "/status/state";
+const FINGERPRINT: &str = "cat /file /data/file | md5sum; stat -c %u:%g /file /data/file";
+
+/// The key of a resource in the test's environment.
+fn key(plural: &str, name: &str) -> String {
+    format!("{plural}/{}", id(&format!("emei/web/dev/{name}")))
+}
+
+fn reason(resource: &Value) -> &str {
+    resource["status"]["conditions"][0]["reason"]
+        .as_str()
+        .unwrap()
+}
+
+fn restored(power: &str) -> Value {
+    json!({"flavor": "small", "restore_from": "root", "power": power})
+}
+
+/// The sorted objects of all disk backups.
+fn objects(repository: &Path) -> Vec<PathBuf> {
+    let found =
+        run(Command::new("find")
+            .arg(repository)
+            .args(["-path", "*/disks/*", "-type", "f"]));
+    let mut paths: Vec<PathBuf> = found.lines().map(PathBuf::from).collect();
+    paths.sort();
+    paths
+}
+
+impl Cloud {
+    async fn submit(&self, key: &str, spec: &Value) -> reqwest::Response {
+        self.server
+            .try_put(&format!("/v1/{key}"), &json!({"spec": spec}))
+            .await
+    }
+
+    async fn add_repository(&self) -> PathBuf {
+        let path = self.dir.join("repository");
+        fs::create_dir(&path).unwrap();
+        self.submit("backuprepositories/archive", &json!({"path": path}))
+            .await;
+        path
+    }
+
+    /// Waits for a resource to fail, and checks why.
+    async fn assert_fails(&self, key: &str, cause: &str) {
+        let has_failed = |resource: &Value| {
+            resource["status"]["state"] == "failed" && reason(resource).contains(cause)
+        };
+        self.server
+            .wait_for(&format!("/v1/{key}"), has_failed)
+            .await;
+    }
+
+    async fn assert_exposes(&self, series: &str) {
+        let response = self
+            .server
+            .request(Method::GET, "/metrics")
+            .send()
+            .await
+            .unwrap();
+        let metrics = response.text().await.unwrap();
+        assert!(
+            metrics.contains(&format!("dujiang_control_{series}")),
+            "{series}"
+        );
+    }
+
+    /// Asserts that the engine has only the machine `web`, and no export or upload.
+    fn assert_nothing_leaked(&self) {
+        assert_eq!(
+            self.query("/1.0/instances"),
+            json!([format!("/1.0/instances/{}", id(WEB))])
+        );
+
+        let pid = fs::read_to_string(self.dir.join("pid")).unwrap();
+        let pool = format!(
+            "/proc/{}/root/var/lib/incus/storage-pools/dujiang",
+            pid.trim()
+        );
+        assert_eq!(
+            fs::read_dir(format!("{pool}/containers")).unwrap().count(),
+            1
+        );
+        assert_eq!(
+            run(Command::new("find")
+                .arg(format!("{pool}/custom/default_staging"))
+                .args(["-type", "f"])),
+            ""
+        );
+    }
+}
+
+#[test]
+#[ignore = "engines: needs root to run Incus"]
+fn incus_restores_only_intact_backups() {
+    with_cluster(async |cloud| {
+        let repository = cloud.add_repository().await;
+        let root = &key("diskbackups", "root");
+        let copy = &key("machines", "copy");
+        let mut volume = json!({"size_gib": 1, "attachment": {"machine": "web", "path": "/data"}});
+        cloud.machine(WEB, "small", "running").await;
+        cloud.apply(&key("volumes", "data"), volume.clone()).await;
+
+        let fill = "head -c 20000000 /dev/urandom >/file; echo payroll >/data/file; chown 5:6 /file /data/file";
+        cloud.shell(WEB, fill).await.unwrap();
+        let expected = cloud.shell(WEB, FINGERPRINT).await.unwrap();
+        cloud.apply(root, json!({"machine": "web"})).await;
+        let chunks = objects(&repository);
+
+        // Both chunks are authentic, but one is in the wrong place.
+        let intact = fs::read(&chunks[4]).unwrap();
+        fs::copy(&chunks[3], &chunks[4]).unwrap();
+        cloud.submit(copy, &restored("stopped")).await;
+        cloud.assert_fails(copy, "damaged: object 4").await;
+        cloud.assert_fails(root, "damaged: object 4").await;
+        cloud.assert_nothing_leaked();
+
+        // A repaired backup is usable again, but the host now has no space for it or for another.
+        cloud.incus(&[
+            "storage",
+            "volume",
+            "set",
+            "dujiang",
+            "staging",
+            "size=8MiB",
+        ]);
+        fs::write(&chunks[4], intact).unwrap();
+        cloud.assert_fails(copy, "is full").await;
+        cloud.delete(copy).await;
+
+        let second = &key("diskbackups", "second");
+        cloud.submit(second, &json!({"machine": "web"})).await;
+        cloud.assert_fails(second, "is full").await;
+        cloud.delete(second).await;
+        for list in ["/v1/diskbackups", "/v1/machines"] {
+            cloud
+                .server
+                .wait_for(list, |list| list["items"][1].is_null())
+                .await;
+        }
+        cloud.assert_nothing_leaked();
+        assert_eq!(objects(&repository), chunks);
+        cloud.incus(&[
+            "storage",
+            "volume",
+            "set",
+            "dujiang",
+            "staging",
+            "size=1GiB",
+        ]);
+
+        volume["backup"] = json!({"interval_hours": 1, "retention": 1});
+        cloud.apply(&key("volumes", "data"), volume).await;
+        let list = cloud
+            .server
+            .wait_for("/v1/diskbackups", |list| {
+                (0..2).all(|index| list["items"][index]["status"]["state"] == "available")
+            })
+            .await;
+        for object in objects(&repository) {
+            assert!(!String::from_utf8_lossy(&fs::read(object).unwrap()).contains("payroll"));
+        }
+
+        assert_eq!(cloud.submit(copy, &restored("running")).await.status(), 409);
+        cloud.machine(WEB, "small", "stopped").await;
+        cloud.apply(copy, restored("running")).await;
+        let scheduled = &list["items"][0]["metadata"]["name"];
+        let volume = json!({"size_gib": 2, "restore_from": scheduled, "attachment": {"machine": "copy", "path": "/data"}});
+        cloud.apply(&key("volumes", "restored"), volume).await;
+        assert_eq!(cloud.shell(COPY, FINGERPRINT).await.unwrap(), expected);
+        for gauge in ["timestamp", "interval"] {
+            let series = format!(r#"disk_backup_{gauge}_seconds{{name="emei/web/dev/data""#);
+            cloud.assert_exposes(&series).await;
+        }
+
+        cloud
+            .delete("environments/dev?scope=emei/web&cascade=true")
+            .await;
+        cloud
+            .server
+            .wait_for("/v1/diskbackups", |list| list["items"][0].is_null())
+            .await;
+        assert!(objects(&repository).is_empty());
+    });
+}
+
+#[test]
+#[ignore = "full: needs root to run Incus, and waits for its failure detection"]
+fn incus_machine_of_a_lost_host_never_runs_twice() {
+    with_cluster(async |cloud| {
+        cloud.add_repository().await;
+        run(&mut Command::new(cloud.dir.join("join")));
+        cloud.incus(&["config", "set", "cluster.offline_threshold=11"]);
+        cloud.incus(&["cluster", "set", "node1", "scheduler.instance=manual"]);
+        cloud
+            .wait("pools/dev-test", "/status/members/node2", "online")
+            .await;
+
+        let web = &key("machines", "web");
+        let copy = &key("machines", "copy");
+        let original = |power: &str| json!({"flavor": "small", "image": "linux", "power": power});
+        cloud.apply(web, original("running")).await;
+        cloud.shell(WEB, "echo saved >/file").await.unwrap();
+        cloud
+            .apply(&key("diskbackups", "root"), json!({"machine": "web"}))
+            .await;
+
+        let node2 = json!({"pool": "dev-test", "member": "node2"});
+        assert_eq!(
+            cloud.request("fence-member", node2.clone()).await.status(),
+            409
+        );
+        run(Command::new(cloud.dir.join("power")).arg("off"));
+        let lost = cloud
+            .wait(
+                web,
+                "/status/conditions/0/reason",
+                "its host node2 does not respond",
+            )
+            .await;
+        assert_eq!(lost["status"]["state"], "unknown");
+
+        // Until an operator says otherwise, the host may only be unreachable.
+        cloud.submit(web, &original("stopped")).await;
+        let refusal = problem(cloud.submit(copy, &restored("running")).await).await;
+        assert!(refusal.detail.contains("pool fence"), "{refusal}");
+
+        cloud
+            .assert_exposes(r#"pool_member_down{name="dev-test",member="node2"} 1"#)
+            .await;
+        cloud
+            .assert_exposes(r#"machine_unknown{name="emei/web/dev/web""#)
+            .await;
+
+        cloud
+            .finish(cloud.request("fence-member", node2).await)
+            .await;
+        cloud.wait(web, STATE, "stopped").await;
+        cloud.apply(copy, restored("running")).await;
+        assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "saved");
+
+        let restored_at = jiff::Timestamp::now();
+        run(Command::new(cloud.dir.join("power")).arg("on"));
+        cloud
+            .wait(
+                web,
+                "/status/conditions/0/reason",
+                "the engine matches the spec",
+            )
+            .await;
+        let instance = cloud.query(&format!("/1.0/instances/{}", id(WEB)));
+        let started_at: jiff::Timestamp =
+            instance["last_used_at"].as_str().unwrap().parse().unwrap();
+        assert!(
+            instance["status"] == "Stopped" && started_at < restored_at,
+            "{instance}"
+        );
+        assert_eq!(cloud.submit(web, &original("running")).await.status(), 409);
+    });
+}
+
+/// Sends a browser's handshake, with the key from RFC 6455.
+async fn open_terminal(browser: &Browser, csrf: &str) -> reqwest::Response {
+    browser
+        .forged(
+            Method::GET,
+            "/v1/machines/web/terminal?scope=emei/web/dev&columns=99&rows=33",
+        )
+        .header("connection", "Upgrade")
+        .header("upgrade", "websocket")
+        .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==")
+        .header(
+            "sec-websocket-protocol",
+            format!("terminal.dujiang, {csrf}"),
+        )
+        .send()
+        .await
+        .unwrap()
+}
+
+#[test]
+#[ignore = "engines: needs root to run Incus"]
+fn incus_terminal_needs_a_csrf_token_and_ends_with_the_session() {
+    with_cluster(async |mut cloud| {
+        cloud.machine(WEB, "small", "running").await;
+        let console = cloud.server.open_console().await;
+        let li = signed_in(&cloud.server, console, "li", &["member@emei/web/dev"]).await;
+        assert_eq!(open_terminal(&li, "guess").await.status(), 403);
+
+        let response = open_terminal(&li, &li.csrf).await;
+        assert_eq!(response.status(), 101);
+        assert_eq!(
+            response.headers()["sec-websocket-accept"],
+            "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+        );
+        let audit = cloud.server.get("/v1/audit?limit=1").await.to_string();
+        assert!(
+            audit.contains("/terminal") && audit.contains("started"),
+            "{audit}"
+        );
+
+        // One binary frame of 25 bytes, with a mask of zero.
+        let mut socket = response.upgrade().await.unwrap();
+        socket
+            .write_all(b"\x82\x99\0\0\0\0stty size; exec sleep 99\n")
+            .await
+            .unwrap();
+        let session = async {
+            let mut output = Vec::new();
+            while !String::from_utf8_lossy(&output).contains("33 99") {
+                output.push(socket.read_u8().await.unwrap());
+            }
+
+            li.request(Method::DELETE, "/v1/session")
+                .send()
+                .await
+                .unwrap();
+            socket.read_to_end(&mut output).await.unwrap();
+        };
+        tokio::time::timeout(DEADLINE, session).await.unwrap();
+
+        let has_ended = "while ps | grep -q 'sleep 9[9]'; do sleep 0.1; done";
+        cloud.shell(WEB, has_ended).await.unwrap();
+    });
+}
