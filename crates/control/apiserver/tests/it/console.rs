@@ -8,6 +8,7 @@ use tokio::process::Command;
 
 use crate::browser::{PASSWORD, create_user, signed_in};
 use crate::custom_kind::QueueSpec;
+use crate::fake_hosts;
 use crate::join::join;
 use crate::server::TestServer;
 use crate::workflows::Reserve;
@@ -121,9 +122,34 @@ async fn use_custom_kind_and_workflow(views: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn operator_does_ten_jobs_in_chinese() {
+    Box::pin(run_operator_jobs("light")).await;
+}
+
+async fn run_operator_jobs(views: &str) {
+    let mut server = TestServer::with_platform().await;
+    let _hosts = fake_hosts::with_unit(&server).await;
+
+    let console = server.open_console().await;
+    signed_in(&server, console, "wang", &["operator"]).await;
+    signed_in(&server, console, "li", &["approver"]).await;
+    signed_in(&server, console, "admin", &["administrator"]).await;
+    server
+        .change_settings(|settings| settings.production = true)
+        .await;
+    run_script(
+        "operator-jobs",
+        views,
+        &[&format!("http://{console}"), PASSWORD],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: repeats the browser scripts in two more views"]
 async fn forms_work_in_dark_and_on_phone() {
     Box::pin(manage_users("dark,phone")).await;
     Box::pin(add_data_center_and_unit("dark,phone")).await;
     Box::pin(use_custom_kind_and_workflow("dark,phone")).await;
+    Box::pin(run_operator_jobs("dark,phone")).await;
 }
