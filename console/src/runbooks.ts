@@ -1,5 +1,10 @@
 /** Alert runbooks, bundled at build time so that they are available during an outage. */
-const files = import.meta.glob<string>('../../docs/runbooks/*.md', { eager: true, import: 'default' });
 
-/** Trusted HTML by alert name. */
-export const runbooks = new Map(Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]));
+const byName = (files: Record<string, string>) =>
+  new Map(Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]));
+
+/** Trusted HTML by language and alert name. */
+export const runbooks = {
+  en: byName(import.meta.glob<string>('../../docs/runbooks/*.md', { eager: true, import: 'default' })),
+  zh: byName(import.meta.glob<string>('../../docs/runbooks/zh/*.md', { eager: true, import: 'default' })),
+};

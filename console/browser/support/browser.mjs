@@ -82,7 +82,7 @@ export async function launch(url, dir, { language = 'en' } = {}) {
 
   /** Much cheaper than `checkPage`, which includes it. */
   async function checkText(name) {
-    if (language === 'en') return;
+    if ((await page.locator('html').getAttribute('lang')) !== 'zh') return;
     for (const sentence of await englishSentences(page)) problems.push(`${name} is not translated: ${sentence}`);
   }
 

@@ -61,6 +61,12 @@ export function translate(labels: Record<string, string>, name: string): string 
   return Object.hasOwn(labels, key) ? labels[key]! : name.replace(/[_-]/g, ' ').replace(/^./, (first) => first.toUpperCase());
 }
 
+/** The label of the top-level field in a path such as `spec.env.NAME`. An English reader needs only the path. */
+export function fieldLabel(path: string): string {
+  const name = /^(?:spec|params|metadata)\.(\w+)/.exec(path)?.[1];
+  return name && current !== 'en' ? translate(t().fields, name) : '';
+}
+
 /** Selects the current language of a text that an application provides. */
 export const localize = (text: ReportSpec['title']) => (typeof text === 'string' ? text : text[current]);
 

@@ -3,7 +3,7 @@
   import type { SchemaDrift } from '../api/generated';
   import { get } from '../api/http';
   import { Query } from '../api/request.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import type { Resource } from '../model/resource';
   import { pathTo } from '../model/routes';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
@@ -32,7 +32,7 @@
       <td>{it.pending.join(', ') || '–'}</td>
       <td>{it.edited.join(', ') || '–'}</td>
       <td>
-        {#if it.error}<StatusLabel tone="warning">{it.error}</StatusLabel>
+        {#if it.error}<StatusLabel tone="warning">{serverText(it.error)}</StatusLabel>
         {:else if it.differences.length}<StatusLabel tone="critical">{it.differences.join('; ')}</StatusLabel>
         {:else}<StatusLabel tone="ok">{text.same}</StatusLabel>{/if}
       </td>

@@ -5,7 +5,8 @@
 
 /**
  * Translations by template; `null` marks a literal that is not a message. A translation inserts a parameter with `{0}`,
- * or with `{0:term}` if it is a word of the API, such as a kind or a state, rather than a name that a user chose.
+ * which translates a nested message; `{0:term}` also translates a word of the API, such as a kind or a state; and
+ * `{0:verbatim}` protects text that a user wrote.
  */
 export type Catalog = Record<string, string | null>;
 
@@ -24,22 +25,42 @@ interface Reading {
   complete: boolean;
 }
 
-export const PLACEHOLDER = /\{(\d+)(:term)?\}/g;
+const PLACEHOLDER = /( ?)\{(\d+)(?::(term|verbatim))?\}( ?)/;
+/** Neighbors between which Chinese has no space. */
+const UNSPACED = /^.?$|\p{Script=Han}{2}|[，；：（）]/u;
 
 /** The server joins messages with these, from the loosest to the tightest. */
 const SEPARATORS = Object.entries({ '; ': '；', '. ': '。', ': ': '：', ', ': '，' });
 const CLAUSE_BOUNDARY = /[;:] /;
-const QUOTED = /^("([^"\\]|\\.)*"|`[^`]*`)$/;
+const QUOTED = /^(\[?("([^"\\]|\\.)*"(, ?)?)+\]?|`[^`]*`)$/;
 const PROSE = /(^|\s)[A-Za-z]+ [a-z]+\b/;
 
 /** A shorter template, such as `{0} of {1}`, also matches sentences that it did not produce. */
 const DISTINCTIVE_WEIGHT = 16;
+/** Prefers one template to two that cover the same characters. */
+const TEMPLATE_COST = 0.5;
 /** Messages quote user input, so the search is bounded. A line that exceeds a bound stays in English. */
-const STEPS_MAX = 20_000;
-const LINE_LENGTH_MAX = 4_000;
+const STEPS_MAX = 5_000;
+const LINE_LENGTH_MAX = 2_000;
 const CACHE_SIZE_MAX = 2_000;
 
-const verbatim = (text: string): Reading => ({ text, weight: 0, complete: QUOTED.test(text) || !PROSE.test(text) });
+/** Weighs as much as a template, so that no reading that translates a part of it wins. */
+const verbatim = (text: string): Reading => ({ text, weight: text.length - TEMPLATE_COST, complete: true });
+
+/** Inserts parameters into a translation. Spaces separate Chinese from Latin text, but not from other Chinese. */
+export function render(translation: string, parameters: string[], term: (word: string) => string): string {
+  const parts = translation.split(/( ?\{\d+(?::\w+)?\} ?)/).flatMap((part) => {
+    const [, before = '', index, style, after = ''] = PLACEHOLDER.exec(part) ?? [];
+    const value = parameters[Number(index)];
+    return value === undefined ? part : [before, style === 'term' ? term(value) : value, after];
+  });
+
+  const isRedundant = (index: number, all: string[]) => all[index] === ' ' && UNSPACED.test((all[index - 1]?.at(-1) ?? '') + (all[index + 1]?.[0] ?? ''));
+  return parts
+    .filter(Boolean)
+    .filter((_, index, all) => !isRedundant(index, all))
+    .join('');
+}
 
 function* positions(text: string, part: string) {
   for (let at = text.indexOf(part); at >= 0; at = text.indexOf(part, at + 1)) yield at;
@@ -59,13 +80,21 @@ class Search {
     return this.#steps > STEPS_MAX;
   }
 
+  /** Counts a step, and returns whether the search may continue. */
+  #step(): boolean {
+    return ++this.#steps <= STEPS_MAX;
+  }
+
   read(text: string): Reading {
     let best = this.#readings.get(text);
     if (best) return best;
 
-    best = verbatim(text);
-    // Names and numbers contain no space, so they are never translated.
-    if (!text.includes(' ') || QUOTED.test(text) || this.isExhausted) return best;
+    if (QUOTED.test(text)) return verbatim(text);
+    if (text.startsWith(' ')) return this.read(text.trimStart());
+
+    best = { text, weight: 0, complete: !PROSE.test(text) };
+    // Names, numbers and lists of them are never translated.
+    if (!/[^,] /.test(text) || this.isExhausted) return best;
 
     for (const reading of [...this.#asList(text), ...this.#asMessage(text)]) if (reading.weight > best.weight) best = reading;
     this.#readings.set(text, best);
@@ -75,7 +104,8 @@ class Search {
   *#asList(text: string): Generator<Reading> {
     for (const [separator, translated] of SEPARATORS) {
       for (const at of positions(text, separator)) {
-        this.#steps++;
+        if (!this.#step()) return;
+
         const head = this.read(text.slice(0, at));
         const tail = this.read(text.slice(at + separator.length));
         yield { text: head.text + translated + tail.text, weight: head.weight + tail.weight, complete: head.complete && tail.complete };
@@ -84,33 +114,43 @@ class Search {
   }
 
   *#asMessage(text: string): Generator<Reading> {
-    for (const { literals, weight, translation } of this.templates) {
-      const [first = '', ...rest] = literals;
+    for (const template of this.templates) {
+      const [first = '', ...rest] = template.literals;
       if (!text.startsWith(first) || !text.endsWith(rest.at(-1) ?? '')) continue;
 
       for (const values of this.#parameters(text.slice(first.length), rest)) {
-        const parameters = values.map((value, index) => (/["`]$/.test(literals[index]!) ? { ...verbatim(value), complete: true } : this.read(value)));
-        const isPlausible = ({ complete }: Reading, index: number) => {
-          if (/(: |[("`])$/.test(literals[index]!)) return true;
-          const isLast = index === values.length - 1 && rest.at(-1) === '';
-          if (CLAUSE_BOUNDARY.test(values[index]!) && !QUOTED.test(values[index]!)) return complete && (isLast || literals[index] !== '');
-          return complete || weight >= DISTINCTIVE_WEIGHT;
-        };
-        if (!parameters.every(isPlausible)) continue;
+        const parameters = values.flatMap((value, index) => this.#asParameter(template, index, value) ?? []);
+        if (parameters.length < values.length) continue;
 
+        const texts = parameters.map((parameter) => parameter.text);
         yield {
-          text: translation.replace(PLACEHOLDER, (_, index, isTerm) => (isTerm ? this.term : String)(parameters[index]!.text)),
-          weight: parameters.reduce((sum, parameter) => sum + parameter.weight, weight),
+          text: render(template.translation, texts, this.term),
+          weight: parameters.reduce((sum, parameter) => sum + parameter.weight, template.weight - TEMPLATE_COST),
           complete: parameters.every(({ complete }) => complete),
         };
       }
     }
   }
 
+  /** `null` if the value is unlikely to be that parameter. */
+  #asParameter({ literals, weight, translation }: Template, index: number, value: string): Reading | null {
+    const before = literals[index]!;
+    if (translation.includes(`{${index}:verbatim}`)) return verbatim(value);
+    if (before.endsWith('`')) return value.includes('`') ? null : verbatim(value);
+
+    const reading = this.read(value);
+    const isDelimited = /(^|[;:] )$/.test(before) && /^([;:] |$)/.test(literals[index + 1]!);
+    if (isDelimited || before.endsWith(': ') || QUOTED.test(value)) return reading;
+
+    // Otherwise a short template could reorder the clauses around it.
+    const isDistinctive = weight >= DISTINCTIVE_WEIGHT;
+    if (CLAUSE_BOUNDARY.test(value)) return isDistinctive && before !== '' && (reading.complete || before.endsWith('(')) ? reading : null;
+    return reading.complete || isDistinctive ? reading : null;
+  }
+
   /** Every way to divide `text` into parameters, each followed by its literal. */
   *#parameters(text: string, [literal, ...rest]: string[]): Generator<string[]> {
-    this.#steps++;
-    if (this.isExhausted) return;
+    if (!this.#step()) return;
 
     if (literal === undefined) {
       if (text === '') yield [];

@@ -37,7 +37,7 @@
   {@const labels = { alertname: rule.name, ...(alert && identifyingLabels(alert)) }}
   {#if runbook && 'href' in runbook}
     <a href={runbook.href} target="_blank" rel="noreferrer">{text.runbook}</a>
-  {:else if runbook && runbooks.has(runbook.name)}
+  {:else if runbook && runbooks.en.has(runbook.name)}
     <a href={pathTo('alerts', runbook.name)}>{text.runbook}</a>
   {/if}
   <ActionButton label="{t().silences.create}…" permission="alerts.silence" onclick={() => (silencing = labels)} />
@@ -108,7 +108,7 @@
           <th>{rule.name}</th>
           <td class="nowrap">{severity(rule.labels)}</td>
           <td class="number">{t().duration((rule.duration ?? 0) * 1_000)}</td>
-          <td lang="en">
+          <td>
             <a class="expression" href={explorePath({ metrics: rule.query })}><code>{rule.query}</code></a>
             {#if rule.health === 'err'}<p><StatusLabel tone="critical">{rule.lastError}</StatusLabel></p>{/if}
           </td>

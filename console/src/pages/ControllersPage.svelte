@@ -8,7 +8,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { formatNumber, formatTime } from '../model/format';
 
   const POLL_MS = 5_000;
@@ -34,7 +34,7 @@
           <td>{controller}</td>
           <td>{key}</td>
           <td>{formatTime(at)}</td>
-          <td>{error}</td>
+          <td>{serverText(error)}</td>
         {/snippet}
       </Table>
     </Section>

@@ -58,9 +58,9 @@
         t().fields.replay_lag,
         replay && `${formatBytes(replay.lag_bytes)}, ${t().duration(replay.lag_ms)} (${t().databases.replay[replay.mode]})`,
       ],
-      [t().databases.damage, damage],
-      [t().databases.remedy, remedy],
-      [t().databases.quarantine, quarantine && `${quarantine.path} (${quarantine.cause})`],
+      [t().databases.damage, damage && serverText(damage)],
+      [t().databases.remedy, remedy && serverText(remedy)],
+      [t().databases.quarantine, quarantine && `${quarantine.path} (${serverText(quarantine.cause)})`],
     ]}
   />
   <Section title={t().fields.replicas}><DatabaseTable items={databasesOf(view)} /></Section>

@@ -6,7 +6,7 @@
   import Loading from '../components/ui/Loading.svelte';
   import Properties from '../components/ui/Properties.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { INSTANCE_TONES, processName } from '../model/application';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
@@ -32,7 +32,7 @@
       [t().fields.revision, report?.revision],
       ['PID', report?.pid],
       [t().fields.starts, report?.starts],
-      [t().fields.message, report?.ready ? null : report?.note],
+      [t().fields.message, report?.ready ? null : serverText(report?.note) || null],
     ]}
   />
   {#if report?.failure}<pre lang="en">{report.failure}</pre>{/if}

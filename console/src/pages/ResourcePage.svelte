@@ -110,7 +110,7 @@
   {:else}
     {#each ['spec', 'status', 'metadata'] as const as part (part)}
       <Section title={t().fields[part]}>
-        <SchemaValue value={resource?.[part]} schema={schema.value?.properties?.[part]} root={schema.value ?? {}} />
+        <SchemaValue path={part} value={resource?.[part]} schema={schema.value?.properties?.[part]} root={schema.value ?? {}} />
       </Section>
     {/each}
     <RelatedOperations {plural} names={[name]} />

@@ -1,16 +1,16 @@
 <!-- Displays an alert's runbook. -->
 <script lang="ts">
-  import { t } from '../i18n/index.svelte';
+  import { language, t } from '../i18n/index.svelte';
   import { runbooks } from '../runbooks';
 
   let { name }: { name: string } = $props();
 
-  const text = $derived(runbooks.get(name));
+  const text = $derived(runbooks[language.current].get(name));
 </script>
 
 {#if text}
   <!-- The HTML is generated at build time and contains no user input. -->
-  <article lang="en">{@html text}</article>
+  <article>{@html text}</article>
 {:else}
   <h1>{name}</h1>
   <p class="empty">{t().notFound} <a href="/alerts">{t().nav.alerts}</a></p>

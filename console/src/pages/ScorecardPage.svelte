@@ -9,7 +9,7 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
-  import { localize, t } from '../i18n/index.svelte';
+  import { localize, serverText, t, translate } from '../i18n/index.svelte';
   import { queryString } from '../model/routes';
 
   // Each request scans all resources.
@@ -59,8 +59,8 @@
         {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, message, remedy })}
           <td><a href="/handbook{queryString({ search: standard })}">{standard}</a></td>
           <td>{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
-          <td>{kind} {name}</td>
-          <td>{message}</td>
+          <td>{translate(t().resources.kinds, kind)} {name}</td>
+          <td>{serverText(message)}</td>
           <td>{localize(remedy).replaceAll('`', '')}</td>
         {/snippet}
       </Table>

@@ -98,9 +98,10 @@ export function messages() {
 export function names() {
   const shown = shownSchemas();
   const columns = inRust(/const COLUMNS[^=;]*=([^;]*);/g).flatMap((list) => captures(list, /\(\s*"([^"]+)",/g));
+  const conditions = inRust(/^pub\S* const (?!PROCFILE)\w+: &str = "((?:[A-Z][a-z]+)+)";/gm);
   return {
     fields: [...shown.flatMap(({ properties = {} }) => Object.keys(properties)), ...columns],
-    values: shown.flatMap((schema) => schema.enum ?? []),
+    values: [...shown.flatMap((schema) => schema.enum ?? []), ...conditions],
     kinds: kinds.map(({ properties }) => properties.kind.enum[0]),
     nav: inRust(/^ {4}const PLURAL: &'static str = "(\w+)"/gm),
     workflows: [...workflows.keys(), ...inRust(/^ {4}const TYPE: &'static str = "([\w-]+)"/gm)],

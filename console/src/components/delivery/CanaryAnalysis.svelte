@@ -1,7 +1,7 @@
 <!-- A rollout's canary against the stable version: the sample of each step, and charts. -->
 <script lang="ts">
   import type { Operation } from '../../api/generated';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { isFinished } from '../../model/operation';
   import { panelsOf } from '../../model/panels';
   import MetricPanels from '../telemetry/MetricPanels.svelte';
@@ -25,14 +25,14 @@
   <Section title={text.steps}>
     <Table label={text.steps} columns={[text.customers, text.canary, text.stable, text.analysis]} items={steps}>
       {#snippet row({ description, canary, stable, is_passed, note })}
-        <td>{description}</td>
+        <td>{serverText(description)}</td>
         {#each [canary, stable] as sample, index (index)}
           <td>{[text.sample(sample.errors, requests(sample)), ...classes(sample)].join(' · ')}</td>
         {/each}
         <td>
           {#if is_passed && !note}<StatusLabel tone="ok">{text.passed}</StatusLabel>
-          {:else if isFinished(operation)}<StatusLabel tone="critical">{note || text.ended}</StatusLabel>
-          {:else}<StatusLabel tone="warning">{note || text.healthy}</StatusLabel>{/if}
+          {:else if isFinished(operation)}<StatusLabel tone="critical">{serverText(note) || text.ended}</StatusLabel>
+          {:else}<StatusLabel tone="warning">{serverText(note) || text.healthy}</StatusLabel>{/if}
         </td>
       {/snippet}
     </Table>

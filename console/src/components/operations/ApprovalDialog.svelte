@@ -16,6 +16,8 @@
 
   const mutation = new Mutation();
   const { spec, status } = $derived(operation);
+  const summary = $derived(requestSummary(operation) ?? '');
+  const translated = $derived(serverText(summary));
   let share = $state('');
 
   const onsubmit = async () => (share = (await controlOperation(operation, 'approve')).password_share ?? '');
@@ -31,7 +33,14 @@
   {onsubmit}
   {onclose}
 >
-  {#each requestSummary(operation)?.split('; ') ?? [] as line, index (index)}<p>{serverText(line)}</p>{/each}
+  {#each translated.split(/; |；/) as line, index (index)}<p>{line}</p>{/each}
+  {#if translated !== summary}
+    <!-- The evidence records this text, so the approver must be able to read it. -->
+    <details>
+      <summary>{t().approval.original}</summary>
+      <p lang="en" translate="no">{summary}</p>
+    </details>
+  {/if}
   <Properties
     items={[
       [t().fields.scope, operation.metadata.scope],
@@ -48,7 +57,7 @@
         [t().fields.lag_bytes, lag ? formatBytes(lag.bytes) : t().values.unknown],
         [t().fields.lag_time, lag && t().duration(lag.lag_ms)],
         [t().fields.lag_transactions, lag?.transactions],
-        [t().fields.reason, reason],
+        [t().fields.reason, serverText(reason)],
       ]}
     />
     {#if unreported_ms > 0}<p>{t().approval.unreported(unreported_ms)}</p>{/if}

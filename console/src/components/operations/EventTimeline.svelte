@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Operation } from '../../api/generated';
   import { live } from '../../api/live.svelte';
-  import { serverText, t } from '../../i18n/index.svelte';
+  import { serverText, t, translate } from '../../i18n/index.svelte';
   import { formatOffset } from '../../model/format';
   import { displayState, eventLabel, isFinished, targetUnit } from '../../model/operation';
 
@@ -25,7 +25,7 @@
     <li class="current">
       <span class="elapsed">…</span>
       <strong>{t().states[displayState(operation)]}</strong>
-      <span class="muted">{serverText(waiting || operation.status.step?.name)}</span>
+      <span class="muted">{serverText(waiting) || translate(t().steps, operation.status.step?.name ?? '')}</span>
     </li>
   {/if}
 </ol>

@@ -5,7 +5,7 @@
   import { get } from '../../api/http';
   import { Mutation } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
 
@@ -42,7 +42,7 @@
       <label class:muted={failure}>
         <input type="radio" name="to" value={dc} disabled={!!failure} bind:group={to} />
         <strong>{dc}</strong>
-        {failure ?? t().instances.states.ready}
+        {serverText(failure) || t().instances.states.ready}
       </label>
     {/each}
   </fieldset>

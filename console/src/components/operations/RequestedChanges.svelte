@@ -1,7 +1,7 @@
 <!-- Every field that a request for approval changes, with its complete old and new value. -->
 <script lang="ts">
   import type { Operation } from '../../api/generated';
-  import { t } from '../../i18n/index.svelte';
+  import { fieldLabel, t } from '../../i18n/index.svelte';
   import { formatChangedValue } from '../../model/operation';
   import Table from '../ui/Table.svelte';
 
@@ -16,7 +16,7 @@
     <h3>{text.title}</h3>
     <Table label={text.title} columns={[text.field, text.old, text.new]} items={changes}>
       {#snippet row([path, change])}
-        <td><code>{path}</code></td>
+        <td>{fieldLabel(path)} <code class="muted">{path}</code></td>
         <td><code>{formatChangedValue(change.old)}</code></td>
         <td><code>{formatChangedValue(change.new)}</code></td>
       {/snippet}

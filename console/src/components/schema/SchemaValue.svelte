@@ -9,7 +9,18 @@
   import { withNames } from '../../model/scope';
   import SchemaValue from './SchemaValue.svelte';
 
-  let { value, schema: unresolved = {}, root }: { value: unknown; schema?: JsonSchema | undefined; root: JsonSchema } = $props();
+  interface Props {
+    value: unknown;
+    schema?: JsonSchema | undefined;
+    root: JsonSchema;
+    /** The names of the enclosing fields, such as `status.conditions.reason`. */
+    path?: string;
+  }
+
+  /** The fields in which the server explains a state. All other text is data, and is shown as it is. */
+  const EXPLANATION = /^status\b.*\.(reason|message|\w*error|pending\..*)$/;
+
+  let { value, schema: unresolved = {}, root, path = '' }: Props = $props();
 
   const schema = $derived(selectVariant(resolveSchema(unresolved, root), value));
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === schema.references)?.plural);
@@ -19,22 +30,26 @@
   –
 {:else if Array.isArray(value)}
   <ul class={value.some(isObject) ? 'objects' : 'toolbar'}>
-    {#each value as item, index (index)}<li><SchemaValue value={item} schema={schema.items} {root} /></li>{/each}
+    {#each value as item, index (index)}<li><SchemaValue value={item} schema={schema.items} {root} {path} /></li>{/each}
   </ul>
 {:else if isObject(value)}
   <dl>
     {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
       {@const field = schema.properties?.[name]}
       <dt class="muted" title={serverText(field?.description)}>{field ? translate(t().fields, name) : name}</dt>
-      <dd><SchemaValue value={value[name]} schema={field} {root} /></dd>
+      <dd><SchemaValue value={value[name]} schema={field} {root} path="{path}.{name}" /></dd>
     {/each}
   </dl>
 {:else if plural}
   <a href={pathTo(plural, String(value))}>{withNames(String(value))}</a>
 {:else if schema.format === 'date-time'}
   {formatTime(String(value))}
+{:else if schema.enum || schema.type === 'boolean' || path === 'status.conditions.type'}
+  {translate(t().values, String(value))}
+{:else if EXPLANATION.test(path)}
+  {serverText(String(value))}
 {:else}
-  {schema.enum || schema.type === 'boolean' ? translate(t().values, String(value)) : value}
+  <span translate="no">{value}</span>
 {/if}
 
 <style>

@@ -1,7 +1,7 @@
 <!-- An API error: a localized title with the server's detail or field errors. -->
 <script lang="ts">
   import type { ErrorDetails } from '../../api/http';
-  import { serverText, t } from '../../i18n/index.svelte';
+  import { fieldLabel, serverText, t } from '../../i18n/index.svelte';
 
   let { problem }: { problem: ErrorDetails | null } = $props();
 </script>
@@ -11,7 +11,7 @@
     <p class="error">
       <strong>{t().problems[problem.code] ?? serverText(problem.title)}</strong>
       {#each problem.errors ?? [] as { field, message }, index (index)}
-        <span><code>{field}</code> {serverText(message)}</span>
+        <span>{fieldLabel(field)} <code>{field}</code> {serverText(message)}</span>
       {:else}
         <span>{serverText(problem.detail)}</span>
       {/each}

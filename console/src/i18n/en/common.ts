@@ -500,8 +500,6 @@ export const messages = {
     'identity.forbidden': 'Permission denied',
     'operation.awaiting_approval': 'An identical request is awaiting approval',
     'operation.rejected': 'The operation was rejected',
-    'control.not_leader': 'Leader election in progress; nothing was changed',
-    'store.unavailable': 'The control store is unavailable; nothing was changed',
     'resource.revision_conflict': 'The resource was modified concurrently',
     'resource.already_exists': 'The resource already exists',
     'resource.not_found': 'The resource was not found',

@@ -27,6 +27,8 @@ export const en = {
   ...services.messages,
   ...telemetry.messages,
   ...waves.messages,
+  /** The name of a step is its English label. */
+  steps: {} as Record<string, string>,
 };
 
 /** The shape of a catalog. A missing translation is a type error. */

@@ -256,6 +256,7 @@ export const messages = {
   approval: {
     requestedBy: (user = '') => `Requested by ${user}.`,
     changes: { title: 'Requested changes', field: 'Field', old: 'Before', new: 'After' },
+    original: 'Original text',
     approvedBy: 'Approved by',
     deadline: 'Approval deadline',
     required: 'Another user must approve this request',

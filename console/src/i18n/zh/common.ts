@@ -500,8 +500,6 @@ export const messages = {
     'identity.forbidden': '权限不足',
     'operation.awaiting_approval': '相同的请求正在等待审批',
     'operation.rejected': '操作被拒绝',
-    'control.not_leader': '控制平面正在选主，未做任何变更',
-    'store.unavailable': '控制平面存储不可用，未做任何变更',
     'resource.revision_conflict': '资源已被并发修改',
     'resource.already_exists': '资源已存在',
     'resource.not_found': '资源不存在',

@@ -8,6 +8,7 @@ import * as controllers from './controllers';
 import * as delivery from './delivery';
 import * as home from './home';
 import * as keys from './keys';
+import names from './names.json';
 import * as operations from './operations';
 import * as resources from './resources';
 import * as services from './services';
@@ -28,4 +29,11 @@ export const zh: Messages = {
   ...services.messages,
   ...telemetry.messages,
   ...waves.messages,
+  // English derives these labels from the API's names.
+  fields: { ...names.fields, ...common.messages.fields },
+  values: { ...names.values, ...common.messages.values },
+  workflows: { ...names.workflows, ...operations.messages.workflows },
+  events: { ...names.events, ...operations.messages.events },
+  steps: names.steps,
+  resources: { ...resources.messages.resources, kinds: { ...names.kinds, ...resources.messages.resources.kinds } },
 };

@@ -253,6 +253,7 @@ export const messages = {
   approval: {
     requestedBy: (user = '') => `申请人：${user}。`,
     changes: { title: '申请的变更', field: '字段', old: '变更前', new: '变更后' },
+    original: '申请原文（英文）',
     approvedBy: '审批人',
     deadline: '审批截止时间',
     required: '此申请须由另一位用户审批',

@@ -1,0 +1,79 @@
+/** Checks that everything the server can say has a Chinese translation that keeps its specifics. */
+import { expect, test } from 'vitest';
+import { isEnglish } from '../browser/support/english.mjs';
+import { zh } from '../src/i18n/zh';
+import { catalog, term, translateText } from '../src/i18n/zh/server';
+import composed from '../src/i18n/zh/server/composed.json';
+import { render } from '../src/model/translator';
+import { runbooks } from '../src/runbooks';
+import { messages, names } from './messages/extract.mjs';
+
+const TIMEOUT_MS = 60_000;
+
+const extracted = messages();
+const translations = Object.entries(catalog).filter(([, translation]) => translation !== null);
+const matches = (text, pattern) => [...new Set(text.replace(/\s+/g, ' ').match(pattern))].sort();
+
+test('every message is in the catalog', () => {
+  const missing = [...extracted].filter(([message]) => !Object.hasOwn(catalog, message));
+  const entries = missing.map(([message, file]) => `${file}.json: ${message}`);
+  expect(entries, 'add these to src/i18n/zh/server, with null for what no user reads').toEqual([]);
+});
+
+test('the catalog has no obsolete message', () => {
+  expect(Object.keys(catalog).filter((message) => !extracted.has(message) && !(message in composed))).toEqual([]);
+});
+
+test.each(Object.entries(names()))('all %s have a label', (table, all) => {
+  const labels = table === 'kinds' ? zh.resources.kinds : zh[table];
+  const missing = all.map((name) => name.toLowerCase().replaceAll(' ', '_')).filter((name) => !Object.hasOwn(labels, name));
+
+  expect(all.length).toBeGreaterThan(20);
+  expect([...new Set(missing)], 'add these to src/i18n/zh/names.json').toEqual([]);
+});
+
+test('translations keep every parameter, command, option and number', () => {
+  const losesSpecifics = ([message, translation]) =>
+    String(matches(message, /\{\d+/g)) !== String(matches(translation, /\{\d+/g)) ||
+    matches(message, /`[^`]*`|--[a-z][\w-]+|\bspec\.\w+|\d+/g).some((specific) => !translation.includes(specific));
+
+  expect(translations.filter(losesSpecifics)).toEqual([]);
+  expect(translations.filter(([, translation]) => isEnglish(translation))).toEqual([]);
+});
+
+test('no message is mistaken for another', { timeout: TIMEOUT_MS }, () => {
+  const parameters = [...'abcdefghij'].map((letter) => `${letter}-1`);
+  const results = translations.map(([message, translation]) => ({
+    message,
+    expected: render(translation, parameters, term),
+    actual: translateText(render(message, parameters, term)),
+  }));
+
+  expect(results.filter(({ expected, actual }) => expected !== actual)).toEqual([]);
+});
+
+test.each([
+  ['requested by wang: move unit-1 from a to b', 'wang 申请：将 unit-1 从 a 迁移至 b'],
+  ['spec.port: 0 is not between 1 and 9; spec.zone: cannot change', 'spec.port：0 不在 1 至 9 之间；spec.zone：不可修改'],
+  ['Tenant running does not exist; did you mean `runner`?', '租户 running 不存在；您是否想输入 `runner`？'],
+  ['cannot apply the migration: column "a" of relation "b" contains null values', '无法执行迁移：column "a" of relation "b" contains null values'],
+  ['Application web: the application has no owner [app-owner]', 'Application web：应用没有负责人 [app-owner]'],
+  ['"all units; try again" is not a valid name', '"all units; try again" 不是有效的名称'],
+  ['run sh -c delete x; try again with the bindings of web', '使用 web 的服务绑定运行 sh -c delete x; try again'],
+  ['write to unit-1 with psql for one hour: delete x; try again', '在一小时内通过 psql 写入 unit-1：delete x; try again'],
+])('translates the message but not its data: %s', (text, expected) => expect(translateText(text)).toBe(expected));
+
+test.each(['a sentence of some other program in plain words', 'constructor', 'a of b in c, '.repeat(150), ': '.repeat(999)])(
+  'keeps unknown or hostile text (%#)',
+  (text) => expect(translateText(text)).toBe(text),
+);
+
+test('every runbook has a translation with the same commands', () => {
+  const commands = (all) => Object.fromEntries([...all].map(([name, html]) => [name, matches(html, /<code.*?<\/code>/g)]));
+  expect(commands(runbooks.zh)).toEqual(commands(runbooks.en));
+});
+
+test('the browser check tells sentences from names', () => {
+  const texts = ['单元 is not serving', 'Permission denied', 'emei/web/dev unit-1 chengdu-1', '请运行 `git fetch origin`', '5 MiB'];
+  expect(texts.filter(isEnglish)).toEqual(texts.slice(0, 2));
+});
