@@ -87,9 +87,10 @@
     <div class="more" role="status">
       <ErrorMessage problem={verdict.problem} />
       {#if verdict.value}
-        {@const { allowed, reason, enforced } = verdict.value}
+        {@const { allowed, reason, enforced, addresses } = verdict.value}
         <p><StatusLabel tone={allowed ? 'ok' : 'critical'}>{t().flows[allowed ? 'allowed' : 'denied']}</StatusLabel></p>
         <p>{serverText(reason)}</p>
+        {#if addresses?.length}<p>{t().flows.connectTo} <code>{addresses.join(',')}</code></p>{/if}
         <StatusLabel tone={enforced ? 'ok' : 'warning'}>{t().flows[enforced ? 'enforced' : 'notEnforced']}</StatusLabel>
       {/if}
     </div>

@@ -81,8 +81,8 @@ export const messages = {
     monthly: 'Per month',
     estimate: ({ hourly, monthly, currency }: Estimate) =>
       `Estimated cost: ${formatMoney(hourly, currency, 4)} per hour, ${formatMoney(monthly, currency)} per month`,
-    meters: { cpu: 'CPU', memory: 'Memory', storage: 'Storage', instance: 'Application instances', database: 'Databases' },
-    units: { cpu: 'vCPU-hours', memory: 'GiB-hours', storage: 'GiB-hours', instance: 'instance-hours', database: 'replica-hours' },
+    meters: { cpu: 'CPU', memory: 'Memory', storage: 'Storage', instance: 'Application instances', database: 'Databases', address: 'External addresses', balancer: 'Load balancers' },
+    units: { cpu: 'vCPU-hours', memory: 'GiB-hours', storage: 'GiB-hours', instance: 'instance-hours', database: 'replica-hours', address: 'address-hours', balancer: 'balancer-hours' },
   },
   capacity: {
     description: 'Allocated resources against the capacity of the online members.',
@@ -100,6 +100,7 @@ export const messages = {
     withinEnvironment: 'Only within an environment',
     checkTitle: 'Check a connection',
     check: 'Check',
+    connectTo: 'Connect to',
     enforced: 'The networks enforce the current policy.',
     notEnforced: 'Enforcement by the networks is not confirmed.',
     truncated: (shown: number, total: number) => `Showing ${shown} of ${total} environments. Use the filter to see others.`,

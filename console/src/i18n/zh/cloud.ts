@@ -81,8 +81,8 @@ export const messages = {
     monthly: '每月',
     estimate: ({ hourly, monthly, currency }: Estimate) =>
       `预估费用：每小时 ${formatMoney(hourly, currency, 4)}，每月 ${formatMoney(monthly, currency)}`,
-    meters: { cpu: 'CPU', memory: '内存', storage: '存储', instance: '应用实例', database: '数据库' },
-    units: { cpu: '核·小时', memory: 'GiB·小时', storage: 'GiB·小时', instance: '实例·小时', database: '副本·小时' },
+    meters: { cpu: 'CPU', memory: '内存', storage: '存储', instance: '应用实例', database: '数据库', address: '外部地址', balancer: '负载均衡器' },
+    units: { cpu: '核·小时', memory: 'GiB·小时', storage: 'GiB·小时', instance: '实例·小时', database: '副本·小时', address: '个·小时', balancer: '个·小时' },
   },
   capacity: {
     description: '已分配资源与在线节点容量的对比。',
@@ -100,6 +100,7 @@ export const messages = {
     withinEnvironment: '仅限同一环境内',
     checkTitle: '连通性检查',
     check: '检查',
+    connectTo: '连接地址',
     enforced: '当前策略已在网络中生效。',
     notEnforced: '尚未确认该策略已在网络中生效。',
     truncated: (shown: number, total: number) => `共 ${total} 个环境，已显示 ${shown} 个。可通过筛选查看其他环境。`,

@@ -27,7 +27,7 @@ use super::wire::{CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, intege
 use crate::context::{Context, accept};
 
 /// The application's secret that holds the password.
-const PASSWORD_SECRET: &str = "DATABASE_PROXY_PASSWORD";
+const PASSWORD_SECRET: &str = "database_proxy_password";
 const PASSWORD_BYTES_MIN: usize = 16;
 const ENCRYPTION_ACCEPTED: u8 = b'S';
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
