@@ -240,12 +240,15 @@ impl Incus {
         }
     }
 
-    /// The path of the volume on which a member stages exports and imports. Without one, a tenant could fill the host's
-    /// root file system.
-    pub(crate) async fn staging_volume(&self, member: Option<&str>) -> Result<String> {
+    /// Incus stages exports and imports in files. Without a volume for them, a tenant could fill a host's root file system.
+    pub(crate) async fn require_staging_volume(&self, member: Option<&str>) -> Result<()> {
         let server = self.get(&target(member)).await?;
-        let (pool, volume) = text(&server["config"]["storage.backups_volume"]).split_once('/').ok_or_else(|| Error::failed("the host has no volume for exports; an operator must set `storage.backups_volume` in Incus"))?;
-        Ok(format!("/storage-pools/{pool}/volumes/custom/{volume}"))
+        if text(&server["config"]["storage.backups_volume"]).is_empty() {
+            return Err(Error::failed(
+                "the host has no volume for exports; an operator must set `storage.backups_volume` in Incus",
+            ));
+        }
+        Ok(())
     }
 
     async fn running_operations(&self) -> Result<Vec<Value>> {

@@ -95,7 +95,7 @@ async fn take(
 
     let member = source["location"].as_str();
     incus
-        .staging_volume(member.filter(|_| ctx.is_clustered(&disk.status.pool)))
+        .require_staging_volume(member.filter(|_| ctx.is_clustered(&disk.status.pool)))
         .await?;
 
     // A previous leader may have started the same export.

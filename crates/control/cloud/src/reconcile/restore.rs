@@ -174,12 +174,8 @@ async fn choose_host(
     let (free, member) =
         best.ok_or_else(|| Error::failed(format!("pool {pool} has no online host for it")))?;
 
-    let staging = incus.staging_volume(member).await?;
-    let state = incus
-        .get(&format!("{staging}/state{}", target(member)))
-        .await?;
-    let staging_size = state["usage"]["total"].as_u64().filter(|size| *size > 0);
-    if free < bytes || staging_size.is_some_and(|size| size < bytes) {
+    incus.require_staging_volume(member).await?;
+    if free < bytes {
         let needed_mib = bytes.div_ceil(1 << 20);
         return Err(Error::failed(format!(
             "the storage of pool {pool} is full, and the backup needs {needed_mib} MiB; ask an operator for more capacity"
