@@ -170,7 +170,8 @@ fn documented_commands_parse() {
         files.extend(
             fs::read_dir(root.join(dir))
                 .unwrap()
-                .map(|entry| entry.unwrap().path()),
+                .map(|entry| entry.unwrap().path())
+                .filter(|path| path.is_file()),
         );
     }
 
