@@ -33,7 +33,8 @@ const UNSPACED = /^.?$|\p{Script=Han}{2}|[，；：（）]/u;
 const SEPARATORS = Object.entries({ '; ': '；', '. ': '。', ': ': '：', ', ': '，' });
 const CLAUSE_BOUNDARY = /[;:] /;
 const QUOTED = /^(\[?("([^"\\]|\\.)*"(, ?)?)+\]?|`[^`]*`)$/;
-const PROSE = /(^|\s)[A-Za-z]+ [a-z]+\b/;
+/** Several words, as opposed to a name, a list of names, or a number with its unit. */
+const PROSE = /(^| )[A-Za-z][a-z]+ |[^,] (?!ms$|min$)[a-z]{2,}$/;
 
 /** A shorter template, such as `{0} of {1}`, also matches sentences that it did not produce. */
 const DISTINCTIVE_WEIGHT = 16;
@@ -52,7 +53,7 @@ export function render(translation: string, parameters: string[], term: (word: s
   const parts = translation.split(/( ?\{\d+(?::\w+)?\} ?)/).flatMap((part) => {
     const [, before = '', index, style, after = ''] = PLACEHOLDER.exec(part) ?? [];
     const value = parameters[Number(index)];
-    return value === undefined ? part : [before, style === 'term' ? term(value) : value, after];
+    return value === undefined ? part : [before, style === 'term' ? value.split(', ').map(term).join('、') : value, after];
   });
 
   const isRedundant = (index: number, all: string[]) => all[index] === ' ' && UNSPACED.test((all[index - 1]?.at(-1) ?? '') + (all[index + 1]?.[0] ?? ''));
@@ -96,7 +97,7 @@ class Search {
     // Names, numbers and lists of them are never translated.
     if (!/[^,] /.test(text) || this.isExhausted) return best;
 
-    for (const reading of [...this.#asList(text), ...this.#asMessage(text)]) if (reading.weight > best.weight) best = reading;
+    for (const reading of [...this.#asMessage(text), ...this.#asList(text)]) if (reading.weight > best.weight) best = reading;
     this.#readings.set(text, best);
     return best;
   }
@@ -108,6 +109,9 @@ class Search {
 
         const head = this.read(text.slice(0, at));
         const tail = this.read(text.slice(at + separator.length));
+        // A list of names stays in one piece, as a parameter of the message around it.
+        if (separator === ', ' && tail.weight === 0 && tail.complete) continue;
+
         yield { text: head.text + translated + tail.text, weight: head.weight + tail.weight, complete: head.complete && tail.complete };
       }
     }
@@ -119,7 +123,12 @@ class Search {
       if (!text.startsWith(first) || !text.endsWith(rest.at(-1) ?? '')) continue;
 
       for (const values of this.#parameters(text.slice(first.length), rest)) {
-        const parameters = values.flatMap((value, index) => this.#asParameter(template, index, value) ?? []);
+        const parameters: Reading[] = [];
+        for (const [index, value] of values.entries()) {
+          const parameter = this.#asParameter(template, index, value);
+          if (!parameter) break;
+          parameters.push(parameter);
+        }
         if (parameters.length < values.length) continue;
 
         const texts = parameters.map((parameter) => parameter.text);
@@ -138,13 +147,16 @@ class Search {
     if (translation.includes(`{${index}:verbatim}`)) return verbatim(value);
     if (before.endsWith('`')) return value.includes('`') ? null : verbatim(value);
 
-    const reading = this.read(value);
     const isDelimited = /(^|[;:] )$/.test(before) && /^([;:] |$)/.test(literals[index + 1]!);
-    if (isDelimited || before.endsWith(': ') || QUOTED.test(value)) return reading;
+    if (isDelimited || before.endsWith(': ') || QUOTED.test(value)) return this.read(value);
 
-    // Otherwise a short template could reorder the clauses around it.
+    // A parameter must not take in the neighboring clauses, because the translation could reorder them.
     const isDistinctive = weight >= DISTINCTIVE_WEIGHT;
-    if (CLAUSE_BOUNDARY.test(value)) return isDistinctive && before !== '' && (reading.complete || before.endsWith('(')) ? reading : null;
+    const endsClause = new RegExp(`\\{${index}\\}($|[；）])`).test(translation);
+    if (CLAUSE_BOUNDARY.test(value) && !(isDistinctive && endsClause && before !== '')) return null;
+    if (value.endsWith(',') || (before === '' && value.startsWith(','))) return null;
+
+    const reading = this.read(value);
     return reading.complete || isDistinctive ? reading : null;
   }
 

@@ -11,7 +11,7 @@ const NOT_IN_CONSOLE =
   /^crates\/(traffic|tools\/(cli|install|diskimage)|migration\/mainframe|core\/routing|common\/(client|outbox|s3-protocol))\/|(tests?|testing|fixtures?|conformance|src\/metrics|apiserver\/src\/openapi)\.rs/;
 
 const PROSE = /(^|[ (])[A-Za-z][a-z]+[,:;]? | [a-z]{2,}\)?$/;
-const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE)\b|^\w+ = |\b(sum|max) by\b/;
+const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE|CASE|AND|AS)\b|^\w+\(|^(select|insert|pragma) .*[_(?]|^\w+ = |\b(sum|max) by\b/;
 
 const read = (path) => readFileSync(join(ROOT, path), 'utf8');
 const captures = (text, pattern) => [...text.matchAll(pattern)].map(([, first]) => first);
@@ -25,7 +25,8 @@ function files(directory, pattern) {
 function template(text, placeholders) {
   let count = 0;
   const numbered = text.replace(placeholders, (match) => (match === '{{' || match === '}}' ? match[0] : `{${count++}}`));
-  return numbered.replace(/^[;:,.]?\s+|[;:,]?\s+$/g, '');
+  // The translator handles the separators between messages.
+  return numbered.replace(/^[;:,.]?\s+|[;:,]?\s+$|(; \{\d+\})+$/g, '');
 }
 
 const rust = files('crates', /\/src\/.*\.rs$/).map((path) => ({ crate: path.split('/').slice(1, 3).join('-'), source: read(path) }));
@@ -85,6 +86,11 @@ export function messages() {
   for (const path of files('standards', /\.rego$/)) {
     const texts = captures(read(path).replace(/^\s*#.*|`.*?`/gm, ''), /("(?:[^"\\\n]|\\.)*")/g).map((text) => JSON.parse(text));
     for (const text of texts.filter((text) => PROSE.test(text.trim()))) add('standards', template(text, /%[sdvq]/g));
+  }
+
+  for (const path of files('crates', /\/src\/.*\.sql$/)) {
+    const texts = captures(read(path), /--.*|'((?:[^']|'')*)'/g).filter((text) => text && PROSE.test(text.trim()) && !CODE.test(text.trim()));
+    for (const text of texts) add('sql', template(text.replaceAll("''", "'"), /%(\d\$)?[sIL]?/g));
   }
 
   const alerts = captures(read('crates/host/telemetry/rules/alerts.yml'), /^ +(?:summary|description): ["']?(.*?)["']?$/gm);
