@@ -27,7 +27,7 @@ from ledger.peer import Peer  # noqa: E402
 from patroni import Patroni  # noqa: E402
 from probe import Probe  # noqa: E402
 
-OURS = ("idle", "seed", "peak", "distance", "latency", "overload", "moves", "aged", "archiving", "loss")
+OURS = ("idle", "seed", "peak", "latency", "overload", "moves", "aged", "archiving", "loss")
 BASELINES = ("pgbench", "patroni")
 WORKLOADS = ("single", "bulk", "mix")
 CONNECTIONS = 510
@@ -37,6 +37,8 @@ OVERLOAD_CONNECTIONS = 3000
 LATENCY_LOAD = 0.7
 MOVE_LOAD = 0.5
 OVERLOAD = 2
+# The longest period of routine work, such as the flush of the WAL archive.
+IDLE_S = 60
 BUSINESS_DAYS = 3 * 365
 MOVED_UNIT = "unit-1"
 # Writes of the probe before and after a move, and the time for them.
@@ -49,8 +51,8 @@ def arguments():
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{parts}", formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help="all by default")
     parser.add_argument("--rounds", type=int, default=3, help="of each workload")
-    parser.add_argument("--seconds", type=int, default=10, help="of a round; idle and latency take two times as long, overload three")
-    parser.add_argument("--workloads", default=",".join(WORKLOADS), help="of peak and distance")
+    parser.add_argument("--seconds", type=int, default=10, help="of a round; latency and the mix take two times as long, overload three")
+    parser.add_argument("--workloads", default=",".join(WORKLOADS), help="of peak")
     parser.add_argument("--accounts", type=int, default=100_000)
     parser.add_argument("--units", type=int, default=3)
     parser.add_argument("--moves", type=int, default=6, help="under each condition")
@@ -122,7 +124,7 @@ class Run:
         """CPU and memory without requests, after the first backups"""
         time.sleep(self._args.seconds)
         with self._profiled("idle"), CpuTimer(self.bank.data) as timer:
-            time.sleep(2 * self._args.seconds)
+            time.sleep(IDLE_S)
         yield "cores", timer.cores()
         yield "memory_mib", self.bank.memory_mib()
 
@@ -136,24 +138,19 @@ class Run:
         self.bank.settle()
 
     def peak(self):
-        """throughput without distance, with the CPU time and bytes of an operation"""
-        for workload in self._args.workloads.split(","):
-            yield workload, self._rounds("peak", workload)
-        yield "memory_mib", self.bank.memory_mib()
-
-    def distance(self):
-        """the same with 2 ms within Chengdu and 30 ms to Guiyang"""
+        """throughput, CPU time and bytes, alternately without distance and with 2 ms within Chengdu and 30 ms to Guiyang"""
         with self._network.distance():
             yield "round_trips_ms", self._network.round_trips_ms()
-            for workload in self._args.workloads.split(","):
-                yield workload, self._rounds("distance", workload)
+        for workload in self._args.workloads.split(","):
+            yield workload, self._alternate(workload, lambda _: self._sample(workload))
+        yield "memory_mib", self.bank.memory_mib()
 
     def latency(self):
-        """time from request to credit at 70 % of the peak"""
-        for part, condition in self._distances():
-            if part in self.results:
-                with condition, self._profiled(f"latency-{part}"):
-                    yield part, self.bank.transfers("transfers", CONNECTIONS, 2 * self._args.seconds, LATENCY_LOAD * self._rate(part))
+        """time from request to credit at 70 % of the peak, alternating likewise"""
+        def sample(condition):
+            return self.bank.transfers("transfers", CONNECTIONS, 2 * self._args.seconds, LATENCY_LOAD * self._rate(condition))
+
+        yield from self._alternate("latency", sample).items()
 
     def moves(self):
         """write gaps of planned moves within Chengdu: idle, at half of the peak, and also with distance"""
@@ -174,16 +171,17 @@ class Run:
         """completed work, latency of a 429, and memory at twice the peak"""
         epochs = self.bank.epochs()
         with self._profiled("overload"):
-            yield "load", self.bank.transfers("transfers", OVERLOAD_CONNECTIONS, 3 * self._args.seconds, OVERLOAD * self._rate("peak"))
+            rate = OVERLOAD * self._rate("peak")
+            yield "load", self.bank.transfers("transfers", OVERLOAD_CONNECTIONS, 3 * self._args.seconds, rate, watch_memory=True)
         yield "failovers", self.bank.epochs() - epochs
 
     def aged(self):
         """single transfers just before and after three years of business days are added"""
         self.bank.settle()
-        yield "young", self._rounds("young", "single")
+        yield "young", self._rounds("young")
         self.bank.add_history(BUSINESS_DAYS, self._args.daily_postings)
         self.bank.settle()
-        yield "aged", self._rounds("aged", "single")
+        yield "aged", self._rounds("aged")
 
     def archiving(self):
         """single transfers with and without WAL archiving"""
@@ -227,19 +225,29 @@ class Run:
     def _profiled(self, name):
         return profiled(self._args.results / f"profile-{name}.txt") if self._args.profile else contextlib.nullcontext()
 
-    def _rate(self, part, workload="single"):
-        if workload not in self.results.get(part, {}):
-            raise LookupError(f"first measure the part {part} with the workload {workload}")
-        return statistics.median(sample["per_second"] for sample in self.results[part][workload])
+    def _rate(self, condition, workload="single"):
+        if workload not in self.results.get("peak", {}):
+            raise LookupError(f"first measure the part peak with the workload {workload}")
+        return statistics.median(sample["per_second"] for sample in self.results["peak"][workload][condition])
 
-    def _rounds(self, name, workload):
-        rounds, seconds = self._args.rounds, self._args.seconds
-        with self._profiled(f"{name}-{workload}"):
-            if workload == "mix":
-                # One long round, because each opens its own accounts.
-                return [self.bank.default_mix(rounds * seconds)]
-            load = ("bulk", BULK_CONNECTIONS) if workload == "bulk" else ("transfers", CONNECTIONS)
-            return [self.bank.transfers(*load, seconds) for _ in range(rounds)]
+    def _alternate(self, name, measure):
+        """Samples by condition. Every other round reverses the order, which cancels a steady drift."""
+        samples = {}
+        for number in range(self._args.rounds):
+            for condition, context in self._distances()[::-1 if number % 2 else 1]:
+                with context, self._profiled(f"{name}-{condition}"):
+                    samples.setdefault(condition, []).append(measure(condition))
+        return samples
+
+    def _rounds(self, name):
+        with self._profiled(name):
+            return [self._sample("single") for _ in range(self._args.rounds)]
+
+    def _sample(self, workload):
+        if workload == "mix":
+            return self.bank.default_mix(2 * self._args.seconds)
+        load = ("bulk", BULK_CONNECTIONS) if workload == "bulk" else ("transfers", CONNECTIONS)
+        return self.bank.transfers(*load, self._args.seconds)
 
     def _tpcb(self, peer, clients):
         with CpuTimer(peer.data) as timer:

@@ -184,8 +184,11 @@ class ShippedBank(Bank):
         traffic = re.search(r"\blo:\s*(\d+)", pathlib.Path("/proc/thread-self/net/dev").read_text())[1]
         return collections.Counter(storage=sum(int(size) for size, _ in rows), wal=sum(int(wal) for _, wal in rows), all_traffic=int(traffic))
 
-    def transfers(self, kind, connections, seconds, *pace):
-        """Sends transfers between random accounts. `per_second` counts the payees that are credited meanwhile."""
+    def transfers(self, kind, connections, seconds, *pace, watch_memory=False):
+        """Sends transfers between random accounts. `per_second` counts the payees that are credited meanwhile.
+
+        `watch_memory` walks the page tables of the processes, which delays requests.
+        """
         self._drain()
         bytes_before = self._bytes()
         links_before = distance.connections()
@@ -195,7 +198,7 @@ class ShippedBank(Bank):
         with CpuTimer(self.data) as timer:
             start = time.time()
             client = self._saturate(kind, connections, seconds, *pace)
-            while pace and time.time() < start + seconds - MEMORY_INTERVAL_S:
+            while watch_memory and time.time() < start + seconds - MEMORY_INTERVAL_S:
                 time.sleep(MEMORY_INTERVAL_S)
                 peak_memory_mib = max(peak_memory_mib, sum(self.memory_mib().values()))
             stats = result(client)
@@ -212,7 +215,9 @@ class ShippedBank(Bank):
         rows = self._query((QUERIES / "credits.sql").read_text(), start=start, steady=start + CONNECTING_S, end=end)
         credits = sum(int(count) for count, _ in rows)
         if pace:
-            stats.update(credit_p99_ms=round(max(float(p99) for _, p99 in rows)), peak_memory_mib=peak_memory_mib)
+            stats["credit_p99_ms"] = round(max(float(p99) for _, p99 in rows))
+        if watch_memory:
+            stats["peak_memory_mib"] = peak_memory_mib
         return {"per_second": round(credits / (end - start)), **stats, "cpu": timer.each(credits), "cores": timer.cores(),
                 "bytes": {name: round(size / max(stats["done"], 1)) for name, size in written.items()}}
 

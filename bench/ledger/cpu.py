@@ -34,12 +34,12 @@ class CpuTimer:
     def __enter__(self):
         self._before = self._read()
         self._started_at = time.monotonic()
-        self._unused_s = -_unused_seconds()
+        self._machine_before = _machine_seconds()
         return self
 
     def __exit__(self, *_):
         self._elapsed_s = time.monotonic() - self._started_at
-        self._unused_s += _unused_seconds()
+        self._machine_s = {name: seconds - self._machine_before[name] for name, seconds in _machine_seconds().items()}
         after = self._read()
         for process in after.values():
             self.seconds[process.kind] += process.seconds
@@ -59,9 +59,10 @@ class CpuTimer:
         return {part: round(seconds[part] * 1e6 / max(done, 1), 1) for part in PARTS}
 
     def cores(self):
-        """The cores that each kind of process used, and those that nothing on the machine used."""
+        """The cores that each kind of process used, those that nothing on the machine used, and those that its hypervisor withheld."""
         used = {kind: round(seconds / self._elapsed_s, 3) for kind, seconds in self.seconds.most_common()}
-        return {"by_process": {kind: cores for kind, cores in used.items() if cores}, "unused": round(self._unused_s / self._elapsed_s, 2)}
+        machine = {name: round(seconds / self._elapsed_s, 2) for name, seconds in self._machine_s.items()}
+        return {"by_process": {kind: cores for kind, cores in used.items() if cores}, **machine}
 
     def _read(self):
         ours = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -89,9 +90,9 @@ class CpuTimer:
         return words.split("\0")[1] if name == "dujiang" and words else name.removeprefix("dujiang-")
 
 
-def _unused_seconds():
-    idle, iowait = pathlib.Path("/proc/stat").read_text().split()[4:6]
-    return (int(idle) + int(iowait)) / TICKS
+def _machine_seconds():
+    idle, iowait, _, _, steal = map(int, pathlib.Path("/proc/stat").read_text().split()[4:9])
+    return {"unused": (idle + iowait) / TICKS, "stolen": steal / TICKS}
 
 
 @contextlib.contextmanager

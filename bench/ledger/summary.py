@@ -46,14 +46,14 @@ def throughput(results):
             yield row(f"pgbench TPC-B{suffix}", f"{best(results['pgbench'][part])['per_second']:,}/s")
         for workload, (title, minimum) in WORKLOADS.items():
             with if_measured:
-                rate = median(results[part][workload])
+                rate = median(results["peak"][workload][part])
                 yield row(title + suffix, f"{rate:,.0f}/s")
                 if part == "distance":
-                    yield ratio(f"{title}{suffix}, against none", rate / median(results["peak"][workload]), 0.8)
+                    yield ratio(f"{title}{suffix}, against none", rate / median(results["peak"][workload]["peak"]), 0.8)
                 yield ratio(f"{title}{suffix}, against pgbench", rate / best(results["pgbench"][part])["per_second"], minimum)
     with if_measured:
         yield ratio("single transfers, aged ledger against young", median(results["aged"]["aged"]) / median(results["aged"]["young"]), 0.9)
-        yield row("single transfers, aged ledger against newly seeded", f"{median(results['aged']['aged']) / median(results['peak']['single']):.2f} ×")
+        yield row("single transfers, aged ledger against newly seeded", f"{median(results['aged']['aged']) / median(results['peak']['single']['peak']):.2f} ×")
     with if_measured:
         lost = 100 * (1 - median(results["archiving"]["with"]) / median(results["archiving"]["without"]))
         yield row("throughput lost to WAL archiving", f"{lost:.1f} %", "5 %", lost <= 5)
@@ -74,12 +74,15 @@ def moves(results):
 def limits(results):
     for part, suffix in DISTANCES.items():
         with if_measured:
-            load = results["latency"][part]
-            yield row(f"p99 to credit at 70 % of the peak{suffix}", f"{load['credit_p99_ms']:.0f} ms, {load['rejected']} rejected", "250 ms",
-                      0 < load["credit_p99_ms"] <= 250)
+            samples = results["latency"][part]
+            p99_ms = median(samples, "credit_p99_ms")
+            worst_ms = max(sample["credit_p99_ms"] for sample in samples)
+            rejected = sum(sample["rejected"] for sample in samples)
+            yield row(f"p99 to credit at 70 % of the peak{suffix}", f"{p99_ms:.0f} ms; {worst_ms} ms in the worst round; {rejected} rejected",
+                      "250 ms", 0 < p99_ms <= 250)
     with if_measured:
         load = results["overload"]["load"]
-        peak = median(results["peak"]["single"])
+        peak = median(results["peak"]["single"]["peak"])
         yield row("overload: requests sent, against the peak", f"{(load['done'] + load['rejected'] + load['failed']) / load['seconds'] / peak:.2f} ×")
         yield ratio("overload: completed work, against the peak", load["per_second"] / peak, 0.8)
         yield row("overload: p99 of a 429", f"{load['shed']['p99_ms']:.0f} ms", "250 ms", 0 < load["shed"]["p99_ms"] <= 250)
@@ -106,4 +109,4 @@ def cpu(results):
             yield cells(f"pgbench TPC-B{suffix}", [best(results["pgbench"][part])])
         for workload, (title, _) in WORKLOADS.items():
             with if_measured:
-                yield cells(title + suffix, results[part][workload])
+                yield cells(title + suffix, results["peak"][workload][part])
