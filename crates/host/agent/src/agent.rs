@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
@@ -27,6 +27,7 @@ use crate::keyring::KeyringFile;
 use crate::member::Member;
 use crate::options::{Options, mtls_client};
 use crate::reporter::Reporter;
+use crate::resync::Resync;
 use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
@@ -36,7 +37,7 @@ use crate::{
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
-/// How often instances and tasks are reconciled while no resource changes.
+/// How often tasks are reconciled and instances reported while no resource changes.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How soon an ended task is replaced during an exchange, for which gateways hold requests.
 const EXCHANGE_POLL: Duration = Duration::from_millis(5);
@@ -195,11 +196,13 @@ impl Agent {
             self.serve(&member.host);
         }
 
+        let mut resync = Resync::new(Instant::now());
         loop {
             let stats = host_stats::read(&self.shared.options.data);
             *lock(&self.shared.host_stats) = stats;
 
-            let resources = self.resources.borrow_and_update().clone();
+            // A change that arrives now stays unseen, so that it counts as an event below.
+            let resources = self.resources.borrow().clone();
             let name = self.shared.options.host.clone();
             if let Some(host) = resources.hosts.get(&name) {
                 self.serve(&host.spec);
@@ -207,11 +210,16 @@ impl Agent {
                     .ensure(&self.shared.control, &resources, &name)
                     .await;
                 self.reconcile_tasks(&resources).await;
-                self.instances.apply(&resources, self.keyring.get()).await;
+                if resync.try_start(Instant::now()) {
+                    self.instances.apply(&resources, self.keyring.get()).await;
+                }
             } else if resources.is_removed {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
-            if self.shared.set_instances(self.instances.report()) {
+
+            let instances = self.instances.report();
+            let is_ready = instances.values().all(|instance| instance.ready);
+            if self.shared.set_instances(instances) {
                 // A rollout may be waiting for it.
                 self.context.report_now.notify_one();
             }
@@ -221,15 +229,19 @@ impl Agent {
             *lock(&self.shared.commands) = self.instances.commands();
             *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
 
-            tokio::select! {
-                () = Self::task_ended(&self.tasks), if is_exchanging(&resources) => {}
+            let is_event = tokio::select! {
+                () = Self::task_ended(&self.tasks), if is_exchanging(&resources) => true,
                 changed = timeout(RECONCILE_INTERVAL, self.resources.changed()) => {
                     if let Ok(Err(_)) = changed {
                         return;
                     }
+                    changed.is_ok()
                 }
-                Ok(()) = self.renewals.changed() => {}
-                () = self.downloads.notified() => {}
+                Ok(()) = self.renewals.changed() => true,
+                () = self.downloads.notified() => true,
+            };
+            if is_event || !is_ready {
+                resync.record_activity(Instant::now());
             }
         }
     }

@@ -136,6 +136,7 @@ groups:
           runbook_url: docs/runbooks/ReplicaDamaged.md
 
   - name: backups
+    interval: 30s
     rules:
       - alert: MessageBacklogOld
         expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60
@@ -188,6 +189,7 @@ groups:
           runbook_url: docs/runbooks/RestoreUnresolved.md
 
   - name: control
+    interval: 30s
     rules:
       - alert: NoLeader
         expr: max(dujiang_control_is_leader) == 0 or absent(dujiang_control_is_leader)
@@ -308,6 +310,7 @@ groups:
           runbook_url: docs/runbooks/DrillFailed.md
 
   - name: host
+    interval: 30s
     rules:
       - alert: DiskAlmostFull
         expr: node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.05
@@ -334,6 +337,7 @@ groups:
           runbook_url: docs/runbooks/MemoryLow.md
 
   - name: cloud
+    interval: 30s
     rules:
       - alert: PoolNotReady
         expr: max by (name) (dujiang_control_pool_ready) == 0

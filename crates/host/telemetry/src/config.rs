@@ -16,6 +16,8 @@ use crate::options::Addresses;
 use crate::ownership;
 
 const SCRAPE_INTERVAL: &str = "10s";
+/// Prometheus and Alertmanager expose hundreds of series about themselves, of which few are kept.
+const ENGINE_SCRAPE_INTERVAL: &str = "30s";
 const SCRAPE_TIMEOUT: &str = "5s";
 const EVALUATION_INTERVAL: &str = "10s";
 /// Samples per scrape; about 100 times what a platform process exposes.
@@ -235,6 +237,7 @@ fn job(dc: &DcId, process: &str, addresses: &[String], identity: &Path) -> Value
 fn engine_job(dc: &DcId, process: &str, address: SocketAddr, private: &Path) -> Value {
     json!({
         "job_name": process,
+        "scrape_interval": ENGINE_SCRAPE_INTERVAL,
         "scheme": "https",
         "tls_config": tls(private),
         "static_configs": [{"targets": [address], "labels": {"dc": dc, "process": process}}],

@@ -1,0 +1,56 @@
+//! Decides when the agent compares its instances' files with the resources, which is most of an idle agent's system calls.
+
+use std::time::{Duration, Instant};
+
+/// A change can take several passes, as when a password must be fetched first.
+const ACTIVE_FOR: Duration = Duration::from_secs(10);
+/// Between passes on a quiet host. They find what causes no event, such as a deleted file or an issuer's new keys.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// The times of the last activity and of the last pass.
+#[derive(Debug)]
+pub(crate) struct Resync {
+    active_at: Instant,
+    passed_at: Instant,
+}
+
+impl Resync {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            active_at: now,
+            passed_at: now,
+        }
+    }
+
+    /// Notes an event, or an instance that is not ready.
+    pub(crate) fn record_activity(&mut self, now: Instant) {
+        self.active_at = now;
+    }
+
+    /// Returns true if a pass is due, which the caller must then run.
+    pub(crate) fn try_start(&mut self, now: Instant) -> bool {
+        let is_due = now < self.active_at + ACTIVE_FOR || now >= self.passed_at + INTERVAL;
+        if is_due {
+            self.passed_at = now;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skips_passes_only_while_quiet() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut resync = Resync::new(start);
+
+        let passes = [8, 9, 10, 11, 12, 13].map(|second| resync.try_start(at(second)));
+        assert_eq!(passes, [true, true, false, false, true, false]);
+
+        resync.record_activity(at(13));
+        assert!(resync.try_start(at(13)));
+    }
+}
