@@ -2,7 +2,7 @@
 import type { CostReport } from '../api/generated';
 import type { ChartStyle } from './chart';
 
-export const METERS = ['cpu', 'memory', 'storage', 'instance', 'database'] as const;
+export const METERS = ['cpu', 'memory', 'storage', 'instance', 'database', 'address', 'balancer'] as const;
 
 /** More decimal places than the server sends. */
 const SCALE = 24;

@@ -15,7 +15,7 @@ export interface ChartStyle {
 export function readStyle(element: Element): ChartStyle {
   const style = getComputedStyle(element);
   const color = (name: string) => style.getPropertyValue(`--${name}`).trim();
-  const all = [1, 2, 3, 4, 5, 6].map((n) => color(`series-${n}`));
+  const all = [1, 2, 3, 4, 5, 6, 7].map((n) => color(`series-${n}`));
   return { text: color('muted'), grid: color('border'), font: style.fontFamily, palette: all };
 }
 

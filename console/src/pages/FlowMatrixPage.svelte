@@ -17,18 +17,18 @@
 
   const MAX_ENVIRONMENTS = 20;
 
-  const query = new Query<Lists<'zones' | 'environments' | 'flowrules'>>();
+  const query = new Query<Lists<'zones' | 'environments' | 'flowrules' | 'machines'>>();
   const verdict = new Query<FlowVerdict>();
   const form = $state({ from: '', to: '', protocol: 'tcp', port: 443 });
   const id = $props.id();
   let filter = $state('');
 
-  const { zones = [], environments = [], flowrules = [] } = $derived(query.value ?? ({} as Partial<NonNullable<typeof query.value>>));
+  const { zones = [], environments = [], flowrules = [], machines = [] } = $derived(query.value ?? ({} as Partial<NonNullable<typeof query.value>>));
   const rules = $derived(activeRules(flowrules, environments, !session.isTenantUser));
   const names = $derived(environments.filter(({ metadata }) => !metadata.deleted_at).map(({ metadata }) => pathOf(metadata)).sort());
   const matching = $derived(names.filter((name) => name.includes(filter.trim())));
 
-  $effect(() => query.poll(CLOUD_POLL_MS, () => listKinds('zones', 'environments', 'flowrules')));
+  $effect(() => query.poll(CLOUD_POLL_MS, () => listKinds('zones', 'environments', 'flowrules', 'machines')));
 
   function check(event: SubmitEvent) {
     event.preventDefault();
@@ -75,7 +75,7 @@
         <label class="wide">{t().fields[end]} <input required list={id} autocapitalize="none" bind:value={form[end]} /></label>
       {/each}
       <datalist {id}
-        >{#each names as name (name)}<option value={name}></option>{/each}</datalist
+        >{#each [...machines.map(({ metadata }) => pathOf(metadata)), ...names] as name (name)}<option value={name}></option>{/each}</datalist
       >
       <label>
         {t().fields.protocol}

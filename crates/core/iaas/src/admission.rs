@@ -193,6 +193,10 @@ impl<'a> Plan<'a> {
     fn add(&mut self, mut new: Document, old: Option<&Document>) -> Result<Document, Problem> {
         self.set_metadata(&mut new, old)?;
         applications::admit(&self.inventory, &mut new)?;
+        if old.is_none() {
+            network_admission::endpoint_name(&self.inventory, &new)?;
+        }
+
         if old.is_none_or(|old| old.spec != new.spec) {
             new = match &*new.kind {
                 MachineSpec::KIND => self.apply(&new, old, Self::machine)?,

@@ -45,8 +45,8 @@ pub fn check<'a>(
     protocol: Protocol,
     port: u16,
 ) -> Option<(FlowVerdict, Vec<&'a Machine>)> {
-    let source = resolve(inventory, from).filter(|_| from.name.is_some())?;
     let destination = resolve(inventory, to).filter(|_| to.name.is_some())?;
+    let source = resolve(inventory, from).filter(|_| from.name.is_some())?;
     let is_in_pool = |peer: Peer<'_>| matches!(peer, Peer::Machine(_) | Peer::LoadBalancer(_));
     if !is_in_pool(source) && !is_in_pool(destination) {
         return None;
@@ -73,7 +73,55 @@ pub fn check<'a>(
             .iter()
             .all(|frontend| frontend.status.targets == frontend.targets(inventory));
 
+    if !verdict.allowed
+        && let Peer::Machine(machine) = destination
+    {
+        for (indirect, backends) in through_balancers(inventory, from, machine, protocol, port) {
+            if indirect.allowed {
+                return Some((indirect, backends));
+            }
+            verdict.enforced &= indirect.enforced;
+        }
+    }
+
     Some((verdict, machines))
+}
+
+/// The verdicts for the load balancers that forward to a machine, which is reachable if one of them is.
+fn through_balancers<'a>(
+    inventory: &'a Inventory,
+    from: &Endpoint,
+    machine: &Machine,
+    protocol: Protocol,
+    port: u16,
+) -> Vec<(FlowVerdict, Vec<&'a Machine>)> {
+    let target = format!(
+        "{}:{port}",
+        machine.status.address.as_deref().unwrap_or_default()
+    );
+
+    let mut verdicts = Vec::new();
+    for balancer in Frontend::all(inventory, machine.scope()) {
+        let to = Endpoint {
+            environment: machine.scope().clone(),
+            name: Some(balancer.metadata.name.clone()),
+        };
+        if balancer.serves(inventory, machine)
+            && matches!(resolve(inventory, &to), Some(Peer::LoadBalancer(_)))
+            && balancer.targets(inventory).contains(&target)
+            && let Some((mut verdict, machines)) = check(inventory, from, &to, protocol, port)
+        {
+            verdict.reason = format!(
+                "{}; it connects through the load balancer {to}",
+                verdict.reason
+            );
+            verdict.enforced &=
+                !verdict.allowed || balancer.status.healthy_targets.contains(&target);
+            verdicts.push((verdict, machines));
+        }
+    }
+
+    verdicts
 }
 
 fn machines_of<'a>(inventory: &'a Inventory, peer: Peer<'a>) -> Vec<&'a Machine> {

@@ -2,14 +2,16 @@
 
 use std::net::Ipv4Addr;
 
-use dujiang_api::{Code, Object, Problem};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::{Code, Document, Kind as _, Object, Problem};
 use ipnet::Ipv4Net;
 
 use crate::application_flows::database_of;
 use crate::flow;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    Endpoint, ExternalSystemSpec, FlowRuleSpec, NetworkSpec, PoolSpec, ProvisionStatus, network_of,
+    Endpoint, ExternalSystemSpec, FlowRuleSpec, LoadBalancerSpec, MachineSpec, NetworkSpec,
+    PoolSpec, ProvisionStatus, network_of,
 };
 use crate::machine_flows::obstacle;
 use crate::placement::{self, Needs};
@@ -89,6 +91,46 @@ pub(crate) fn frontend(
 
     if status.external_address.is_none() {
         status.external_address = Some(placement::free_external_address(inventory, &status.pool)?);
+    }
+    Ok(())
+}
+
+/// Rules refer to their ends by name, so a new resource must neither take over the rules of another nor hide a load balancer.
+pub(crate) fn endpoint_name(inventory: &Inventory, new: &Document) -> Result<(), Problem> {
+    let id = new.id();
+    let holders = [
+        (
+            ApplicationSpec::KIND,
+            inventory.applications.contains_key(id),
+        ),
+        (
+            ExternalSystemSpec::KIND,
+            inventory.external_systems.contains_key(id),
+        ),
+        (MachineSpec::KIND, inventory.machines.contains_key(id)),
+        (
+            LoadBalancerSpec::KIND,
+            inventory.load_balancers.contains_key(id),
+        ),
+    ];
+    if !holders.iter().any(|(kind, _)| new.kind == *kind) {
+        return Ok(());
+    }
+    let Some((holder, _)) = holders
+        .into_iter()
+        .find(|(kind, exists)| *exists && new.kind != *kind)
+    else {
+        return Ok(());
+    };
+
+    let is_in_rule = flow::active_rules(inventory, new.scope())
+        .into_iter()
+        .any(|(_, from, to)| from.id().as_deref() == Some(id) || to.id().as_deref() == Some(id));
+    if is_in_rule || holder == LoadBalancerSpec::KIND || new.kind == LoadBalancerSpec::KIND {
+        let message = format!(
+            "flow rules would confuse it with the {holder} of this name; choose another name"
+        );
+        return refuse("metadata.name", message);
     }
     Ok(())
 }

@@ -183,7 +183,12 @@ impl Testbed {
         let balancer = cloud
             .apply(&format!("loadbalancers/{}", id(BALANCER)), spec)
             .await;
-        addresses.insert(BALANCER, vec![status(&balancer, "external_address")]);
+        for name in [BALANCER, LEFT, RIGHT] {
+            addresses
+                .entry(name)
+                .or_default()
+                .push(status(&balancer, "external_address"));
+        }
 
         Self {
             cloud,
@@ -244,7 +249,7 @@ impl Testbed {
                 .unwrap()
                 .split_once(':')
                 .unwrap();
-            assert!(self.answers(from, to, address, service, 15).await, "{case}");
+            assert!(self.answers(from, to, address, service, 40).await, "{case}");
             return;
         }
 

@@ -58,7 +58,7 @@ async fn converge(
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
 
-    // Flows change even while the machine's host is down, but fencing must also work without the engine.
+    // Flows change even while the machine's host is down, but fencing and stopping must also work without OVN.
     let acl = nic::apply_acl(ctx, &incus, machine, status).await;
     if let Some(progress) = fencing::check_host(ctx, &incus, machine, status).await? {
         return Ok(progress);
@@ -82,8 +82,11 @@ async fn converge(
         return Ok(Progress::Purged);
     }
 
-    acl?;
     let is_live = ctx.inventory.is_live(&machine.metadata);
+    if is_live && machine.spec.power == Power::Running {
+        acl?;
+    }
+
     let network = ctx
         .inventory
         .networks

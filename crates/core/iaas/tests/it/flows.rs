@@ -272,3 +272,12 @@ fn machines_and_applications_connect_only_as_rules_say() {
         );
     }
 }
+
+#[test]
+fn machine_cannot_take_over_the_rules_of_an_application() {
+    let mut cloud = cloud_with_applications();
+    cloud.put("FlowRule", "leshan/web/prod/telnet", rule(SHOP, LEGACY, 23));
+
+    cloud.assert_rejects("Machine", SHOP, machine("small"), "choose another name");
+    cloud.put("Machine", TRIAL, machine("small"));
+}
