@@ -5,6 +5,7 @@
 //! changed, moved or dropped unnoticed.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +17,15 @@ use dujiang_backup::cipher;
 use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_pki::RootKeys;
+use futures_util::TryStreamExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
+use tokio::time::timeout;
+use tokio_util::io::StreamReader;
 
 use crate::incus::{self, Engines};
+use crate::lz4_frame::{self, BLOCK_BYTES, Block};
 
-const CHUNK_BYTES: usize = 4 << 20;
 /// Chunks that one transfer encrypts, decrypts or moves at a time.
 const PARALLEL_CHUNKS: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,8 +67,27 @@ impl From<Error> for incus::Error {
     }
 }
 
+/// Incus reports a failed compressor as a closed pipe, or not at all.
+pub(crate) fn incomplete_export() -> incus::Error {
+    incus::Error::failed(
+        "the export is incomplete, because the host's volume for exports is full or it lacks lz4; ask an operator",
+    )
+}
+
+/// Runs one read of the export.
+async fn receive<T>(read: impl Future<Output = io::Result<T>>) -> incus::Result<T> {
+    match timeout(IDLE_TIMEOUT, read).await {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(incomplete_export()),
+        Ok(Err(error)) => Err(incus::Error::failed(format!(
+            "cannot read the export: {error}"
+        ))),
+        Err(_) => Err(incus::Error::failed("the export has stalled")),
+    }
+}
+
 fn chunk_count(bytes: u64) -> u64 {
-    bytes.div_ceil(CHUNK_BYTES as u64)
+    bytes.div_ceil(BLOCK_BYTES as u64)
 }
 
 fn object_name(content: &DiskBackupContent, number: u64) -> String {
@@ -117,20 +140,31 @@ impl BackupObjects {
             key_version: self.keys.active(KeyName::PlatformSecret).number,
             damaged_object: None,
         };
-        self.clone().put(content.clone(), 0, description).await?;
+        self.clone()
+            .put(content.clone(), 0, Block::Plain(description))
+            .await?;
         Ok(content)
     }
 
+    /// Returns the object's number and uncompressed size.
     async fn put(
         self,
         content: DiskBackupContent,
         number: u64,
-        data: Vec<u8>,
-    ) -> Result<(), Error> {
+        block: Block,
+    ) -> Result<(u64, usize), Error> {
         let (key, secret) = self.locate(&content, number)?;
         let name = key.clone();
-        let object = spawn_blocking(move || cipher::encrypt(&secret, &name, &data)).await??;
-        Ok(self.archive.repository.put(&key, object, None).await?)
+        let encrypt = move || match block {
+            Block::Compressed(data) => cipher::encrypt_block(&secret, &name, &data, BLOCK_BYTES),
+            Block::Plain(data) => {
+                cipher::encrypt(&secret, &name, &data).map(|object| (object, data.len()))
+            }
+        };
+
+        let (object, size) = spawn_blocking(encrypt).await??;
+        self.archive.repository.put(&key, object, None).await?;
+        Ok((number, size))
     }
 
     /// Reads and authenticates one object.
@@ -148,14 +182,17 @@ impl BackupObjects {
             .map_err(|_| Error::Damaged(number))
     }
 
-    /// Stores an export of `content.bytes` durably. No write is in flight afterwards, even after an error.
+    /// Stores an export durably, and returns its uncompressed size. No write is in flight afterwards, even after an error.
     pub(crate) async fn write(
         &self,
         content: &DiskBackupContent,
         export: reqwest::Response,
-    ) -> incus::Result<()> {
+        bytes_max: u64,
+    ) -> incus::Result<u64> {
         let mut writes = JoinSet::new();
-        let result = self.write_chunks(content, export, &mut writes).await;
+        let result = self
+            .write_chunks(content, export, bytes_max, &mut writes)
+            .await;
         while writes.join_next().await.is_some() {}
         result
     }
@@ -163,36 +200,41 @@ impl BackupObjects {
     async fn write_chunks(
         &self,
         content: &DiskBackupContent,
-        mut export: reqwest::Response,
-        writes: &mut JoinSet<Result<(), Error>>,
-    ) -> incus::Result<()> {
-        let mut received = bytes::Bytes::new();
-        let count = chunk_count(content.bytes);
+        export: reqwest::Response,
+        bytes_max: u64,
+        writes: &mut JoinSet<Result<(u64, usize), Error>>,
+    ) -> incus::Result<u64> {
+        let mut frame = StreamReader::new(export.bytes_stream().map_err(io::Error::other).boxed());
+        receive(lz4_frame::read_header(&mut frame)).await?;
 
-        for number in 1..=count {
-            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            while chunk.len() < CHUNK_BYTES {
-                if received.is_empty() {
-                    // A body that is shorter than its `Content-Length` is an error.
-                    let next = tokio::time::timeout(IDLE_TIMEOUT, export.chunk()).await;
-                    let next = next.map_err(|_| incus::Error::failed("the export has stalled"))?;
-                    let Some(next) = next? else { break };
-                    received = next;
-                }
-
-                let length = received.len().min(CHUNK_BYTES - chunk.len());
-                chunk.extend_from_slice(&received.split_to(length));
+        let mut next = receive(lz4_frame::read_block(&mut frame)).await?;
+        let mut bytes = 0;
+        let mut count = 0;
+        while let Some(block) = next {
+            count += 1;
+            if count > chunk_count(bytes_max) {
+                return Err(incus::Error::failed(
+                    "the export is much larger than the disk; remove sparse files",
+                ));
             }
 
-            writes.spawn(self.clone().put(content.clone(), number, chunk));
-            while (number == count || writes.len() >= PARALLEL_CHUNKS)
+            writes.spawn(self.clone().put(content.clone(), count, block));
+            next = receive(lz4_frame::read_block(&mut frame)).await?;
+            while (next.is_none() || writes.len() >= PARALLEL_CHUNKS)
                 && let Some(written) = writes.join_next().await
             {
-                written.map_err(Error::from)??;
+                let (number, size) = written.map_err(Error::from)??;
+                let is_last = next.is_none() && number == count;
+                if size != BLOCK_BYTES && !is_last {
+                    return Err(incus::Error::failed(
+                        "the host's lz4 does not write blocks of 4 MiB",
+                    ));
+                }
+                bytes += size as u64;
             }
         }
 
-        Ok(())
+        Ok(bytes)
     }
 
     /// The first `length` bytes of the export.
@@ -203,7 +245,7 @@ impl BackupObjects {
     ) -> BoxStream<'static, Result<Vec<u8>, Error>> {
         let chunks = stream::iter(0..chunk_count(length)).map(move |index| {
             let task = tokio::spawn(self.clone().get(content.clone(), index + 1));
-            let remaining = length - index * CHUNK_BYTES as u64;
+            let remaining = length - index * BLOCK_BYTES as u64;
 
             async move {
                 let mut chunk = task.await??;

@@ -11,6 +11,7 @@ mod flow_check;
 mod handlers;
 mod incus;
 mod inventory;
+mod lz4_frame;
 mod metrics;
 mod offers;
 mod ovn;

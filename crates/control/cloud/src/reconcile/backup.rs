@@ -104,19 +104,27 @@ async fn take(
     incus.wait_until_idle(&export).await?;
     incus.delete(&export).await?;
 
-    // A plain tar archive can be restored with any storage driver, and the repository compresses it faster than gzip.
+    // Without a compressor, Incus hangs forever when the volume for exports is full.
     let request = json!({
         "name": name,
         "instance_only": true,
         "volume_only": true,
-        "compression_algorithm": "none",
+        "compression_algorithm": "lz4",
         "expires_at": ctx.cluster.now() + EXPORT_LIFETIME,
     });
-    let mut content = objects.begin(source.to_string().into_bytes()).await?;
+    let content = objects.begin(source.to_string().into_bytes()).await?;
     let copy = async {
-        incus
+        let created = incus
             .run(Method::POST, &format!("{path}/backups"), &request)
-            .await?;
+            .await;
+        created.map_err(|error| {
+            if error.to_string().contains("closed pipe") {
+                backup_objects::incomplete_export()
+            } else {
+                error
+            }
+        })?;
+
         let download = incus.request(Method::GET, &format!("{export}/export"));
         let response = download
             .timeout(TRANSFER_TIMEOUT)
@@ -124,15 +132,8 @@ async fn take(
             .await?
             .error_for_status()?;
 
-        content.bytes = response
-            .content_length()
-            .ok_or_else(|| Error::failed("the engine did not state the size of the export"))?;
-        if content.bytes > (disk.status.requested.storage_gib << 30) * EXPANSION_MAX {
-            return Err(Error::failed(
-                "the export is much larger than the disk; remove sparse files",
-            ));
-        }
-        objects.write(&content, response).await
+        let bytes_max = (disk.status.requested.storage_gib << 30) * EXPANSION_MAX;
+        objects.write(&content, response, bytes_max).await
     };
 
     let result = Box::pin(copy).await;
@@ -142,5 +143,5 @@ async fn take(
     if result.is_err() {
         objects.delete().await?;
     }
-    result.map(|()| content)
+    result.map(|bytes| DiskBackupContent { bytes, ..content })
 }
