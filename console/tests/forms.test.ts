@@ -24,5 +24,6 @@ test('offers only the fields that can change', () => {
 });
 
 test('finds the pipeline of a release', () => {
-  expect(['bank-12', 'web-2-deploy-7--234567abcdef'].map(pipelineOf)).toEqual(['bank', 'web-2-deploy--234567abcdef']);
+  expect(pipelineOf('bank-12', 'union/core/production')).toEqual({ id: 'bank', scope: 'union/core' });
+  expect(pipelineOf('web-2-deploy-7--234567abcdef', 'emei/web/dev')).toEqual({ id: 'web-2-deploy--234567abcdef', scope: 'emei/web/dev' });
 });

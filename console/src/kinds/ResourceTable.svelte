@@ -19,6 +19,7 @@
     home: '/status/home',
     flavor: '/spec/flavor',
     address: '/status/address',
+    external_address: '/status/external_address',
     subnet: '/status/subnet',
     size_gib: '/spec/size_gib',
     from: '/spec/from',

@@ -1,6 +1,7 @@
 /** Derives application instances, rollouts and configuration changes from resources and agent reports. */
 import type { AgentView, Application, ConfigVersion, InstanceReport, InstanceSet, ProcessSpec, Status } from '../api/generated';
 import { changedFields } from './resource';
+import { lineage, withNames } from './scope';
 import type { Tone } from './unit';
 
 /** A desired or running instance. */
@@ -102,5 +103,8 @@ export function changedKeys(history: ConfigVersion[], version: number): string[]
   return before && after ? changedFields(before, after).map(({ path }) => path) : null;
 }
 
-/** The id of a release's pipeline. A release is named `PIPELINE-NUMBER`, and has the pipeline's scope. */
-export const pipelineOf = (release: string) => release.replace(/-\d+(?=(--\w+)?$)/, '');
+/** The pipeline of a release, which is named `PIPELINE-NUMBER`. Only that of `dujiang app deploy` belongs to the environment itself. */
+export function pipelineOf(release: string, environment: string): { id: string; scope: string } {
+  const id = release.replace(/-\d+(?=(--\w+)?$)/, '');
+  return { id, scope: withNames(id).endsWith('-deploy') ? environment : (lineage(environment).at(-2) ?? '') };
+}
