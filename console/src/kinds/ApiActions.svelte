@@ -1,7 +1,7 @@
 <!-- Toolbar buttons of an API: subscribe, publish and deprecate. -->
 <script lang="ts">
-  import { discovery } from '../api/discovery.svelte';
   import type { Api, ApiSpec } from '../api/generated';
+  import { isPermitted } from '../api/permissions.svelte';
   import { putResource } from '../api/resources';
   import SubscribeDialog from '../components/services/SubscribeDialog.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
@@ -16,7 +16,7 @@
 
   const { metadata, spec } = $derived(resource as Api);
   const text = $derived(t().apis);
-  const canWrite = $derived(discovery.can('resources.write', 'apis'));
+  const canWrite = $derived(isPermitted('resources.write', metadata.scope, 'apis'));
   // svelte-ignore state_referenced_locally
   const form = $state({
     zone: spec.zone ?? 'internal',
@@ -32,7 +32,7 @@
   const deprecate = () => update({ sunset: new Date(form.sunset).toISOString() });
 </script>
 
-<ActionButton label={text.subscribe} permission={discovery.can('resources.write', 'subscriptions')} blocked={!!spec.sunset && text.closed}>
+<ActionButton label={text.subscribe} permission={isPermitted('resources.write', metadata.scope, 'subscriptions')} blocked={!!spec.sunset && text.closed}>
   {#snippet dialog(onclose)}<SubscribeDialog api={metadata} {onclose} />{/snippet}
 </ActionButton>
 <ActionButton label={text.publish} permission={canWrite}>

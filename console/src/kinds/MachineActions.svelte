@@ -1,8 +1,8 @@
 <!-- Toolbar buttons of a machine: start or stop, resize, open a terminal, run a command, and take a snapshot. -->
 <script lang="ts">
   import { type Lists, createResource, listKinds, updateSpec } from '../api/cloud';
-  import { discovery } from '../api/discovery.svelte';
   import type { Machine } from '../api/generated';
+  import { isPermitted } from '../api/permissions.svelte';
   import { Query } from '../api/request.svelte';
   import CommandDialog from '../components/cloud/CommandDialog.svelte';
   import FlavorSelect from '../components/cloud/FlavorSelect.svelte';
@@ -21,10 +21,12 @@
 
   const { metadata, spec, status } = $derived(resource as Machine);
   const scope = $derived(metadata.scope ?? '');
-  const writable = $derived(discovery.can('resources.write', 'machines'));
+  const writable = $derived(isPermitted('resources.write', metadata.scope, 'machines'));
   const verb = $derived(spec.power === 'stopped' ? 'start' : 'stop');
   const catalog = new Query<Lists<'zones' | 'flavors'>>();
   const zone = $derived(catalog.value?.zones.find((zone) => zone.metadata.name === metadata.labels?.['zone']));
+  // A disk cannot shrink.
+  const flavors = $derived(catalog.value?.flavors.filter((other) => other.spec.disk_gib >= (status.requested?.storage_gib ?? 0)) ?? []);
   let flavor = $state('');
   let snapshot = $state('');
 
@@ -60,7 +62,7 @@
       {onclose}
     >
       <ErrorMessage problem={catalog.problem} />
-      <FlavorSelect {zone} flavors={catalog.value?.flavors ?? []} bind:value={() => flavor || spec.flavor, (value) => (flavor = value)} />
+      <FlavorSelect {zone} {flavors} bind:value={() => flavor || spec.flavor, (value) => (flavor = value)} />
     </FormDialog>
   {/snippet}
 </ActionButton>
@@ -70,7 +72,7 @@
 <ActionButton label={t().cloud.exec} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
   {#snippet dialog(onclose)}<CommandDialog name={idOf(metadata)} {onclose} />{/snippet}
 </ActionButton>
-<ActionButton label={t().cloud.snapshot} permission={discovery.can('resources.write', 'snapshots')}>
+<ActionButton label={t().cloud.snapshot} permission={isPermitted('resources.write', metadata.scope, 'snapshots')}>
   {#snippet dialog(onclose)}
     <FormDialog title={t().cloud.snapshot} effects={[t().cloud.effects.snapshot]} onsubmit={takeSnapshot} {onclose}>
       <NameInput parent={scope} bind:value={snapshot} />
