@@ -135,7 +135,7 @@
         {#each data.series as { values }, n (n)}
           {@const value = values[cursor] ?? null}
           {#if value !== null}<circle
-              class="c{n % 6}"
+              class="c{n % 7}"
               class:dimmed={highlighted !== null && highlighted !== n}
               cx={x(cursor)}
               cy={y(value)}

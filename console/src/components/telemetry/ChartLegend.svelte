@@ -13,7 +13,7 @@
   {#snippet row([index, item])}
     <td onpointerenter={() => (highlighted = index)} onpointerleave={() => (highlighted = null)}>
       <svg width="18" height="10" aria-hidden="true">
-        <path class="c{index % 6}" stroke-dasharray={index < 6 ? null : '5 4'} d="M1 5h16" />
+        <path class="c{index % 7}" stroke-dasharray={index < 7 ? null : '5 4'} d="M1 5h16" />
       </svg>
       {names.map((name) => `${name}=${item.labels[name] ?? ''}`).join(', ')}
     </td>

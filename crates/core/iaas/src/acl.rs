@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
 use dujiang_api::platform::Application;
 use dujiang_api::validation::join;
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv4Subnets};
 
 use crate::application_flows::database_of;
 use crate::database_proxies::host_address;
@@ -18,7 +19,7 @@ use crate::frontend::Frontend;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{Endpoint, MachineSpec, NetworkSpec, Protocol, network_of};
 
-/// Incus exempts this UDP port from the default action for any destination, so every ACL must reject it.
+/// Incus exempts this UDP port from the default action for any destination, so every ACL must drop it.
 pub const DHCP_PORT: u16 = 67;
 const DNS_PORT: u16 = 53;
 
@@ -34,7 +35,7 @@ pub enum Direction {
 /// A protocol with destination ports.
 pub type Service = (Protocol, BTreeSet<u16>);
 
-/// Traffic that an ACL allows. Everything else is rejected, except the replies of allowed connections.
+/// Traffic that an ACL allows. Everything else is dropped, except the replies of allowed connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AclRule {
     /// The direction.
@@ -172,6 +173,38 @@ impl<'a> Acl<'a> {
     /// Its rules, in a stable order.
     pub fn rules(&self) -> impl Iterator<Item = &AclRule> {
         self.0.keys()
+    }
+
+    /// All addresses to which it allows no traffic.
+    pub fn closed_destinations(&self) -> Vec<Ipv4Net> {
+        let open: Vec<Ipv4Net> = self
+            .rules()
+            .filter(|rule| rule.direction == Direction::Egress)
+            .map(|rule| rule.remote)
+            .collect();
+
+        let mut closed = Vec::new();
+        let mut first = 0;
+        for network in Ipv4Net::aggregate(&open) {
+            if let Some(last) = network.network().to_bits().checked_sub(1) {
+                closed.extend(Ipv4Subnets::new(
+                    Ipv4Addr::from_bits(first),
+                    Ipv4Addr::from_bits(last),
+                    1,
+                ));
+            }
+            match network.broadcast().to_bits().checked_add(1) {
+                Some(next) => first = next,
+                None => return closed,
+            }
+        }
+
+        closed.extend(Ipv4Subnets::new(
+            Ipv4Addr::from_bits(first),
+            Ipv4Addr::BROADCAST,
+            1,
+        ));
+        closed
     }
 
     /// Its rules as they appear in a machine's status.

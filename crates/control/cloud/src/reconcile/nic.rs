@@ -23,8 +23,8 @@ pub(super) fn device(machine: &Object<MachineSpec>, network: &str) -> Value {
         "network": network,
         "ipv4.address": machine.status.address,
         "security.acls": engine_name(&machine.metadata),
-        "security.acls.default.ingress.action": "reject",
-        "security.acls.default.egress.action": "reject",
+        "security.acls.default.ingress.action": "drop",
+        "security.acls.default.egress.action": "drop",
     })
 }
 
@@ -37,8 +37,12 @@ pub(super) async fn apply_acl(
 ) -> incus::Result<()> {
     let acl = Acl::of(&ctx.inventory, machine);
     let mut ingress = Vec::new();
+
+    // Incus exempts DHCP, TCP resets and ICMP errors from the default action, so they could carry data to any address.
+    // With `reject` instead of `drop`, OVN would answer its own resets forever.
     let mut egress = vec![
-        json!({"action": "reject", "state": "enabled", "protocol": "udp", "destination_port": DHCP_PORT.to_string()}),
+        json!({"action": "drop", "state": "enabled", "protocol": "udp", "destination_port": DHCP_PORT.to_string()}),
+        json!({"action": "drop", "state": "enabled", "destination": join(acl.closed_destinations()).replace(' ', "")}),
     ];
 
     for rule in acl.rules() {

@@ -3,9 +3,11 @@
 use std::net::SocketAddrV4;
 
 use dujiang_api::Scope;
+use dujiang_iaas::acl::{Acl, Direction};
 use dujiang_iaas::flow::{self, FlowVerdict};
 use dujiang_iaas::kinds::{Endpoint, Protocol};
 use dujiang_iaas::{application_flows, machine_flows};
+use ipnet::Ipv4Net;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -280,4 +282,24 @@ fn machine_cannot_take_over_the_rules_of_an_application() {
 
     cloud.assert_rejects("Machine", SHOP, machine("small"), "choose another name");
     cloud.put("Machine", TRIAL, machine("small"));
+}
+
+#[test]
+fn every_address_is_either_open_or_closed() {
+    let inventory = cloud().inventory;
+    let acl = Acl::of(&inventory, &inventory.machines[&id(MACHINES[0])]);
+    let mut all: Vec<Ipv4Net> = acl.closed_destinations();
+    all.extend(
+        acl.rules()
+            .filter(|rule| rule.direction == Direction::Egress)
+            .map(|rule| rule.remote),
+    );
+    all.sort_unstable();
+
+    let mut next = 0;
+    for network in all {
+        assert_eq!(u64::from(network.network().to_bits()), next);
+        next = u64::from(network.broadcast().to_bits()) + 1;
+    }
+    assert_eq!(next, 1 << 32);
 }
