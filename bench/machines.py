@@ -57,7 +57,7 @@ def creation(ours, first, runs):
 def backups(ours, first, runs):
     """Returns the seconds of each backup and restore for both sides, and the control plane's peak memory by disk size.
 
-    Bare Incus also transfers over HTTPS and flushes its file, but neither compresses nor encrypts it.
+    Bare Incus uses the same compressor and HTTPS, and flushes its file, but neither verifies nor encrypts it.
     """
     os.environ["INCUS_CONF"] = str(ours.data.parent / "incus")
     incus("remote", "add", "host", incus("config", "trust", "add", "bench", "--quiet").strip(), "--accept-certificate")
@@ -69,7 +69,7 @@ def backups(ours, first, runs):
         subprocess.run(f"{source} | incus exec {first['name']} -- sh -c 'cat >/content'", shell=True, check=True)
 
     def export(name):
-        incus("export", f"host:{first['name']}", ours.data.parent / name, "--instance-only", "--compression", "none", "--quiet")
+        incus("export", f"host:{first['name']}", ours.data.parent / name, "--instance-only", "--compression", "zstd -1", "--quiet")
         subprocess.run(["sync", ours.data.parent / name], check=True)
 
     def peak_mib():

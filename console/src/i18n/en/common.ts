@@ -153,6 +153,7 @@ export const messages = {
     content: 'Content',
     attempt: 'Attempt',
     bytes: 'Bytes',
+    chunks: 'Chunks',
     key_version: 'Key version',
     damaged_object: 'Damaged object',
     anti_affinity: 'Anti-affinity group',

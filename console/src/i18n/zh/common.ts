@@ -153,6 +153,7 @@ export const messages = {
     content: '内容',
     attempt: '尝试',
     bytes: '字节数',
+    chunks: '分块数',
     key_version: '密钥版本',
     damaged_object: '损坏的对象',
     anti_affinity: '反亲和组',

@@ -1,4 +1,4 @@
-//! Compresses and encrypts archived records and disk backups under the platform secret.
+//! Compresses and encrypts archived records under the platform secret.
 //!
 //! An object is a line that names the format, a random salt, and an LZ4 block in AES-256-GCM. Its key is the HMAC-SHA-256
 //! of the first two. Its name is authenticated too, so that no object can stand in for another.
@@ -8,7 +8,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::compression::{compress, decompress, prepend_size};
+use crate::compression::{compress, decompress};
 use crate::error::Error;
 
 const FORMAT: &[u8] = b"dujiang-archive 1\n";
@@ -28,31 +28,13 @@ fn derive(secret: &Secret, salt: &[u8]) -> Result<(LessSafeKey, Nonce), Error> {
 
 /// Encrypts the content of the object `name`.
 pub fn encrypt(secret: &Secret, name: &str, content: &[u8]) -> Result<Vec<u8>, Error> {
-    seal(secret, name, compress(content))
-}
-
-/// Like [`encrypt`], for content that is already a raw LZ4 block. Also returns its uncompressed size in bytes.
-///
-/// # Errors
-/// [`Error::Damaged`] if the block is malformed, or expands to more than `size_max`.
-pub fn encrypt_block(
-    secret: &Secret,
-    name: &str,
-    block: &[u8],
-    size_max: usize,
-) -> Result<(Vec<u8>, usize), Error> {
-    let (body, size) =
-        prepend_size(block, size_max).ok_or_else(|| Error::Damaged(name.to_owned()))?;
-    Ok((seal(secret, name, body)?, size))
-}
-
-fn seal(secret: &Secret, name: &str, mut body: Vec<u8>) -> Result<Vec<u8>, Error> {
     let mut salt = [0; SALT_BYTES];
     SystemRandom::new()
         .fill(&mut salt)
         .map_err(|_| Error::Encryption)?;
 
     let (key, nonce) = derive(secret, &salt)?;
+    let mut body = compress(content);
     key.seal_in_place_append_tag(nonce, Aad::from(name.as_bytes()), &mut body)
         .map_err(|_| Error::Encryption)?;
 

@@ -1,11 +1,10 @@
 //! Streams a disk backup to and from the control plane's repository, in bounded memory (ADR 0120).
 //!
 //! The objects are `disks/UID/ATTEMPT-NUMBER`. Object 0 describes the instance, and the others are consecutive chunks of
-//! Incus's export. The cipher authenticates each with its name and the record holds the size, so a chunk cannot be
+//! Incus's export. The cipher authenticates each with its name and the record holds their number, so a chunk cannot be
 //! changed, moved or dropped unnoticed.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +18,15 @@ use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_pki::RootKeys;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use tokio::io::{self, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tokio_util::io::StreamReader;
 
 use crate::incus::{self, Engines};
-use crate::lz4_frame::{self, BLOCK_BYTES, Block};
+use crate::zstd::{self, Verdict};
 
+const CHUNK_BYTES: usize = 4 << 20;
 /// Chunks that one transfer encrypts, decrypts or moves at a time.
 const PARALLEL_CHUNKS: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,24 +71,19 @@ impl From<Error> for incus::Error {
 /// Incus reports a failed compressor as a closed pipe, or not at all.
 pub(crate) fn incomplete_export() -> incus::Error {
     incus::Error::failed(
-        "the export is incomplete, because the host's volume for exports is full or it lacks lz4; ask an operator",
+        "the export is incomplete, because the host's volume for exports is full or it lacks zstd; ask an operator",
     )
 }
 
-/// Runs one read of the export.
-async fn receive<T>(read: impl Future<Output = io::Result<T>>) -> incus::Result<T> {
-    match timeout(IDLE_TIMEOUT, read).await {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(incomplete_export()),
-        Ok(Err(error)) => Err(incus::Error::failed(format!(
-            "cannot read the export: {error}"
-        ))),
-        Err(_) => Err(incus::Error::failed("the export has stalled")),
-    }
-}
-
-fn chunk_count(bytes: u64) -> u64 {
-    bytes.div_ceil(BLOCK_BYTES as u64)
+/// The next chunk of an export; empty at its end.
+async fn receive(export: &mut (impl AsyncRead + Unpin)) -> incus::Result<Vec<u8>> {
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+    let mut part = export.take(CHUNK_BYTES as u64);
+    timeout(IDLE_TIMEOUT, part.read_to_end(&mut chunk))
+        .await
+        .map_err(|_| incus::Error::failed("the export has stalled"))?
+        .map_err(|error| incus::Error::failed(format!("cannot read the export: {error}")))?;
+    Ok(chunk)
 }
 
 fn object_name(content: &DiskBackupContent, number: u64) -> String {
@@ -137,34 +133,24 @@ impl BackupObjects {
         let content = DiskBackupContent {
             attempt: uuid::Uuid::new_v4().simple().to_string(),
             bytes: 0,
+            chunks: 0,
             key_version: self.keys.active(KeyName::PlatformSecret).number,
             damaged_object: None,
         };
-        self.clone()
-            .put(content.clone(), 0, Block::Plain(description))
-            .await?;
+        self.clone().put(content.clone(), 0, description).await?;
         Ok(content)
     }
 
-    /// Returns the object's number and uncompressed size.
     async fn put(
         self,
         content: DiskBackupContent,
         number: u64,
-        block: Block,
-    ) -> Result<(u64, usize), Error> {
+        data: Vec<u8>,
+    ) -> Result<(), Error> {
         let (key, secret) = self.locate(&content, number)?;
         let name = key.clone();
-        let encrypt = move || match block {
-            Block::Compressed(data) => cipher::encrypt_block(&secret, &name, &data, BLOCK_BYTES),
-            Block::Plain(data) => {
-                cipher::encrypt(&secret, &name, &data).map(|object| (object, data.len()))
-            }
-        };
-
-        let (object, size) = spawn_blocking(encrypt).await??;
-        self.archive.repository.put(&key, object, None).await?;
-        Ok((number, size))
+        let object = spawn_blocking(move || cipher::encrypt(&secret, &name, &data)).await??;
+        Ok(self.archive.repository.put(&key, object, None).await?)
     }
 
     /// Reads and authenticates one object.
@@ -182,13 +168,13 @@ impl BackupObjects {
             .map_err(|_| Error::Damaged(number))
     }
 
-    /// Stores an export durably, and returns its uncompressed size. No write is in flight afterwards, even after an error.
+    /// Verifies an export and stores it durably. No write is in flight afterwards, even after an error.
     pub(crate) async fn write(
         &self,
-        content: &DiskBackupContent,
+        content: DiskBackupContent,
         export: reqwest::Response,
         bytes_max: u64,
-    ) -> incus::Result<u64> {
+    ) -> incus::Result<DiskBackupContent> {
         let mut writes = JoinSet::new();
         let result = self
             .write_chunks(content, export, bytes_max, &mut writes)
@@ -199,59 +185,52 @@ impl BackupObjects {
 
     async fn write_chunks(
         &self,
-        content: &DiskBackupContent,
+        mut content: DiskBackupContent,
         export: reqwest::Response,
         bytes_max: u64,
-        writes: &mut JoinSet<Result<(u64, usize), Error>>,
-    ) -> incus::Result<u64> {
-        let mut frame = StreamReader::new(export.bytes_stream().map_err(io::Error::other).boxed());
-        receive(lz4_frame::read_header(&mut frame)).await?;
+        writes: &mut JoinSet<Result<(), Error>>,
+    ) -> incus::Result<DiskBackupContent> {
+        let mut export = StreamReader::new(export.bytes_stream().map_err(io::Error::other).boxed());
+        let (mut verifier, verdict) = zstd::verify(bytes_max)?;
 
-        let mut next = receive(lz4_frame::read_block(&mut frame)).await?;
-        let mut bytes = 0;
-        let mut count = 0;
-        while let Some(block) = next {
-            count += 1;
-            if count > chunk_count(bytes_max) {
-                return Err(incus::Error::failed(
-                    "the export is much larger than the disk; remove sparse files",
-                ));
+        let mut chunk = receive(&mut export).await?;
+        while !chunk.is_empty() {
+            let (verified, next) = tokio::join!(verifier.write_all(&chunk), receive(&mut export));
+            if verified.is_err() {
+                break;
             }
 
-            writes.spawn(self.clone().put(content.clone(), count, block));
-            next = receive(lz4_frame::read_block(&mut frame)).await?;
-            while (next.is_none() || writes.len() >= PARALLEL_CHUNKS)
+            content.chunks += 1;
+            writes.spawn(self.clone().put(content.clone(), content.chunks, chunk));
+            chunk = next?;
+            while (chunk.is_empty() || writes.len() >= PARALLEL_CHUNKS)
                 && let Some(written) = writes.join_next().await
             {
-                let (number, size) = written.map_err(Error::from)??;
-                let is_last = next.is_none() && number == count;
-                if size != BLOCK_BYTES && !is_last {
-                    return Err(incus::Error::failed(
-                        "the host's lz4 does not write blocks of 4 MiB",
-                    ));
-                }
-                bytes += size as u64;
+                written.map_err(Error::from)??;
             }
         }
 
-        Ok(bytes)
+        drop(verifier);
+        match verdict.await.map_err(Error::from)?? {
+            Verdict::Intact(bytes) if chunk.is_empty() => {
+                Ok(DiskBackupContent { bytes, ..content })
+            }
+            Verdict::TooLarge => Err(incus::Error::failed(
+                "the export is much larger than the disk; remove sparse files",
+            )),
+            _ => Err(incomplete_export()),
+        }
     }
 
-    /// The first `length` bytes of the export.
+    /// The chunks of the export, in order.
     pub(crate) fn read(
         self,
         content: DiskBackupContent,
-        length: u64,
     ) -> BoxStream<'static, Result<Vec<u8>, Error>> {
-        let chunks = stream::iter(0..chunk_count(length)).map(move |index| {
-            let task = tokio::spawn(self.clone().get(content.clone(), index + 1));
-            let remaining = length - index * BLOCK_BYTES as u64;
-
-            async move {
-                let mut chunk = task.await??;
-                chunk.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
-                Ok::<_, Error>(chunk)
-            }
+        let numbers = stream::iter(1..=content.chunks);
+        let chunks = numbers.map(move |number| {
+            let task = tokio::spawn(self.clone().get(content.clone(), number));
+            async move { task.await? }
         });
 
         chunks.buffered(PARALLEL_CHUNKS).boxed()
@@ -260,7 +239,7 @@ impl BackupObjects {
     /// Checks that all objects exist, and reads the one that a restore found damaged.
     pub(crate) async fn check(&self, content: &DiskBackupContent) -> Result<(), Error> {
         let names = BTreeSet::from_iter(self.archive.repository.list(&self.directory).await?);
-        for number in 0..=chunk_count(content.bytes) {
+        for number in 0..=content.chunks {
             if !names.contains(&object_name(content, number)) {
                 return Err(Error::Damaged(number));
             }

@@ -90,6 +90,12 @@ impl From<reqwest::Error> for Error {
     }
 }
 
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         Self::new(Code::EngineFailed, error.to_string())
@@ -362,11 +368,20 @@ pub(crate) fn append_file(
     path: &str,
     content: &str,
 ) -> std::io::Result<()> {
+    archive.append_data(
+        &mut tar_header(content.len() as u64),
+        path,
+        content.as_bytes(),
+    )
+}
+
+/// The header of a regular file of `size` bytes.
+pub(crate) fn tar_header(size: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
-    header.set_size(content.len() as u64);
+    header.set_size(size);
     header.set_mode(0o644);
     header.set_uid(0);
     header.set_gid(0);
     header.set_mtime(0);
-    archive.append_data(&mut header, path, content.as_bytes())
+    header
 }

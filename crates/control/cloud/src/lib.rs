@@ -11,7 +11,6 @@ mod flow_check;
 mod handlers;
 mod incus;
 mod inventory;
-mod lz4_frame;
 mod metrics;
 mod offers;
 mod ovn;
@@ -19,6 +18,7 @@ mod reconcile;
 mod terminal;
 mod upload;
 mod workflows;
+mod zstd;
 
 use std::sync::Arc;
 

@@ -109,7 +109,7 @@ async fn take(
         "name": name,
         "instance_only": true,
         "volume_only": true,
-        "compression_algorithm": "lz4",
+        "compression_algorithm": "zstd -1",
         "expires_at": ctx.cluster.now() + EXPORT_LIFETIME,
     });
     let content = objects.begin(source.to_string().into_bytes()).await?;
@@ -133,7 +133,7 @@ async fn take(
             .error_for_status()?;
 
         let bytes_max = (disk.status.requested.storage_gib << 30) * EXPANSION_MAX;
-        objects.write(&content, response, bytes_max).await
+        objects.write(content, response, bytes_max).await
     };
 
     let result = Box::pin(copy).await;
@@ -143,5 +143,5 @@ async fn take(
     if result.is_err() {
         objects.delete().await?;
     }
-    result.map(|bytes| DiskBackupContent { bytes, ..content })
+    result
 }

@@ -1,13 +1,14 @@
 //! Creates an instance or a volume from a backup.
 //!
-//! An export holds the old configuration, whose network and volumes may not exist here. Incus reads the first
-//! `index.yaml` of an archive and the last `backup.yaml`, so the stream gets a new one at its start or end.
+//! An export holds the old configuration, whose network and volumes may not exist here. The stream therefore gets a
+//! prefix with the new one, which saves decompressing and rewriting the archive.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use dujiang_api::error::chain;
 use dujiang_iaas::backups::{Disk, DiskBackup};
-use dujiang_iaas::kinds::{MachineType, PoolMemberState};
+use dujiang_iaas::kinds::{DiskBackupContent, PoolMemberState};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Body, Method, header};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use super::context::{Context, find_owned};
 use crate::backup_objects::{self, BackupObjects};
 use crate::incus::{self, Error, Incus, TRANSFER_TIMEOUT, target, text};
+use crate::zstd;
 
 /// Marks an engine object until its import is known to have succeeded. Incus lists a volume before it is unpacked.
 const PARTIAL_KEY: &str = "user.dujiang.partial";
@@ -25,8 +27,9 @@ const INHERITED_KEYS: [&str; 3] = [
     "volatile.idmap.last",
     "volatile.cloud-init.instance-id",
 ];
-/// The two zero blocks that end a tar archive.
-const TAR_TRAILER_BYTES: usize = 1024;
+/// The start of an export, in which its configuration lies.
+const HEAD_BYTES: u64 = 1 << 20;
+const TAR_BLOCK_BYTES: u64 = 512;
 
 type Chunks = BoxStream<'static, Result<Vec<u8>, backup_objects::Error>>;
 
@@ -59,13 +62,12 @@ pub(super) async fn run(
         .and_then(|backup| Some((backup, backup.status.content.as_ref()?)))
         .ok_or_else(|| Error::failed("its backup does not exist any more"))?;
 
-    // This keeps a retry from transferring a damaged backup again.
     let objects = BackupObjects::open(&ctx.cluster, &backup.metadata.uid).await?;
-    if let Err(error) = objects.check(content).await {
-        return Err(report(ctx, backup, error).await);
-    }
+    let (description, first_chunk) = match read_start(&objects, content).await {
+        Ok(start) => start,
+        Err(error) => return Err(report(ctx, backup, error).await),
+    };
 
-    let description = objects.clone().get(content.clone(), 0).await?;
     let source: Value =
         serde_json::from_slice(&description).map_err(|_| backup_objects::Error::Damaged(0))?;
     definition["architecture"] = source["architecture"].clone();
@@ -77,23 +79,16 @@ pub(super) async fn run(
     }
 
     let incus = choose_host(ctx, &disk.status.pool, member, content.bytes).await?;
-    let mut metadata = metadata_archive(disk.machine_type, &definition)
-        .map_err(|error| Error::failed(error.to_string()))?;
-    let (collection, chunks): (String, Chunks) = if disk.machine_type.is_some() {
-        let length = content.bytes.saturating_sub(TAR_TRAILER_BYTES as u64);
-        let export = objects.read(content.clone(), length);
-        (
-            "/instances".to_owned(),
-            export.chain(stream::iter([Ok(metadata)])).boxed(),
-        )
+    let (collection, prefix) = if disk.machine_type.is_some() {
+        let head = zstd::decompress_start(first_chunk, HEAD_BYTES).await?;
+        ("/instances".to_owned(), instance_prefix(head, &definition)?)
     } else {
-        metadata.truncate(metadata.len() - TAR_TRAILER_BYTES);
-        let export = objects.read(content.clone(), content.bytes);
-        (
-            incus.volumes(),
-            stream::iter([Ok(metadata)]).chain(export).boxed(),
-        )
+        (incus.volumes(), volume_prefix(&definition)?)
     };
+    let prefix = zstd::compress(prefix).await?;
+    let chunks: Chunks = stream::iter([Ok(prefix)])
+        .chain(objects.read(content.clone()))
+        .boxed();
 
     // An error aborts the request, and Incus unpacks nothing before it has received all of it.
     let failure = Arc::new(OnceLock::new());
@@ -120,6 +115,16 @@ pub(super) async fn run(
         .run(Method::PATCH, &incus.disk_path(disk), &complete)
         .await
         .map(drop)
+}
+
+/// Returns the description and the first chunk. The check keeps a retry from transferring a damaged backup again.
+async fn read_start(
+    objects: &BackupObjects,
+    content: &DiskBackupContent,
+) -> Result<(Vec<u8>, Vec<u8>), backup_objects::Error> {
+    objects.check(content).await?;
+    let description = objects.clone().get(content.clone(), 0).await?;
+    Ok((description, objects.clone().get(content.clone(), 1).await?))
 }
 
 /// A body that keeps its error in `failure`, because the HTTP client hides it.
@@ -189,22 +194,43 @@ async fn choose_host(
     Ok(incus)
 }
 
-/// A tar archive with the one file from which Incus takes the configuration. JSON is valid YAML.
-fn metadata_archive(
-    machine_type: Option<MachineType>,
-    definition: &Value,
-) -> std::io::Result<Vec<u8>> {
-    let instance = json!({"container": definition, "volume": {}});
-    let (path, document) = match machine_type {
-        Some(MachineType::Container) => ("backup/container/backup.yaml", instance),
-        Some(MachineType::VirtualMachine) => ("backup/virtual-machine/backup.yaml", instance),
-        None => (
-            "backup/index.yaml",
-            json!({"type": "custom", "optimized": false, "config": {"volume": definition}}),
-        ),
-    };
-
+/// A tar entry with a volume's configuration. Incus reads only the first `index.yaml`, and JSON is valid YAML.
+fn volume_prefix(definition: &Value) -> io::Result<Vec<u8>> {
+    let index = json!({"type": "custom", "optimized": false, "config": {"volume": definition}});
     let mut archive = tar::Builder::new(Vec::new());
-    incus::append_file(&mut archive, path, &document.to_string())?;
-    archive.into_inner()
+    incus::append_file(&mut archive, "backup/index.yaml", &index.to_string())?;
+    Ok(archive.get_ref().clone())
+}
+
+/// Tar entries that replace an instance's configuration. Incus uses the last `backup.yaml` that it unpacks.
+///
+/// They are the export's entries up to that file, the new file, and the header of a file that Incus ignores. The
+/// export's own first entries then become the content of that one.
+fn instance_prefix(mut head: Vec<u8>, definition: &Value) -> io::Result<Vec<u8>> {
+    let (path, end) = find_configuration(&head)?;
+    head.truncate(usize::try_from(end).map_err(io::Error::other)?);
+
+    let configuration = json!({"container": definition, "volume": {}});
+    let mut archive = tar::Builder::new(head);
+    incus::append_file(&mut archive, &path, &configuration.to_string())?;
+    archive.append_data(&mut incus::tar_header(end), "backup/skipped", io::empty())?;
+    Ok(archive.get_ref().clone())
+}
+
+/// The path of `backup.yaml` in an export, and the offset of the next entry.
+fn find_configuration(head: &[u8]) -> io::Result<(String, u64)> {
+    let mut archive = tar::Archive::new(head);
+    for entry in archive.entries()? {
+        let entry = entry?;
+        let path = entry.path()?.display().to_string();
+        if matches!(
+            path.as_str(),
+            "backup/container/backup.yaml" | "backup/virtual-machine/backup.yaml"
+        ) {
+            let end = entry.raw_file_position() + entry.size();
+            return Ok((path, end.next_multiple_of(TAR_BLOCK_BYTES)));
+        }
+    }
+
+    Err(io::Error::other("the export has no configuration"))
 }

@@ -129,6 +129,8 @@ pub struct DiskBackupContent {
     pub attempt: String,
     /// The size of the export before compression.
     pub bytes: u64,
+    /// The number of objects that hold the export.
+    pub chunks: u64,
     /// The version of the platform secret that encrypts them.
     pub key_version: u32,
     /// The number of an object that was found to be missing or damaged.

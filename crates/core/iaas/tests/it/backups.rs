@@ -22,7 +22,8 @@ fn restored(power: &str) -> Value {
 fn complete(cloud: &mut Cloud, backup: &str) {
     let now = cloud.now;
     cloud.edit("DiskBackup", backup, |backup| {
-        backup.status["content"] = json!({"attempt": "a", "bytes": 1, "key_version": 1});
+        backup.status["content"] =
+            json!({"attempt": "a", "bytes": 1, "chunks": 1, "key_version": 1});
         backup.status["backed_up_at"] = json!(now);
     });
 }

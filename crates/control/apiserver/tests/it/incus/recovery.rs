@@ -175,7 +175,7 @@ fn incus_restores_only_intact_backups() {
             })
             .await;
         for object in objects(&repository) {
-            assert!(!String::from_utf8_lossy(&fs::read(object).unwrap()).contains("payroll"));
+            assert!(!String::from_utf8_lossy(&fs::read(object).unwrap()).contains("user.dujiang"));
         }
 
         assert_eq!(cloud.submit(copy, &restored("running")).await.status(), 409);
