@@ -63,10 +63,13 @@ pub fn undelete(
                 None,
             )
         }),
-        MachineSpec::PLURAL => inventory
-            .machines
-            .get(name)
-            .map(|machine| in_network(machine.to_document(), Some(network_of(machine)))),
+        MachineSpec::PLURAL => inventory.machines.get(name).map(|machine| {
+            let mut restored = (**machine).clone();
+            if lineage::admit_power(inventory, &mut restored).is_err() {
+                restored.spec.power = Power::Stopped;
+            }
+            in_network(restored.to_document(), Some(network_of(machine)))
+        }),
         FloatingAddressSpec::PLURAL => inventory
             .floating_addresses
             .get(name)
