@@ -31,7 +31,7 @@ const UNSPACED = /^.?$|\p{Script=Han}{2}|[，；：（）]/u;
 
 /** The server joins messages with these, from the loosest to the tightest. */
 const SEPARATORS = Object.entries({ '; ': '；', '. ': '。', ': ': '：', ', ': '，' });
-const CLAUSE_BOUNDARY = /[;:] /;
+const CLAUSE_BOUNDARY = /[;:]( |$)/;
 const QUOTED = /^(\[?("([^"\\]|\\.)*"(, ?)?)+\]?|`[^`]*`)$/;
 /** Several words, as opposed to a name, a list of names, or a number with its unit. */
 const PROSE = /(^| )[A-Za-z][a-z]+ |[^,] (?!ms$|min$)[a-z]{2,}$/;
