@@ -24,12 +24,12 @@ async function open(list, name) {
 
 async function submit() {
   await checkText('dialog');
-  await dialog.locator('[type=submit]').click();
+  await dialog.locator('button.primary').click();
 }
 
 /** Confirms an action, and waits on its operation's page until it has succeeded. */
 async function perform(action, fill = async () => {}) {
-  await button(action).click();
+  await button(`${action}…`).click();
   await fill();
   await submit();
   await hasState('成功');
@@ -42,11 +42,14 @@ async function switchUser(from, to) {
 }
 
 await runSteps({
-  async '1. checks the health of the platform and of a unit'() {
+  async '1. remedies the most urgent notice, and checks the unit'() {
     await page.goto('/');
     await signIn('wang', password);
-    await heading('全部 1 个单元服务正常').waitFor();
+    await heading('unit-1 需要手动切换').waitFor();
     await checkPage('operator-overview');
+    await perform('重置防抖动保护');
+    await navigate('概览');
+    await heading('无数据丢失风险').waitFor();
 
     await open('单元', 'unit-1');
     await link('详情').click();
@@ -77,7 +80,7 @@ await runSteps({
     await perform('恢复验证');
   },
 
-  async '4. restores a copy, after an error that says what is restorable'() {
+  async '4. restores a copy, after an error that names its cause'() {
     await link('unit-1').click();
     await perform('恢复', async () => {
       await dialog.getByLabel('副本库名称').fill('inquiry');
@@ -92,7 +95,11 @@ await runSteps({
 
   async '5. moves a unit and reads the evidence'() {
     await link('unit-1').click();
-    await perform('迁移', () => dialog.locator('[value=b]').check());
+    await button('迁移…').first().click();
+    await dialog.locator('[value=b]').check();
+    await submit();
+    await link('将 unit-1 迁移至 b').first().click();
+    await hasState('成功');
     await heading('安全规则').waitFor();
     await shows('wang 申请：将 unit-1 从 a 迁移至 b');
     await checkPage('operator-move');
@@ -101,13 +108,13 @@ await runSteps({
 
   async '6. drains a data center and returns it to service'() {
     await open('数据中心', 'c');
-    await button('摘除流量').click();
+    await button('摘除流量…').click();
     await submit();
-    await button('恢复流量').click();
+    await button('恢复流量…').click();
     assert.equal((await read('datacenters/c')).status.drained.by, 'wang');
     await submit();
     await dialog.waitFor({ state: 'hidden' });
-    await button('摘除流量').waitFor();
+    await button('摘除流量…').waitFor();
   },
 
   async '7. cordons a host for maintenance'() {
@@ -126,7 +133,7 @@ await runSteps({
 
   async '9. requests write access to a database, which the approver rejects'() {
     await open('单元', 'unit-1');
-    await button('发起操作').click();
+    await button('发起操作…').click();
     await dialog.getByLabel('类型').selectOption('grant-write-access');
     await dialog.getByLabel('原因').fill('更正工单 4711');
     await dialog.getByText('申请权限的用途').waitFor();
@@ -134,7 +141,7 @@ await runSteps({
     await hasState('待审批');
 
     await switchUser('wang', 'li');
-    await button('审批').click();
+    await button('审批…').click();
     await dialog.getByText('在一小时内通过 psql 写入 unit-1：更正工单 4711').waitFor();
     await button('拒绝').click();
     await hasState('已拒绝');
@@ -145,14 +152,14 @@ await runSteps({
     const before = (await read('units/unit-1')).spec.buffers_mb;
     await switchUser('li', 'admin');
     await open('单元', 'unit-1');
-    await button('编辑').click();
+    await button('编辑…').click();
     await dialog.getByLabel('共享缓冲区').fill('512');
     await checkPage('operator-edit');
     await submit();
     await hasState('待审批');
 
     await switchUser('admin', 'li');
-    await button('审批').click();
+    await button('审批…').click();
     await dialog.getByRole('row', { name: `共享缓冲区（MiB） spec.buffers_mb ${before} 512` }).waitFor();
     await checkPage('operator-approval');
     await button('批准').click();

@@ -20,20 +20,20 @@
       <details ontoggle={({ currentTarget }) => (expanded[key] = currentTarget.open)}>
         <summary>
           <code class="method">{method}</code>
-          {summary}
+          <span translate="no">{summary}</span>
           {#if deprecated}<StatusLabel tone="warning">{t().apis.deprecated}</StatusLabel>{/if}
         </summary>
         {#if expanded[key]}
-          {#if description}<p class="description">{description}</p>{/if}
+          {#if description}<p class="description" translate="no">{description}</p>{/if}
           <dl>
             {#if parameters.length > 0}<dt>{text.parameters}</dt>{/if}
             {#each parameters as { name, location, type, required, description }, index (index)}
               {@const traits = [location, type, required && text.required].filter(Boolean)}
-              <dd><code>{name}</code> <span class="muted">{traits.join(' · ')}</span> {description}</dd>
+              <dd><code>{name}</code> <span class="muted">{traits.join(' · ')}</span> <span translate="no">{description}</span></dd>
             {/each}
             {#if body.length > 0}<dt>{text.body}</dt><dd><code>{body.join(', ')}</code></dd>{/if}
             {#if responses.length > 0}<dt>{text.responses}</dt>{/if}
-            {#each responses as { status, description } (status)}<dd><code>{status}</code> {description}</dd>{/each}
+            {#each responses as { status, description } (status)}<dd><code>{status}</code> <span translate="no">{description}</span></dd>{/each}
           </dl>
         {/if}
       </details>

@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use dujiang_api::unit::{FailoverPolicy, LastFailover, UnitSpec};
 use dujiang_pki::{JoinToken, SigningRequest};
 use tokio::process::Command;
 
 use crate::browser::{PASSWORD, create_user, signed_in};
 use crate::custom_kind::QueueSpec;
 use crate::fake_hosts;
+use crate::fleet::{UNIT, dc};
 use crate::join::join;
 use crate::server::TestServer;
 use crate::workflows::Reserve;
@@ -129,6 +131,17 @@ async fn operator_does_ten_jobs_in_chinese() {
 async fn run_operator_jobs(views: &str) {
     let mut server = TestServer::with_platform().await;
     let _hosts = fake_hosts::with_unit(&server).await;
+
+    // Flap protection then blocks the next failover.
+    let app = server.app();
+    let mut unit = app.require::<UnitSpec>(UNIT).await.unwrap();
+    unit.spec.failover = FailoverPolicy::Strict;
+    unit.status.last_failover = Some(LastFailover {
+        at: app.now(),
+        from: dc("c"),
+        consecutive: 1,
+    });
+    app.save(unit).await.unwrap();
 
     let console = server.open_console().await;
     signed_in(&server, console, "wang", &["operator"]).await;
