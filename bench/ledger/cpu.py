@@ -99,7 +99,7 @@ def _machine_seconds():
 def profiled(report):
     """Samples all CPUs with `perf`, and writes the shares of programs, libraries and functions to the file `report`."""
     with tempfile.TemporaryDirectory() as directory:
-        with subprocess.Popen(["perf", "record", "--all-cpus", "--freq=499", "--quiet", "--no-buildid", "--output=perf.data"], cwd=directory) as perf:
+        with subprocess.Popen(["perf", "record", "--all-cpus", "-e", "cpu-clock", "--freq=499", "--quiet", "--no-buildid", "--output=perf.data"], cwd=directory) as perf:
             try:
                 yield
             finally:
