@@ -212,7 +212,7 @@ def region():
             servers.power_off(CHENGDU)
 
         runbooks.follow("RegionLoss", "Recover without a quorum")
-        wait_for("the gaps", lambda: run("dujiang", "status", check=False).count("await a correction") == len(UNITS))
+        wait_for("the gaps", lambda: all("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
         runbooks.follow("RegionLoss", "Resume payments")
         load.wait()
 

@@ -65,11 +65,15 @@ async fn run_workload() -> Result<Findings, Failure> {
         ..Options::new(environment, journal, rate, seed)
     };
 
-    // Losing one leg of a cross-unit transfer would be a violation until its correction is posted.
+    // The drill dismisses its gaps unchecked, so no money may leave the bank.
     let load = workload::start(
         &options,
         keys,
-        if lossy { Mix::PAYMENTS } else { Mix::default() },
+        if lossy {
+            Mix::TRANSFERS
+        } else {
+            Mix::default()
+        },
     )
     .await?;
     let mut cut_off = CutOff::default();

@@ -47,6 +47,8 @@ const KINDS: [(Kind, &str, u16); 10] = [
 impl Mix {
     /// Only transfers within a unit.
     pub const PAYMENTS: Self = Self([0, 0, 0, 0, 0, 0, 0, 0, 0, 100]);
+    /// Transfers within and across units.
+    pub(crate) const TRANSFERS: Self = Self([30, 0, 0, 0, 0, 0, 0, 0, 0, 70]);
 
     pub(super) fn weights(&self) -> impl Iterator<Item = (Kind, u32)> {
         KINDS
