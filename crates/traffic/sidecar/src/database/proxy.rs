@@ -87,7 +87,7 @@ impl Proxy {
     /// Returns the client and its authenticated session; `None` if it is refused, or has only cancelled a statement.
     async fn admit(
         &self,
-        mut client: TcpStream,
+        client: TcpStream,
     ) -> io::Result<Option<(TlsStream<TcpStream>, TcpStream)>> {
         let peer = client.peer_addr()?.ip();
         let pools = read_policy(&self.dir.join(POLICY_FILE))?.database_clients;
