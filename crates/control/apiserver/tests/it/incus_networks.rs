@@ -299,7 +299,7 @@ impl Testbed {
             }
         }
         join_all(comparisons).await;
-        println!(
+        eprintln!(
             "{} verdicts agree; rules allow {allowed}",
             connections.len()
         );
@@ -430,7 +430,7 @@ impl Testbed {
 fn incus_flow_verdicts_match_packets() {
     let seed: u64 =
         std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    println!("SEED={seed}");
+    eprintln!("SEED={seed}");
 
     with_cluster(async move |cloud| {
         let testbed = Box::pin(Testbed::new(cloud)).await;
