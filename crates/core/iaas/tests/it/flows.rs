@@ -233,7 +233,7 @@ fn machines_and_applications_connect_only_as_rules_say() {
     let [trial, _, named, neighbor, _] = MACHINES;
     cloud.put("Host", "one", json!({"dc": "a", "address": "127.0.11.1"}));
     cloud.edit("Host", "one", |host| {
-        host.spec["address"] = json!("10.9.0.1")
+        host.spec["address"] = json!("10.9.0.1");
     });
     cloud.edit("Application", RATES, |application| {
         application.spec["database"] = json!(true);
@@ -252,7 +252,7 @@ fn machines_and_applications_connect_only_as_rules_say() {
     let flows =
         application_flows::compile(&cloud.inventory, &cloud.inventory.applications[&id(RATES)]);
     cloud.edit("Application", RATES, |application| {
-        application.status["flows"] = json!(flows)
+        application.status["flows"] = json!(flows);
     });
 
     assert_eq!(
