@@ -12,6 +12,7 @@ use dujiang_api::keys::KeyReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
+use dujiang_api::rpo::HostStats;
 use dujiang_api::version::COMPONENT;
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
 use dujiang_assignment::{
@@ -294,7 +295,12 @@ impl HostState {
                 loaded: assignment.platform.key_stamps.clone(),
                 ..KeyReport::default()
             },
-            host: None,
+            host: Some(HostStats {
+                cpus: 8,
+                load_percent: 10,
+                disk_free_bytes: 1 << 39,
+                disk_bytes: 1 << 40,
+            }),
             versions: [(COMPONENT.to_owned(), world.version_of(&self.options.name))].into(),
         })
     }

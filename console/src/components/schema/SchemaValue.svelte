@@ -23,6 +23,7 @@
   let { value, schema: unresolved = {}, root, path = '' }: Props = $props();
 
   const schema = $derived(selectVariant(resolveSchema(unresolved, root), value));
+  const entrySchema = $derived(typeof schema.additionalProperties === 'object' ? schema.additionalProperties : undefined);
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === schema.references)?.plural);
 </script>
 
@@ -37,7 +38,7 @@
     {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
       {@const field = schema.properties?.[name]}
       <dt class="muted" title={serverText(field?.description)}>{field ? translate(t().fields, name) : name}</dt>
-      <dd><SchemaValue value={value[name]} schema={field} {root} path="{path}.{name}" /></dd>
+      <dd><SchemaValue value={value[name]} schema={field ?? entrySchema} {root} path="{path}.{name}" /></dd>
     {/each}
   </dl>
 {:else if plural}

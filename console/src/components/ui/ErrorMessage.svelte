@@ -21,6 +21,7 @@
 
 <style>
   .error {
+    margin-block: var(--s2);
     padding: var(--s2) var(--s3);
     border-left: 3px solid var(--critical);
     background: var(--critical-soft);

@@ -372,7 +372,7 @@ export const messages = {
     secrets: '密钥',
     selector: '选择条件',
     services: '依赖服务',
-    set: '同步集',
+    set: '设定',
     share_percent: '容量占比（%）',
     shared_prefixes: '共享路径前缀',
     shares: '应用分摊比例（%）',
