@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { actions } from './support/actions.mjs';
 
-const PRICES = { cpu: '0.12', memory: '0.04', storage: '0.0007', instance: '0.35', database: '0.90' };
+const PRICES = { cpu: '0.12', memory: '0.04', storage: '0.0007', instance: '0.35', database: '0.90', address: '0.02', balancer: '0.05' };
 
 /** Specs by path, in the order of their references. */
 const RESOURCES = {
@@ -21,8 +21,15 @@ const RESOURCES = {
   'flowrules/web?scope=leshan/loans/edge': { from: 'leshan/loans/dev', to: 'leshan/loans/edge', ports: [443], reason: 'Smoke tests' },
 };
 
-/** Suspended, so that the test starts no process. */
-const APPLICATION = { command: '/bin/true', instances: 1, routes: [], cpu_millis: 100, memory_mib: 64, suspended: true };
+const APPLICATION = {
+  command: '/bin/sh',
+  args: ['-c', 'echo loan service started; exec python3 -m http.server --bind 127.0.0.1 $PORT'],
+  data_centers: ['chengdu-1'],
+  instances: 1,
+  routes: [],
+  cpu_millis: 500,
+  memory_mib: 128,
+};
 
 export function cloudScenario(page, checkPage) {
   const { button, link, heading, navigate, put, signIn, setPassword, signOut } = actions(page);
@@ -128,6 +135,10 @@ export function cloudScenario(page, checkPage) {
       await dialog.getByText('One-time password of li@leshan').waitFor();
       await button('Close').click();
       await page.getByText('Member (leshan/loans/dev)').waitFor();
+      if (canDeploy) {
+        await page.getByText('loan service started').first().waitFor();
+        await page.locator('section', { has: heading('Metrics') }).getByText(/\d MiB/).first().waitFor();
+      }
       await checkPage('environment');
       if (!canDeploy) return;
       await link('web').click();

@@ -59,6 +59,10 @@ await runSteps({
 
   async '1. creates a project and an environment'() {
     await button('创建项目…').click();
+    await field('名称').fill('web');
+    await button('保存').click();
+    await dialog.getByRole('alert').getByText('已存在').first().waitFor();
+    await checkText('duplicate name');
     await field('名称').fill('cards');
     await dialog.getByText('emei/cards').waitFor();
     await dialog.getByRole('checkbox', { name: '配额' }).check();
@@ -103,12 +107,8 @@ await runSteps({
     await field('目标').selectOption(`${UAT}/batch`);
     assert.deepEqual(await optionsOf(field('目标')), [UAT, `${UAT}/batch`]);
     await field('原因').fill('联调测试');
-    await button('保存').click();
-    await dialog.getByRole('alert').getByText(/端口|ports/).first().waitFor();
-    await checkPage('tenant-flow-rule');
-
-    await button('添加').click();
     await field('端口 1').fill('443');
+    await checkPage('tenant-flow-rule');
     await submit();
     assert.deepEqual((await read('flowrules/https', UAT)).spec.ports, [443]);
   },
@@ -122,14 +122,14 @@ await runSteps({
     await page.getByText('42', { exact: true }).first().waitFor();
     await heading('每日费用').waitFor();
     assert.equal(await link('batch').count(), 0);
-    await checkPage('tenant-environment');
+    await checkText('environment');
   },
 
   async '5. finds an application and restarts it'() {
     await page.keyboard.press('/');
     await page.keyboard.insertText('loan');
     await page.getByRole('option', { name: `loans ${DEV} 应用`, selected: true }).waitFor();
-    await checkPage('tenant-search');
+    await checkPage('tenant-environment');
     await page.keyboard.press('Enter');
 
     const before = await read('applications/loans');

@@ -19,6 +19,7 @@
   import Section from '../components/ui/Section.svelte';
   import { t, translate } from '../i18n/index.svelte';
   import { formatTime } from '../model/format';
+  import { affectsApplication } from '../model/operation';
   import { panelsOf } from '../model/panels';
   import type { Resource } from '../model/resource';
   import { queryString } from '../model/routes';
@@ -40,6 +41,11 @@
     discovery.readableKinds.flatMap(({ plural, level }) => (level === 'environment' && !HISTORY_KINDS.includes(plural) ? plural : [])),
   );
   const applications = $derived(contents.value?.flatMap(({ kind, metadata }) => (kind === 'Application' ? idOf(metadata) : [])) ?? []);
+  const operations = $derived(
+    live.operations.filter(
+      (operation) => operation.metadata.scope === scope || applications.some((id) => affectsApplication(operation, live.applications[id])),
+    ),
+  );
 
   $effect(() => contents.poll(CLOUD_POLL_MS, () => listAcrossKinds(plurals, scope)));
   $effect(() => (readsCosts ? pollCosts(costs, scope) : undefined));
@@ -69,4 +75,4 @@
 {/if}
 {#if costs.value}<Section title={t().billing.daily}><CostChart report={costs.value} /></Section>{/if}
 {#if isPermitted('members.read', tenant)}<MemberTable {tenant} {scope} />{/if}
-<RecentOperations operations={live.operations.filter(({ metadata }) => metadata.scope === scope)} />
+<RecentOperations {operations} />

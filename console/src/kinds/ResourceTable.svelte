@@ -1,6 +1,7 @@
 <!-- Resources of any kinds with their health, the unhealthy ones first. -->
 <script lang="ts">
   import { discovery } from '../api/discovery.svelte';
+  import { pageTitle } from '../components/shell/menu';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t, translate } from '../i18n/index.svelte';
@@ -47,7 +48,7 @@
   {#snippet row({ resource, health })}
     {@const plural = discovery.find(resource.kind)?.plural}
     <th class="nowrap"><a href={plural && pathTo(plural, idOf(resource.metadata))}>{resource.metadata.name}</a></th>
-    <td><span class="tag">{resource.kind === 'Unit' ? t().nav.databases : translate(t().nav, plural ?? '')}</span></td>
+    <td><span class="tag">{pageTitle(plural ?? '')}</span></td>
     <td>{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}</td>
     <td class="muted">{showsScope ? resource.metadata.scope : summaryOf(resource)}</td>
   {/snippet}

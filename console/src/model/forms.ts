@@ -10,16 +10,19 @@ export interface FieldRule {
   anyScope?: true;
   /** Whether the values of a map are secret. */
   masked?: true;
+  /** Whether a list needs at least one item. */
+  nonEmpty?: true;
   min?: number;
   max?: number;
 }
 
-/** By field path. */
+/** By field path. The rule of a list also applies to its items. */
 export type FieldRules = Record<string, FieldRule>;
 
 const MACHINE = { picks: ['machines'] };
 const DISK_SOURCE = { 'spec.machine': MACHINE, 'spec.volume': { picks: ['volumes'] } };
-const FLOW_END: FieldRule = { picks: ['environments', 'machines', 'applications', 'externalsystems'], by: 'path' };
+const FLOW_ENDS = ['environments', 'machines', 'applications', 'externalsystems'];
+const PORTS: FieldRule = { nonEmpty: true, min: 1, max: 65_535 };
 const INSTANCES = { min: 1, max: 32 };
 
 const RULES: Record<string, FieldRules> = {
@@ -27,8 +30,12 @@ const RULES: Record<string, FieldRules> = {
   configs: { 'metadata.name': { picks: ['applications'], by: 'name' } },
   diskbackups: DISK_SOURCE,
   floatingaddresses: { 'spec.machine': MACHINE },
-  flowrules: { 'spec.from': { ...FLOW_END, anyScope: true }, 'spec.to': FLOW_END },
-  loadbalancers: { 'spec.machines': MACHINE },
+  flowrules: {
+    'spec.from': { picks: FLOW_ENDS, by: 'path', anyScope: true },
+    'spec.to': { picks: [...FLOW_ENDS, 'loadbalancers'], by: 'path' },
+    'spec.ports': PORTS,
+  },
+  loadbalancers: { 'spec.machines': MACHINE, 'spec.ports': PORTS },
   pipelinesecrets: { 'metadata.name': { picks: ['pipelines'], by: 'name' }, 'spec.secrets': { masked: true } },
   pools: { 'spec.zone': { picks: ['zones'] } },
   secrets: { 'metadata.name': { picks: ['applications'], by: 'name' }, 'spec.secrets': { masked: true } },

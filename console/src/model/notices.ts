@@ -1,5 +1,5 @@
 /** Derives warnings from the platform status. Unlike alerts, they do not depend on Prometheus. */
-import type { Operation, Status, UnitView } from '../api/generated';
+import type { MemberState, Operation, Status, UnitView } from '../api/generated';
 import { idOf } from './scope';
 import { type Tone, failoverRisk, isDegraded, unitState, unitTone } from './unit';
 
@@ -27,7 +27,7 @@ export interface Notice {
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'noLeader' }
     | { name: 'store' }
-    | { name: 'storeMember'; host: string }
+    | { name: 'storeMember'; host: string; state: MemberState }
     | { name: 'unknownUnits'; host: string; units: string[] }
     | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
@@ -106,7 +106,7 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
   for (const [host, { dc, member, reporting, unknown_units: units = [] }] of Object.entries(status.hosts ?? {})) {
     if (!reporting && status.agents[dc]?.reporting) add('critical', { name: 'host', host });
     if (units.length > 0) add('warning', { name: 'unknownUnits', host, units });
-    if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host }, member.message);
+    if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host, state: member.state }, member.message);
   }
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);
   for (const [key, reason] of Object.entries(status.unreadable ?? {})) add('critical', { name: 'unreadable', key }, reason);

@@ -1,5 +1,7 @@
 /** Timing, state and history of operations. */
-import type { EvidenceSummary, Operation } from '../api/generated';
+import type { Application, EvidenceSummary, Operation } from '../api/generated';
+import { pipelineOf } from './application';
+import { idOf } from './scope';
 import type { Tone } from './unit';
 
 /** The unit that the operation targets, if any. */
@@ -9,6 +11,15 @@ export const targetUnit = ({ spec }: Operation) => (spec.target?.kind === 'units
 export function affects({ spec }: Operation, plural: string, name: string): boolean {
   if (spec.target?.kind === plural && spec.target.name === name) return true;
   return plural === 'datacenters' && [spec.target?.dc, spec.params['from']].includes(name);
+}
+
+/** Whether the operation targets an application, or the pipeline that delivers it. */
+export function affectsApplication(operation: Operation, application: Application | undefined): boolean {
+  if (!application) return false;
+
+  const { metadata, spec } = application;
+  const pipeline = spec.release && pipelineOf(spec.release.name, metadata.scope ?? '');
+  return affects(operation, 'applications', idOf(metadata)) || (!!pipeline && affects(operation, 'pipelines', pipeline.id));
 }
 
 export const isFinished = ({ status }: Operation) => ['succeeded', 'failed', 'rejected', 'cancelled'].includes(status.state);

@@ -8,6 +8,7 @@
   import { session } from '../api/session.svelte';
   import ArchiveSummary from '../components/resources/ArchiveSummary.svelte';
   import CreateButton from '../components/resources/CreateButton.svelte';
+  import { pageTitle } from '../components/shell/menu';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import PeriodInput from '../components/ui/PeriodInput.svelte';
@@ -25,7 +26,7 @@
   const plural = $derived(kind.plural);
   const extension = $derived(KIND_EXTENSIONS[plural]);
   const isScoped = $derived(kind.level !== 'platform');
-  const title = $derived(translate(t().nav, plural));
+  const title = $derived(pageTitle(plural));
   const scope = $derived(isScoped ? scopes.selected : '');
   const query = new Query<Resource[]>();
   const isArchived = $derived(ARCHIVED_KINDS.includes(plural));

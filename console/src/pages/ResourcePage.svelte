@@ -13,13 +13,14 @@
   import DeleteDialog from '../components/resources/DeleteDialog.svelte';
   import EditButton from '../components/resources/EditButton.svelte';
   import SchemaValue from '../components/schema/SchemaValue.svelte';
+  import { pageTitle } from '../components/shell/menu';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t, translate } from '../i18n/index.svelte';
+  import { t } from '../i18n/index.svelte';
   import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf } from '../kinds';
   import { healthOf } from '../kinds/health';
   import { RESTORABLE } from '../model/cloud';
@@ -62,7 +63,7 @@
     {@const metadata = scopes.definitions.get(path)?.metadata}
     <a href={metadata && pathTo(`${levelOf(path)}s`, idOf(metadata))}>{path.split('/').at(-1)}</a> <span aria-hidden="true">/</span>
   {/each}
-  <a href={pathTo(plural)}>{translate(t().nav, plural)}</a>
+  <a href={pathTo(plural)}>{pageTitle(plural)}</a>
 </p>
 <div class="page-header">
   <div class="title">

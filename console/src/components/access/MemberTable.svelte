@@ -45,6 +45,7 @@
         <td><ActionButton label="{t().members.manage}…" permission="members.write" onclick={() => (editing = user)} /></td>
       {/snippet}
     </Table>
+    <p class="more small muted">{t().members.othersOmitted}</p>
   {:else if members.busy}
     <Loading />
   {/if}

@@ -41,7 +41,7 @@
   {:else if subject.name === 'replicaError' && subject.dc !== live.status?.units[subject.unit]?.unit.status.home}
     {@const { unit, dc } = subject}
     <WorkflowButton type="request-rebuild" params={{ unit, dc }} subject={t().resources.located(unit, dc)} permission="units.rebuild" />
-  {:else if subject.name === 'storeMember'}
+  {:else if subject.name === 'storeMember' && subject.state === 'no-data'}
     <WorkflowButton type="repair-member" params={{ host: subject.host }} subject={subject.host} permission="store.repair" />
   {:else if subject.name === 'upgrade' && !isUpgrading}
     <WorkflowButton type="finalize-platform" params={{ version: subject.version }} subject={subject.version} permission="platform.upgrade" />
@@ -59,7 +59,7 @@
     {:else}
       <span class="muted">{t().home[plural === 'tenants' ? 'askPlatform' : 'askTenant']}</span>
     {/if}
-  {:else if subject.name === 'alert' && runbooks.has(subject.labels['alertname'] ?? '')}
+  {:else if subject.name === 'alert' && runbooks.en.has(subject.labels['alertname'] ?? '')}
     <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
   {:else if href}
     <a class="button" {href}>{t().home.investigate}</a>

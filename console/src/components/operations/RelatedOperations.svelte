@@ -1,7 +1,7 @@
 <!-- The most recent operations on some resources of one kind, and optionally on their application. -->
 <script lang="ts">
   import { live } from '../../api/live.svelte';
-  import { affects } from '../../model/operation';
+  import { affects, affectsApplication } from '../../model/operation';
   import RecentOperations from './RecentOperations.svelte';
 
   let { plural, names, application }: { plural: string; names: string[]; application?: string } = $props();
@@ -9,7 +9,7 @@
   const MAX_ROWS = 10;
   const operations = $derived(
     live.operations.filter(
-      (operation) => names.some((name) => affects(operation, plural, name)) || (application && affects(operation, 'applications', application)),
+      (operation) => names.some((name) => affects(operation, plural, name)) || (application && affectsApplication(operation, live.applications[application])),
     ),
   );
 </script>

@@ -38,7 +38,7 @@
   const schema = $derived(resolveSchema(unresolved, root));
   /** The item schema of an array, or else the schema itself. */
   const element = $derived(schema.items ? resolveSchema(schema.items, root) : schema);
-  const items = $derived<unknown[]>(Array.isArray(value) ? value : []);
+  const items = $derived<unknown[]>(Array.isArray(value) && value.length > 0 ? value : rules[path]?.nonEmpty ? [undefined] : []);
   const fields = $derived(isObject(value) ? value : {});
   const invalid = $derived(problem?.errors?.some(({ field }) => field === path) ?? false);
   const attributes = $derived({ id, required, 'aria-invalid': invalid, 'aria-describedby': `${id}-hint` });
@@ -46,7 +46,7 @@
   // A reference offers the existing resources. If they cannot be listed, it is a text field.
   const referenced = new Query<Map<string, string>>();
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === element.references)?.plural);
-  const rule = $derived(rules[path] ?? {});
+  const rule = $derived(rules[path.replace(/\[\d+\]$/, '')] ?? {});
   const isReference = $derived(!!(plural ?? rule.picks) && (!plural || discovery.can('resources.read', plural)));
   /** The schema of a map's values. */
   const entry = $derived(isObject(schema.additionalProperties) ? resolveSchema(schema.additionalProperties, root) : undefined);
@@ -76,7 +76,9 @@
 </script>
 
 {#snippet hint()}
-  <p id="{id}-hint" class="small muted">{serverText(schema.description)}</p>
+  <p id="{id}-hint" class="hint small muted">
+    {#each serverText(schema.description).split('`') as part, index (index)}{#if index % 2}<code>{part}</code>{:else}{part}{/if}{/each}
+  </p>
 {/snippet}
 
 {#snippet entryField(key: string, value: unknown, onchange: (value: unknown) => void)}
@@ -123,7 +125,7 @@
               value={item}
               onchange={replace}
             />
-            <button type="button" onclick={() => replace()}>{t().resources.remove}</button>
+            <button type="button" disabled={rule.nonEmpty && items.length === 1} onclick={() => replace()}>{t().resources.remove}</button>
           </div>
         {/each}
         <p><button type="button" onclick={() => onchange([...items, initialValue(element, root)])}>{t().resources.add}</button></p>
@@ -183,6 +185,9 @@
   }
   .invalid > :is(label, legend) {
     color: var(--critical);
+  }
+  .hint {
+    margin-top: 2px;
   }
   .fields {
     display: grid;

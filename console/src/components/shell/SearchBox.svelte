@@ -4,14 +4,14 @@
   import { Query } from '../../api/request.svelte';
   import { searchResources } from '../../api/resources';
   import { scopes } from '../../api/scopes.svelte';
-  import { t, translate } from '../../i18n/index.svelte';
+  import { t } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
   import { idOf } from '../../model/scope';
   import { HISTORY_KINDS, rankMatches } from '../../model/search';
   import { navigate } from '../../router.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Icon from '../ui/Icon.svelte';
-  import { menuGroups } from './menu';
+  import { menuGroups, pageTitle } from './menu';
 
   const DEBOUNCE_MS = 150;
   const MAX_RESULTS = 12;
@@ -34,7 +34,7 @@
   const resources = $derived(
     rankMatches(found.value?.items ?? [], query, scopes.selected).flatMap(({ kind, metadata }) => {
       const plural = discovery.find(kind)?.plural;
-      return plural ? { href: pathTo(plural, idOf(metadata)), label: metadata.name, scope: metadata.scope, type: translate(t().nav, plural) } : [];
+      return plural ? { href: pathTo(plural, idOf(metadata)), label: metadata.name, scope: metadata.scope, type: pageTitle(plural) } : [];
     }),
   );
   const results = $derived([...pages, ...resources].slice(0, MAX_RESULTS));

@@ -13,6 +13,9 @@ export interface MenuLink {
   label: string;
 }
 
+/** A tenant knows a unit as its application's database. The staff has a page of that name for the replicas. */
+export const pageTitle = (name: string) => translate(t().nav, name === 'units' && session.isTenantUser ? 'databases' : name);
+
 function isOffered(name: string): boolean {
   if (name === 'members' && administeredTenants(session.current?.roles ?? []).length === 0) return false;
 
@@ -21,7 +24,7 @@ function isOffered(name: string): boolean {
 }
 
 const linksTo = (names: string[]): MenuLink[] =>
-  names.filter(isOffered).map((name) => ({ name, href: name === 'overview' ? '/' : pathTo(name), label: translate(t().nav, name) }));
+  names.filter(isOffered).map((name) => ({ name, href: name === 'overview' ? '/' : pathTo(name), label: pageTitle(name) }));
 
 function reportLinks(): MenuLink[] {
   return Object.entries(live.applications).flatMap(([application, { spec }]) =>

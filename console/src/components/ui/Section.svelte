@@ -29,7 +29,7 @@
     margin-top: var(--s4);
   }
 
-  div > :global(a:not(:hover)) {
+  div :global(a:not(:hover)) {
     text-decoration: none;
   }
 

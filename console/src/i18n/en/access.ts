@@ -116,6 +116,7 @@ export const messages = {
     manage: 'Manage',
     remove: 'Remove member',
     removal: 'The account is deleted, and its sessions and tokens end. Its resources and audit entries remain.',
+    othersOmitted: 'Accounts that the platform’s administrators manage can also have roles here, and are not listed.',
     signsInAs: 'Signs in as',
   },
   users: {

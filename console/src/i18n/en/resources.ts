@@ -73,6 +73,7 @@ function notice(subject: Notice['subject']): string {
     case 'store':
       return 'The control store is low on space';
     case 'storeMember':
+      if (subject.state === 'unknown') return `The state of the etcd member of ${subject.host} is unknown`;
       return `The etcd member of ${subject.host} does not vote`;
     case 'upgrade':
       return `The upgrade to Dujiang ${subject.version} is not finalized`;

@@ -116,6 +116,7 @@ export const messages = {
     manage: '管理',
     remove: '移除成员',
     removal: '账号将被删除，其会话和令牌随即失效；其创建的资源和审计记录保留。',
+    othersOmitted: '由平台管理员管理的账号也可能在此拥有角色，此处不列出。',
     signsInAs: '登录名：',
   },
   users: {

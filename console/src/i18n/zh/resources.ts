@@ -73,7 +73,7 @@ function notice(subject: Notice['subject']): string {
     case 'store':
       return '控制平面存储空间不足';
     case 'storeMember':
-      return `${subject.host} 的 etcd 成员未参与投票`;
+      return `${subject.host} 的 etcd 成员${subject.state === 'unknown' ? '状态未知' : '未参与投票'}`;
     case 'upgrade':
       return `平台升级至 ${subject.version} 尚未确认，仍可回滚`;
     case 'unknownUnits':
