@@ -111,7 +111,7 @@ await runSteps({
     await button('摘除流量…').click();
     await submit();
     await button('恢复流量…').click();
-    assert.equal((await read('datacenters/c')).status.drained.by, 'wang');
+    assert.equal((await read('datacenters/c')).status.drained.requested_by, 'wang');
     await submit();
     await dialog.waitFor({ state: 'hidden' });
     await button('摘除流量…').waitFor();
