@@ -175,6 +175,7 @@ async fn proof_covers_exactly_the_visible_commits() {
     run(app, &[hidden]).await;
     run(app, &setup).await;
     run(reader, &setup).await;
+    run(admin, &["SET synchronous_commit = local"]).await;
     assert_eq!(write(app, "").await, Ok(()));
     b.replica.detach().await.unwrap();
 
