@@ -144,6 +144,7 @@ await runSteps({
     await button('审批…').click();
     await dialog.getByText('在一小时内通过 psql 写入 unit-1：更正工单 4711').waitFor();
     await button('拒绝').click();
+    await page.getByRole('table').getByRole('link', { name: '授予写权限 unit-1' }).click();
     await hasState('已拒绝');
     await checkText('rejection');
   },
@@ -163,6 +164,7 @@ await runSteps({
     await dialog.getByRole('row', { name: `共享缓冲区（MiB） spec.buffers_mb ${before} 512` }).waitFor();
     await checkPage('operator-approval');
     await button('批准').click();
+    await page.getByRole('table').getByRole('link', { name: '变更 units/unit-1' }).click();
     await hasState('成功');
     await checkText('approval');
     assert.equal((await read('units/unit-1')).spec.buffers_mb, 512);

@@ -38,6 +38,8 @@ const PROSE = /(^| )[A-Za-z][a-z]+ |[^,] (?!ms$|min$)[a-z]{2,}$/;
 
 /** A shorter template, such as `{0} of {1}`, also matches sentences that it did not produce. */
 const DISTINCTIVE_WEIGHT = 16;
+/** A template that is only a connective needs a parameter that is no plain word, or it would match `out of memory`. */
+const CONNECTIVE_WEIGHT = 4;
 /** Prefers one template to two that cover the same characters. */
 const TEMPLATE_COST = 0.5;
 /** Messages quote user input, so the search is bounded. A line that exceeds a bound stays in English. */
@@ -132,6 +134,8 @@ class Search {
         if (parameters.length < values.length) continue;
 
         const texts = parameters.map((parameter) => parameter.text);
+        if (template.weight <= CONNECTIVE_WEIGHT && first === '' && texts.every((part) => /^[A-Za-z]*$/.test(part))) continue;
+
         yield {
           text: render(template.translation, texts, this.term),
           weight: parameters.reduce((sum, parameter) => sum + parameter.weight, template.weight - TEMPLATE_COST),
