@@ -68,10 +68,14 @@ test.each([
   ['write to unit-1 with psql for one hour: delete x; try again', '在一小时内通过 psql 写入 unit-1：delete x; try again'],
 ])('translates the message but not its data: %s', (text, expected) => expect(translateText(text)).toBe(expected));
 
-test.each(['the default scope is a', 'cannot drop table a because other objects depend on it', 'out of memory', 'constructor', 'a of b in c, '.repeat(150), ': '.repeat(999)])(
-  'keeps unknown or hostile text (%#)',
-  (text) => expect(translateText(text)).toBe(text),
-);
+test.each([
+  'the default scope is a',
+  'cannot drop table a because other objects depend on it',
+  'out of file descriptors',
+  'constructor',
+  'a of b in c, '.repeat(150),
+  ': '.repeat(999),
+])('keeps unknown or hostile text (%#)', (text) => expect(translateText(text)).toBe(text));
 
 test('every runbook has a translation with the same commands', () => {
   const commands = (all) => Object.fromEntries([...all].map(([name, html]) => [name, matches(html, /<code.*?<\/code>/g)]));

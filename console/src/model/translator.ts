@@ -38,6 +38,8 @@ const PROSE = /(^| )[A-Za-z][a-z]+ |[^,] (?!ms$|min$)[a-z]{2,}$/;
 
 /** A shorter template, such as `{0} of {1}`, also matches sentences that it did not produce. */
 const DISTINCTIVE_WEIGHT = 16;
+/** From this length on, a template may have English prose in the middle of its sentence. */
+const UNMISTAKABLE_WEIGHT = 28;
 /** A template that is only a connective needs a parameter that is no plain word, or it would match `out of memory`. */
 const CONNECTIVE_WEIGHT = 4;
 /** Prefers one template to two that cover the same characters. */
@@ -111,6 +113,7 @@ class Search {
 
         const head = this.read(text.slice(0, at));
         const tail = this.read(text.slice(at + separator.length));
+        if (head.text + separator + tail.text === text) continue;
         // A list of names stays in one piece, as a parameter of the message around it.
         if (separator === ', ' && tail.weight === 0 && tail.complete) continue;
 
@@ -134,7 +137,7 @@ class Search {
         if (parameters.length < values.length) continue;
 
         const texts = parameters.map((parameter) => parameter.text);
-        if (template.weight <= CONNECTIVE_WEIGHT && first === '' && texts.every((part) => /^[A-Za-z]*$/.test(part))) continue;
+        if (template.weight <= CONNECTIVE_WEIGHT && first === '' && values.every((value) => /^[A-Za-z ]*$/.test(value))) continue;
 
         yield {
           text: render(template.translation, texts, this.term),
@@ -161,7 +164,7 @@ class Search {
     if (value.endsWith(',') || (before === '' && value.startsWith(','))) return null;
 
     const reading = this.read(value);
-    return reading.complete || isDistinctive ? reading : null;
+    return reading.complete || weight >= UNMISTAKABLE_WEIGHT || (isDistinctive && before.endsWith('(')) ? reading : null;
   }
 
   /** Every way to divide `text` into parameters, each followed by its literal. */
