@@ -24,10 +24,18 @@ pub(crate) fn shape(key: &str, value: &Value) -> BTreeSet<String> {
         for (name, field) in value.as_object().into_iter().flatten() {
             let is_tag = ["type", "state", "phase"].contains(&name.as_str());
             let variant = field.as_str().filter(|_| is_tag).unwrap_or_default();
-            if !field.is_null() {
+            // Other names are keys of maps, such as hosts and files.
+            let is_field = name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            if is_field && !field.is_null() {
                 shape.insert(format!("{family} {name} {variant}"));
             }
-            pending.push(field);
+
+            // An audit entry quotes other records.
+            if family != "audit" {
+                pending.push(field);
+            }
         }
     }
 
