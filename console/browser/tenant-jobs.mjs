@@ -49,6 +49,8 @@ await runSteps({
     await page.request.post('/v1/session', { data: { user: 'admin', password } });
     await put('tenants/emei', { display: '峨眉山农信社', budget: '5000.00', quota: { cpu: 16, memory_mib: 8192, storage_gib: 200, machines: 10 } });
     await fakeTelemetry(page, { scope: DEV, application: (await read('applications/loans')).metadata.id, message: LOG_MESSAGE });
+    // The fake Incus has no shell, so the terminal gets an echo.
+    await page.routeWebSocket(/\/terminal\?/, (socket) => socket.onMessage((input) => socket.send(input)));
     await page.context().clearCookies();
 
     await page.reload();
@@ -77,7 +79,7 @@ await runSteps({
     await page.getByText('此环境中还没有资源').waitFor();
   },
 
-  async '2. creates a machine, and raises the quota that it exhausts'() {
+  async '2. creates a machine, opens its terminal, and raises the quota that it exhausts'() {
     await button('创建云主机…').click();
     await field('名称').fill('batch');
     await dialog.locator('option:disabled', { hasText: /^\s*large.*配额/ }).waitFor({ state: 'attached' });
@@ -85,7 +87,13 @@ await runSteps({
     await checkPage('tenant-machine');
     await submit('创建云主机');
     await header.getByText('运行中').waitFor();
-    await checkText('machine');
+
+    await button('终端…').click();
+    await dialog.getByText('已以 root 身份连接').waitFor();
+    await page.keyboard.type('ls /');
+    await dialog.locator('.xterm-rows').getByText('ls /').waitFor();
+    await checkPage('tenant-terminal');
+    await button('关闭').click();
 
     await scopeSelector.selectOption('');
     const notice = page.getByRole('listitem').filter({ hasText: 'emei/cards 的配额已用尽' });
