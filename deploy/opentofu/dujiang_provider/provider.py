@@ -19,6 +19,8 @@ KINDS = {
     "machine": ("machines", "MachineSpec"),
     "volume": ("volumes", "VolumeSpec"),
     "flow_rule": ("flowrules", "FlowRuleSpec"),
+    "floating_address": ("floatingaddresses", "FloatingAddressSpec"),
+    "load_balancer": ("loadbalancers", "LoadBalancerSpec"),
     "config": ("configs", "ConfigSpec"),
     "secret": ("secrets", "SecretSpec"),
 }
