@@ -36,8 +36,8 @@ const LEGACY_ADDRESS: &str = "10.201.0.1";
 type Service = (&'static str, u16);
 
 const SERVICES: [Service; 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
-const ROUNDS: usize = 3;
-const RULES_PER_ROUND: usize = 10;
+const ROUNDS: usize = 2;
+const RULES_PER_ROUND: usize = 12;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A network namespace, in which the test opens its own sockets.
