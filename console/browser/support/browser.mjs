@@ -94,10 +94,10 @@ export async function launch(url, dir, { language = 'en' } = {}) {
   return { browser, page, problems, checkPage, checkText, screenshotFailure, runSteps };
 }
 
-/** The elements that overflow horizontally. */
+/** The visible elements that overflow horizontally. */
 const overflowing = (selector) =>
   [...document.querySelectorAll(selector)]
-    .filter((element) => element.scrollWidth > element.clientWidth + 1)
+    .filter((element) => element.checkVisibility() && element.scrollWidth > element.clientWidth + 1)
     .map((element) => element.ariaLabel ?? element.localName);
 
 /** Checks the current page in each selected view. */
