@@ -91,14 +91,25 @@ fn publish_pools(cluster: &Cluster, inventory: &Inventory) {
             members.push((labels, f64::from(u8::from(state.is_down()))));
         }
 
-        for (samples, amount) in [
-            (&mut capacity, pool.status.capacity),
-            (&mut allocated, pool.status.allocated),
+        let used = pool.status.allocated;
+        let range = pool.spec.address_range.net();
+        for (samples, amount, addresses) in [
+            (
+                &mut capacity,
+                pool.status.capacity,
+                range.hosts().count() as u64,
+            ),
+            (
+                &mut allocated,
+                used,
+                used.networks + used.floating_addresses + used.load_balancers,
+            ),
         ] {
             for (resource, value) in [
                 ("cpu", amount.cpu),
                 ("memory_mib", amount.memory_mib),
                 ("storage_gib", amount.storage_gib),
+                ("external_addresses", addresses),
             ] {
                 samples.push((
                     [labels.clone(), vec![("resource", resource.to_owned())]].concat(),
