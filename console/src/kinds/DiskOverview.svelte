@@ -69,7 +69,7 @@
   {/snippet}
   <p class="subtitle">
     <StatusLabel tone={isCurrent ? 'ok' : 'warning'}>{ageMs === null ? t().diskBackups.none : t().diskBackups.age(t().duration(ageMs))}</StatusLabel>
-    <span>{spec.backup ? t().diskBackups.every(spec.backup.interval_hours, spec.backup.retention) : t().diskBackups.noSchedule}</span>
+    <span>· {spec.backup ? t().diskBackups.every(spec.backup.interval_hours, spec.backup.retention) : t().diskBackups.noSchedule}</span>
   </p>
   <ErrorMessage problem={query.problem} />
   {#if backups.length}
