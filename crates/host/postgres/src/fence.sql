@@ -213,7 +213,7 @@ BEGIN
     SELECT max(local_lsn), count(pg_replication_origin_progress(external_id, true)) INTO commit_end
     FROM pg_show_replication_origin_status()
     -- Waiting for all is faster than examining that many transactions.
-    WHERE CASE WHEN next_id - first_id > 20000 THEN true ELSE dujiang.counter_time(remote_lsn) = ANY (ARRAY(
+    WHERE CASE WHEN next_id - first_id NOT BETWEEN 0 AND 20000 THEN true ELSE dujiang.counter_time(remote_lsn) = ANY (ARRAY(
         SELECT pg_xact_commit_timestamp(id::xid)
         FROM (SELECT pg_snapshot_xip(proven) UNION ALL SELECT generate_series(first_id, next_id - 1)::text::xid8) AS ended (id)
         WHERE pg_xact_status(id) = 'committed')) END;

@@ -494,8 +494,7 @@ impl<B: Batch> Lane<B> {
 
         let mut calls = B::statements(&writes);
         if calls.is_empty() && responses.iter().all(Result::is_err) {
-            // No response depends on durability.
-            tx.rollback().await;
+            tx.rollback().await?;
             return Ok(responses);
         }
 

@@ -397,7 +397,7 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
     }
 
     if rows.get(3).is_some_and(|rows| !rows.is_empty()) {
-        tx.rollback().await;
+        tx.rollback().await?;
         // A restore can keep the effect of this very request, and lose its response.
         let detail = "a request with this key has taken effect; check the current state before using a new key";
         return Err(Failure::rejected(Code::IdempotencyKeyReused, detail));
@@ -413,17 +413,14 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
             tx.rollback_to_savepoint().await?;
             Ok(Attempt::First(tx, (table.rejection)(&problem)?))
         }
-        Err(failure) => {
-            tx.rollback().await;
-            Err(failure)
-        }
+        Err(failure) => Err(tx.abort(failure).await),
     }
 }
 
 async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attempt, Failure> {
     let stored_hash: &[u8] = first.try_get(0)?;
     if stored_hash != key.hash && stored_hash != ANY_HASH {
-        tx.rollback().await;
+        tx.rollback().await?;
         return Err(Failure::Rejected(mismatch(stored_hash)));
     }
 

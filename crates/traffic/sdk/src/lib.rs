@@ -38,6 +38,7 @@ mod problem;
 mod relay;
 mod server;
 mod session;
+mod snapshot;
 mod startup;
 #[cfg(feature = "testing")]
 pub mod testing;

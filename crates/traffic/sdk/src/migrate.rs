@@ -5,7 +5,8 @@ use dujiang_api::Epoch;
 use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
-use crate::session::{BoundStatement, Session};
+use crate::session::{BoundStatement, Ending, Session};
+use crate::snapshot::EMPTY_SNAPSHOT;
 
 /// A schema migration. Its SHA-256 checksum is stored when it is applied, so it must never be edited afterwards.
 #[derive(Debug, Clone, Copy)]
@@ -113,7 +114,7 @@ pub(crate) async fn migrate(
     }
 
     let warnings = session.warnings();
-    let (commit, replicated) = session.commit_verified().await;
+    let (commit, replicated) = session.end(Ending::CommitWrite, EMPTY_SNAPSHOT).await;
     commit.map_err(Failure::at_commit)?;
     replicated.map_err(Failure::unreplicated)?;
     if session.warnings() != warnings {

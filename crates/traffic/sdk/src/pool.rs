@@ -28,6 +28,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::snapshot::ProvenSnapshot;
 
 /// Sessions per unit and process. Enough for thousands of synchronous commits per second; more would slow
 /// PostgreSQL down.
@@ -65,6 +66,7 @@ const SETTINGS: &str = "-c statement_timeout=5s -c lock_timeout=2s -c idle_in_tr
 pub(crate) struct Pool {
     sessions: managed::Pool<SessionManager>,
     limiter: Arc<SlowStart>,
+    pub(crate) snapshot: ProvenSnapshot,
 }
 
 /// A session that returns to the pool on drop.
@@ -270,7 +272,11 @@ impl Pool {
             .build()
             .unwrap_or_else(|_| unreachable!("a runtime is configured"));
 
-        Self { sessions, limiter }
+        Self {
+            sessions,
+            limiter,
+            snapshot: ProvenSnapshot::default(),
+        }
     }
 
     /// Acquires a session.

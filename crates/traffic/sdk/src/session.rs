@@ -20,10 +20,16 @@ use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessag
 /// Prepared in SQL, so that they can share a message, and its response, with `BEGIN` or `COMMIT`.
 const PREPARE_FENCE: &str = "PREPARE dujiang_enter (bigint, int4multirange) AS SELECT dujiang.enter($1, $2); \
     PREPARE dujiang_before_commit AS SELECT dujiang.before_commit(); \
-    PREPARE dujiang_after_commit AS SELECT dujiang.after_commit()";
-const VERIFIED_COMMIT: &str = "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit";
-/// The statements of [`VERIFIED_COMMIT`] up to and including `COMMIT`.
-const STATEMENTS_TO_COMMIT: usize = 2;
+    PREPARE dujiang_after_commit AS SELECT dujiang.after_commit(); \
+    PREPARE dujiang_prove_visible (text) AS SELECT dujiang.replicated_snapshot($1) FROM dujiang.track_commits()";
+
+/// How a transaction ends.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Ending {
+    CommitWrite,
+    CommitRead,
+    Rollback,
+}
 
 /// The statements that this process has pipelined on any unit, which are those of its frequent requests.
 static PIPELINED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
@@ -98,22 +104,44 @@ impl Session {
         self.client.batch_execute(sql).await
     }
 
-    /// Commits a write between the fence's two checks, in one round trip. Returns the result of the commit and the
-    /// result of the replication check.
-    pub(crate) async fn commit_verified(&self) -> (Result<(), Error>, Result<(), Error>) {
-        let mut completed = 0;
+    /// Ends the transaction and proves all that it could read or write, in one round trip. Returns the result of the ending, and
+    /// that of the proof with the snapshot that succeeds `proven`. The latter is meaningless if the former is an error.
+    pub(crate) async fn end(
+        &self,
+        ending: Ending,
+        proven: &str,
+    ) -> (Result<(), Error>, Result<String, Error>) {
+        let (statements, count_to_end) = match ending {
+            Ending::CommitWrite => (
+                "EXECUTE dujiang_before_commit; COMMIT; EXECUTE dujiang_after_commit",
+                2,
+            ),
+            Ending::CommitRead => ("COMMIT", 1),
+            Ending::Rollback => ("ROLLBACK", 1),
+        };
+        let sql = format!("{statements}; EXECUTE dujiang_prove_visible('{proven}')");
+
+        let mut completed = 0_usize;
         let exchange = async {
-            let mut responses = pin!(self.client.simple_query_raw(VERIFIED_COMMIT).await?);
+            let mut last_value = String::new();
+            let mut responses = pin!(self.client.simple_query_raw(&sql).await?);
             while let Some(response) = responses.try_next().await? {
-                completed +=
-                    usize::from(matches!(response, SimpleQueryMessage::CommandComplete(_)));
+                match response {
+                    SimpleQueryMessage::CommandComplete(_) => completed += 1,
+                    SimpleQueryMessage::Row(row) => {
+                        row.try_get(0_usize)?
+                            .unwrap_or_default()
+                            .clone_into(&mut last_value);
+                    }
+                    _ => {}
+                }
             }
-            Ok::<(), Error>(())
+            Ok::<String, Error>(last_value)
         };
 
         let result = exchange.await;
-        if completed < STATEMENTS_TO_COMMIT {
-            (result, Ok(()))
+        if completed < count_to_end {
+            (result.map(drop), Ok(proven.to_owned()))
         } else {
             (Ok(()), result)
         }

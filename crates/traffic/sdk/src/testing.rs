@@ -104,6 +104,7 @@ unix_socket_directories = ''
 max_connections = 60
 # Each session has a replication origin.
 max_replication_slots = 60
+track_commit_timestamp = on
 # Each server gets its own certificate files.
 ssl = on
 ssl_min_protocol_version = 'TLSv1.3'

@@ -15,7 +15,8 @@ use crate::destinations::Destinations;
 use crate::failure::Failure;
 use crate::metrics::Metrics;
 use crate::pool::PooledSession;
-use crate::session::BoundStatement;
+use crate::session::{BoundStatement, Ending};
+use crate::snapshot::ProvenSnapshot;
 use crate::trace::{Trace, record_span};
 use crate::units::Unit;
 
@@ -52,6 +53,8 @@ pub(crate) enum Mode {
 pub struct Transaction {
     session: Option<PooledSession>,
     mode: Mode,
+    epoch: Epoch,
+    snapshot: ProvenSnapshot,
     /// A statement failed or was cancelled. COMMIT would then roll back but report success.
     broken: AtomicBool,
     pub(crate) destinations: Arc<Destinations>,
@@ -142,6 +145,8 @@ impl Transaction {
         let tx = Self {
             session: Some(session),
             mode,
+            epoch,
+            snapshot: unit.pool.snapshot.clone(),
             broken: AtomicBool::new(false),
             destinations: Arc::clone(&unit.destinations),
             relay: unit.destinations.queues(),
@@ -262,7 +267,7 @@ impl Transaction {
     /// Sends the last statements and COMMIT in one round trip.
     ///
     /// Success is only claimed if every statement succeeded, COMMIT succeeded, and the server gave no warning with
-    /// it: a cancelled wait for the sync set is a local commit, reported as success with a warning. A write must
+    /// it: a cancelled wait for the sync set is a local commit, reported as success with a warning. Reads and writes must
     /// also pass the replication check, because an override of the sync set ends the wait without any warning.
     pub(crate) async fn commit(mut self, last: &[BoundStatement<'_>]) -> Result<(), Failure> {
         if self.broken.load(Ordering::Acquire) {
@@ -274,12 +279,12 @@ impl Transaction {
         let session = self.session()?;
         let statements = session.prepare_all(last).await?;
         let warned_before = session.warnings();
-        let commit = async {
-            match self.mode {
-                Mode::Read => (session.batch("COMMIT").await, Ok(())),
-                Mode::Write => session.commit_verified().await,
-            }
+        let ending = match self.mode {
+            Mode::Read => Ending::CommitRead,
+            Mode::Write => Ending::CommitWrite,
         };
+        let proven = self.snapshot.get(self.epoch);
+        let commit = session.end(ending, &proven);
 
         let exchange = async { tokio::join!(session.pipeline(&statements, last), commit) };
         let start = Instant::now();
@@ -319,7 +324,9 @@ impl Transaction {
             });
         }
 
-        replicated.map_err(Failure::unreplicated)?;
+        let snapshot = replicated.map_err(Failure::unreplicated)?;
+        self.snapshot.set(self.epoch, snapshot);
+
         // The session goes back to the pool.
         self.session = None;
         let messages = std::mem::take(&mut *lock(&self.messages));
@@ -332,11 +339,28 @@ impl Transaction {
         Ok(())
     }
 
-    /// Rolls back and returns the session to the pool.
-    pub(crate) async fn rollback(mut self) {
-        let Ok(session) = self.session() else { return };
-        if let Ok(Ok(())) = tokio::time::timeout(BODY_TIMEOUT, session.batch("ROLLBACK")).await {
-            self.session = None;
+    /// Rolls back and returns the session to the pool. Fails unless all that the transaction could read is replicated.
+    pub(crate) async fn rollback(mut self) -> Result<(), Failure> {
+        let proven = self.snapshot.get(self.epoch);
+        let rollback = self.session()?.end(Ending::Rollback, &proven);
+        let result = tokio::time::timeout(BODY_TIMEOUT, rollback).await;
+        let Ok((Ok(()), Ok(snapshot))) = result else {
+            return Err(Failure::unavailable(
+                "the commit is not proven to be replicated",
+                None,
+            ));
+        };
+
+        self.snapshot.set(self.epoch, snapshot);
+        self.session = None;
+        Ok(())
+    }
+
+    /// Rolls back because of `failure`, and returns what to report. A rejection must not rest on a commit that a failover can undo.
+    pub(crate) async fn abort(self, failure: Failure) -> Failure {
+        match Box::pin(self.rollback()).await {
+            Err(unproven) if matches!(failure, Failure::Rejected(_)) => unproven,
+            _ => failure,
         }
     }
 }
@@ -399,10 +423,7 @@ pub(crate) async fn run<W: TransactionBody>(
                 tx.commit(&[]).await?;
                 Ok(output)
             }
-            Err(failure) => {
-                tx.rollback().await;
-                Err(failure)
-            }
+            Err(failure) => Err(tx.abort(failure).await),
         }
     })
     .await

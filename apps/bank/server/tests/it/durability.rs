@@ -51,10 +51,20 @@ async fn check_local_commit_unacknowledged(how: &str) {
     let recorded = "SELECT FROM postings WHERE split_part(idempotency_key, ' ', 2) = $1";
     assert_eq!(admin.query(recorded, &[&key]).await.unwrap().len(), 1);
 
+    // Neither a result nor a rejection is reported while it could rest on that commit.
+    let payee = format!("/v1/accounts/{b}");
+    let missing = format!("{payee}/postings/{}", uuid::Uuid::nil());
+    let caller = world.gateway.caller();
+    let (balance, rejection) = tokio::join!(
+        caller.call("GET", &payee, None, None),
+        caller.call("GET", &missing, None, None)
+    );
+    assert!(!balance.is_outcome(), "{balance:?}");
+    assert!(!rejection.is_outcome(), "{rejection:?}");
+
     // The retry also waits for the standby.
     let path = format!("/v1/accounts/{a}/transfers");
     let body = json!({"to": b, "amount": amount(10)}).to_string();
-    let caller = world.gateway.caller();
     let retry = async { caller.call("POST", &path, Some(&key), Some(body)).await };
     let mut retry = std::pin::pin!(retry);
     tokio::select! {
