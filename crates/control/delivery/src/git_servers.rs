@@ -1,4 +1,4 @@
-//! The admission step that lets only the platform's staff choose a pipeline's Git server in production.
+//! The admission step that lets only the platform's staff choose a pipeline's Git server in production or with pools.
 //!
 //! A build's sandbox can connect to that server, so choosing it opens a flow from the hosts to any address.
 
@@ -7,6 +7,7 @@ use dujiang_api::{Code, Document, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_iaas::kinds::PoolSpec;
 use dujiang_release::pipeline::PipelineSpec;
 
 pub(crate) struct GitServers;
@@ -17,16 +18,19 @@ impl AdmissionStep for GitServers {
         let new = request.new.as_ref().and_then(server);
         let is_changed = new.is_some() && new != request.old.as_ref().and_then(server);
 
+        // Machines admit the hosts of their applications, on which builds run too.
+        let has_pools = app.cache().list::<PoolSpec>().next().is_some();
+
         // An approved change passed this check when it was requested.
         if !is_changed
             || request.approved
             || request.caller.is_staff()
-            || !app.cache().settings().production
+            || !(app.cache().settings().production || has_pools)
         {
             return Ok(());
         }
 
-        let detail = "spec.source.url: in production, choosing a Git server requires a role for the whole platform, because builds \
+        let detail = "spec.source.url: in production or with pools, choosing a Git server requires a role for the whole platform, because builds \
             can connect to it; ask the platform's application team, or use `dujiang app deploy`";
         Err(ApiError::new(Code::Forbidden, detail))
     }

@@ -1,8 +1,10 @@
 //! Provisions a floating address as a network forward of Incus, and a load balancer as one of OVN with health checks.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
+use dujiang_api::isolation::{EgressRule, Isolation};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::frontend::Frontend;
@@ -64,6 +66,15 @@ async fn converge(
 
     if is_purgeable {
         incus.delete(&path).await?;
+        status.targets.clear();
+        status.healthy_targets.clear();
+        if may_be_open_in_sandbox(ctx, address) {
+            let reason = "waiting for every host to confirm that no application can connect to it";
+            return Ok(Progress::Waiting(
+                ProvisionState::Deleted,
+                reason.to_owned(),
+            ));
+        }
         return Ok(Progress::Purged);
     }
     if network.status.provisioned.is_none() {
@@ -89,6 +100,33 @@ async fn converge(
     Ok(match obstacle(frontend, status) {
         Some(reason) => Progress::Waiting(ProvisionState::Available, reason),
         None => Progress::Ready(ProvisionState::Available),
+    })
+}
+
+/// A machine cannot tell the applications of a host apart, so an outdated sandbox would reach the address's next owner.
+fn may_be_open_in_sandbox(ctx: &Context, address: Ipv4Addr) -> bool {
+    let is_open =
+        |egress: &BTreeSet<EgressRule>| egress.iter().any(|rule| rule.network.contains(&address));
+    let cache = ctx.cluster.cache();
+    if cache
+        .applications
+        .values()
+        .any(|application| is_open(&application.status.flows.egress))
+    {
+        return true;
+    }
+
+    cache.hosts.iter().any(|(id, host)| {
+        if !ctx.cluster.is_reporting(id) {
+            return host.status.joined_at.is_some() && !host.spec.witness;
+        }
+
+        let observed = ctx.cluster.observed();
+        observed.agents.get(id).is_some_and(|seen| {
+            seen.report.instances.values().any(|instance| {
+                matches!(&instance.isolation, Some(Isolation::Enforced { egress }) if is_open(egress))
+            })
+        })
     })
 }
 
