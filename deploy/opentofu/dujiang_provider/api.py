@@ -110,13 +110,13 @@ class Api:
         return None
 
     def _await_approval(self, metadata):
-        """Cancels the request at the timeout. Approved later, it would make a change that no state records."""
+        """Withdraws the request at the timeout. Approved later, it would make a change that no state records."""
         name = metadata["name"]
         path = f"/v1/operations/{metadata.get('id', name)}"
         operation = self.poll(path, lambda found: not found or found["status"]["state"] in FINISHED)
         if operation and operation["status"]["state"] == "awaiting":
             try:
-                self.send("POST", f"{path}/cancel", {})
+                self.send("POST", f"{path}/reject")
             except Problem:
                 pass  # It may just have been approved, which the next read shows.
             operation = self.get(path)

@@ -3,6 +3,7 @@
 import importlib.resources
 import json
 import os
+import pathlib
 
 from tf import iface, runner, types
 from tf.schema import Attribute, Schema
@@ -27,11 +28,24 @@ KINDS = {
 SENSITIVE = {"secret": ("secrets",)}
 DEFAULT_TIMEOUT_S = 1200
 SETTINGS = [
-    Attribute("endpoint", types.String(), "The console's URL. By default `DUJIANG_ENDPOINT`.", optional=True),
-    Attribute("token", types.String(), "An access token. By default `DUJIANG_TOKEN`.", optional=True, sensitive=True),
+    Attribute("endpoint", types.String(), "The console's URL. By default that of `dujiang login`.", optional=True),
+    Attribute("token", types.String(), "An access token. By default that of `dujiang login` at this endpoint.", optional=True, sensitive=True),
     Attribute("ca_file", types.String(), "The CAs of the console's certificate. By default the system's.", optional=True),
     Attribute("timeout_s", types.Number(), f"Limits each wait for an approval or a change. By default {DEFAULT_TIMEOUT_S}.", optional=True),
 ]
+
+
+def credentials(endpoint, token):
+    """Completes the settings from the CLI's current context, whose token goes to no other endpoint."""
+    if endpoint and token:
+        return endpoint, token.strip()
+
+    file = pathlib.Path(os.environ.get("XDG_CONFIG_HOME") or pathlib.Path.home() / ".config", "dujiang/contexts.json")
+    saved = json.loads(file.read_text()) if file.exists() else {}
+    login = saved.get("contexts", {}).get(saved.get("current"), {}).get("login")
+    if token or not login or endpoint not in (None, login["console"]):
+        raise ProviderError("run `dujiang login` at this endpoint, or set both `endpoint` and `token`")
+    return login["console"], login["token"]
 
 
 class Provider(iface.Provider):
@@ -47,16 +61,14 @@ class Provider(iface.Provider):
         return Schema(SETTINGS)
 
     def validate_config(self, diagnostics, config):
-        """Any setting can come from the environment, which only `configure_provider` reads."""
+        """Credentials can come from the CLI, which only `configure_provider` reads."""
 
     def configure_provider(self, diagnostics, config):
-        endpoint = config["endpoint"] or os.environ.get("DUJIANG_ENDPOINT")
-        token = config["token"] or os.environ.get("DUJIANG_TOKEN")
         timeout_s = DEFAULT_TIMEOUT_S if config["timeout_s"] is None else config["timeout_s"]
         try:
-            if not (endpoint and token and is_known(config)):
-                raise ProviderError("set `endpoint` and `token` to values that are known before the apply")
-            self.api = Api(endpoint, token.strip(), config["ca_file"], timeout_s)
+            if not is_known(config):
+                raise ProviderError("its settings must be known before the apply")
+            self.api = Api(*credentials(config["endpoint"], config["token"]), config["ca_file"], timeout_s)
         except (ProviderError, OSError, ValueError) as error:
             diagnostics.add_error("Cannot configure the provider", str(error))
 

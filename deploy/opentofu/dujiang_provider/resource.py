@@ -23,7 +23,7 @@ COMMON_ATTRIBUTES = [
     Attribute("id", types.String(), "`SCOPE/NAME`. That of a project or an environment is the scope of its contents.", computed=True),
     Attribute("uid", types.String(), "Distinguishes it from other resources that have had its name.", computed=True),
     Attribute("status", types.Map(types.String()), "The text fields of its status, such as `address`.", computed=True),
-    Attribute("digests", types.Map(types.String()), "By which the provider detects drift.", computed=True),
+    Attribute("digests", types.Map(types.String()), "By which the provider detects drift. Hidden only to keep plans short.", computed=True, sensitive=True),
 ]
 
 
@@ -147,7 +147,9 @@ class Resource(iface.Resource):
         with reporting(context, "delete"):
             document = self._find(current)
             if not is_deleted(document) and "deleted_at" not in document["metadata"]:
-                self._modify("DELETE", current, None, cascade=json.dumps(bool(current["cascade"])))
+                if not current["cascade"]:
+                    self._require_no_parts(current)
+                self._modify("DELETE", current, None, cascade="true")
 
             document = document and self._api.poll(self._path(current), is_deleted)
             if not is_deleted(document):
@@ -183,6 +185,16 @@ class Resource(iface.Resource):
         if document := self._find(state):
             return document
         raise ProviderError(f"{state['name']} no longer exists; plan again")
+
+    def _require_no_parts(self, state):
+        """The API's own check would also count the parts that are deleted and retained."""
+        dependents = self._api.get(self._path(state).replace("?", "/dependents?")) or {"parts": []}
+        scope = state["id"] if self.plural == "environments" else state["scope"]
+        for part in dependents["parts"]:
+            plural, _, name = part.partition("/")
+            document = self._api.get(location(plural, scope, name))
+            if document and "deleted_at" not in document["metadata"]:
+                raise ProviderError(f"{part} would be deleted with {state['id']}; delete it first, or apply `cascade = true`")
 
     def _changed(self, current, planned):
         return {name: planned[name] for name in self.spec.members if planned[name] != current[name]}
