@@ -59,7 +59,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 129);
+    assert_eq!(operations, 133);
 }
 
 #[tokio::test]
@@ -177,7 +177,9 @@ async fn document_is_self_contained() {
         for (method, operation) in item.as_object().unwrap() {
             let responses = operation["responses"].as_object().unwrap();
             assert!(
-                responses.keys().any(|status| status.starts_with('2')),
+                responses
+                    .keys()
+                    .any(|status| status.starts_with('2') || status == "101"),
                 "{method} {path}"
             );
             assert!(

@@ -5,9 +5,11 @@ use dujiang_iaas::kinds::{MachineSpec, PoolMemberState, Power, ProvisionState, P
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::context::{Context, Progress, size};
+use super::context::{Context, Progress, UID_KEY, size};
 use crate::incus::{self, Error, Incus, text};
 
+/// The origin of a restored machine.
+pub(super) const ORIGIN_KEY: &str = "user.dujiang.origin";
 /// The generation of the machine at its last confirmed stop.
 const STOPPED_KEY: &str = "user.dujiang.stopped";
 /// Incus starts an instance after an undrain if this is `RUNNING`.
@@ -103,5 +105,51 @@ pub(super) fn require_current_record(
             "it was stopped after the backup of the control store; make sure that no copy of it runs, then stop and start it",
         ));
     }
+    Ok(())
+}
+
+/// After a restore of the control store, fails if an engine of the zone may run another copy of the machine. The instance
+/// on a fenced host has no mark of its stop, so [`require_current_record`] does not cover it.
+pub(super) async fn require_no_forgotten_copy(
+    ctx: &Context,
+    machine: &Object<MachineSpec>,
+) -> incus::Result<()> {
+    let restored_at = ctx
+        .cluster
+        .cache()
+        .restored
+        .as_ref()
+        .map(|restored| restored.at);
+    let is_new_lineage =
+        machine.status.origin.is_none() && machine.metadata.created_at > restored_at;
+    if restored_at.is_none() || is_new_lineage {
+        return Ok(());
+    }
+
+    let uid = machine.metadata.uid.as_str();
+    let origin = machine.status.origin.as_deref().unwrap_or(uid);
+    for (name, pool) in &ctx.inventory.pools {
+        let members = &pool.status.members;
+        let is_off = members
+            .values()
+            .all(|state| *state == PoolMemberState::Fenced);
+        if is_off || pool.spec.zone != ctx.inventory.zone_name(machine.scope()) {
+            continue;
+        }
+
+        let instances = ctx.engine(name)?.get("/instances?recursion=1").await?;
+        for other in instances.as_array().into_iter().flatten() {
+            let config = &other["config"];
+            let is_copy = config[UID_KEY] != uid
+                && (config[UID_KEY] == origin || config[ORIGIN_KEY] == origin);
+            let is_fenced = members.get(text(&other["location"])) == Some(&PoolMemberState::Fenced);
+            if is_copy && other["status"] != "Stopped" && !is_fenced {
+                return Err(Error::failed(format!(
+                    "a copy of it may be running in pool {name}; an operator must stop that instance in Incus"
+                )));
+            }
+        }
+    }
+
     Ok(())
 }

@@ -195,6 +195,7 @@ async fn converge_power(
 
         if should_run {
             fencing::require_current_record(machine, &instance)?;
+            fencing::require_no_forgotten_copy(ctx, machine).await?;
         }
         set_power(incus, &path, should_run).await?;
 
@@ -288,6 +289,10 @@ fn desired(
         "limits.memory": format!("{}MiB", size.memory_mib),
         "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },
     });
+
+    if let Some(origin) = &machine.status.origin {
+        config[fencing::ORIGIN_KEY] = json!(origin);
+    }
 
     if *kind == MachineType::Container {
         config["limits.processes"] = json!(PROCESSES_MAX);
