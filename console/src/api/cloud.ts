@@ -9,13 +9,10 @@ import type {
   Flavor,
   FlowRule,
   Image,
-  Invoice,
   Machine,
   Pool,
-  Project,
   Subscription,
   Template,
-  Tenant,
   VirtualNetwork,
   Zone,
 } from './generated';
@@ -29,8 +26,6 @@ const COSTS_POLL_MS = 30_000;
 const COSTS_TIMEOUT_MS = 20_000;
 
 interface Kinds {
-  tenants: Tenant;
-  projects: Project;
   environments: Environment;
   machines: Machine;
   networks: VirtualNetwork;
@@ -40,7 +35,6 @@ interface Kinds {
   templates: Template;
   pools: Pool;
   flowrules: FlowRule;
-  invoices: Invoice;
   apis: Api;
   subscriptions: Subscription;
 }

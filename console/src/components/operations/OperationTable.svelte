@@ -29,6 +29,9 @@
 </div>
 
 <style>
+  td:nth-child(2) {
+    word-break: keep-all;
+  }
   @media (width < 720px) {
     div :global(tr > :nth-last-child(-n + 2)) {
       display: none;
