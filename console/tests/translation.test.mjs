@@ -65,6 +65,7 @@ test.each([
   ['revision 2 fails in a: instance web-0 on a is not ready: it has not started', '修订版本 2 在 a 运行失败：a 上的实例 web-0 未就绪：尚未启动'],
   ['"all units; try again" is not a valid name', '"all units; try again" 不是有效的名称'],
   ['run sh -c delete x; try again with the bindings of web', '使用 web 的服务绑定运行 sh -c delete x; try again'],
+  ['run x\ndelete y\nz with the bindings of web', '使用 web 的服务绑定运行 x\ndelete y\nz'],
   ['write to unit-1 with psql for one hour: delete x; try again', '在一小时内通过 psql 写入 unit-1：delete x; try again'],
 ])('translates the message but not its data: %s', (text, expected) => expect(translateText(text)).toBe(expected));
 
@@ -73,6 +74,7 @@ test.each([
   'cannot drop table a because other objects depend on it',
   'out of file descriptors',
   'constructor',
+  `run ${'x'.repeat(2_000)}; delete y; z with the bindings of web`,
   'a of b in c, '.repeat(150),
   ': '.repeat(999),
 ])('keeps unknown or hostile text (%#)', (text) => expect(translateText(text)).toBe(text));

@@ -29,7 +29,7 @@ const PLACEHOLDER = /( ?)\{(\d+)(?::(term|verbatim))?\}( ?)/;
 /** Neighbors between which Chinese has no space. */
 const UNSPACED = /^.?$|\p{Script=Han}{2}|[，；：（）]/u;
 
-/** The server joins messages with these, from the loosest to the tightest. */
+/** The server joins messages with these. */
 const SEPARATORS = Object.entries({ '; ': '；', '. ': '。', ': ': '：', ', ': '，' });
 const CLAUSE_BOUNDARY = /[;:]( |$)/;
 const QUOTED = /^(\[?("([^"\\]|\\.)*"(, ?)?)+\]?|`[^`]*`)$/;
@@ -191,20 +191,23 @@ export function translator(catalog: Catalog, term: (word: string) => string): (t
     return translation === null ? [] : [{ literals, weight: literals.join('').length, translation }];
   });
 
+  const candidates = (text: string) => templates.filter(({ literals }) => literals.every((literal) => text.includes(literal)));
+  // Divided into lines or clauses, the parts of a user's command could pass for messages.
+  const isDivisible = (text: string) => !candidates(text).some(({ translation }) => translation.includes(':verbatim}'));
+
   function translateLine(line: string): string {
-    const candidates = templates.filter(({ literals }) => literals.every((literal) => line.includes(literal)));
-    const search = new Search(candidates, term);
+    const search = new Search(candidates(line), term);
     const reading = line.length <= LINE_LENGTH_MAX && search.read(line);
     if (reading && !search.isExhausted) return reading.text;
 
     const clauses = line.split('; ');
-    return clauses.length > 1 ? clauses.map(translateLine).join('；') : line;
+    return clauses.length > 1 && isDivisible(line) ? clauses.map(translateLine).join('；') : line;
   }
 
   return (text) => {
     if (Object.hasOwn(catalog, text)) return catalog[text] ?? text;
     if (cache.size > CACHE_SIZE_MAX) cache.clear();
-    if (!cache.has(text)) cache.set(text, text.replace(/\S.*/g, translateLine));
+    if (!cache.has(text)) cache.set(text, isDivisible(text) ? text.replace(/\S.*/g, translateLine) : translateLine(text));
     return cache.get(text)!;
   };
 }
