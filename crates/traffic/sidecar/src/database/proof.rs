@@ -97,6 +97,10 @@ impl Proof {
                 self.finish_check(message.body(), sendable);
             }
         } else {
+            if kind == backend::NOTIFICATION_RESPONSE {
+                // Its commit may be later than the snapshot of the running check.
+                self.result = None;
+            }
             let implies_commit = self.tracker.on_response(kind, message.body());
 
             // A client that is told to go on must not find a check still running.
@@ -217,6 +221,7 @@ mod tests {
             (">QBEGIN|<CBEGIN,ZT|>QEND|<CCOMMIT,ZI|<V1,ZI", "Q|CZ|QF||CZ"),
             (">QINSERT|<E|<ZI|<V1,ZI", "QF|||EZ"),
             (">QROLLBACK|<CROLLBACK,ZI|<V1,ZI", "QF||CZ"),
+            ("<A|<V1,ZI", "F|A"),
             (">QDO|<CDO,ZI|<V0,ZI", "Q|F|CZ"),
             (">QCOPY|<G|>d,c|<CCOPY 1,ZI|<V1,ZI", "Q|G|dc|F|CZ"),
             (">PCOPY,B,E,S|<G|>c,S|<CCOPY 1,ZI|<V1,ZI", "PBES|G|cS|F|CZ"),
@@ -247,6 +252,7 @@ mod tests {
                 "Q|!CZ",
             ),
             (">PSELECT,B,E,H,B,E,S|<CSELECT 1", "PBEHBES|!C"),
+            (">QINSERT|<CINSERT 0 1,ZI|<V1,A,ZI", "QF||!CZA"),
             (">QCOMMIT AND CHAIN|<CCOMMIT,ZT", "Q|!CZ"),
             (">PCOMMIT,B,E,H|<CCOMMIT", "PBEH|!C"),
             // After the error the server skips the query, so later responses cannot be matched with their requests.

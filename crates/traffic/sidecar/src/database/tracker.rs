@@ -136,6 +136,7 @@ impl Tracker {
                 }
                 false
             }
+            backend::NOTIFICATION_RESPONSE => true,
             backend::ERROR_RESPONSE => {
                 self.is_ambiguous |= self.has_ignored_sync;
                 // A unique violation shows another session's commit, and a procedure can commit before it fails.
