@@ -227,6 +227,27 @@ CREATE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_sl
     SELECT 'legacy_number', number, to_jsonb(account) FROM migrated_numbers WHERE account_slot(account) <@ slots
 $$;
 
+-- The transfers that precede `since`, back to the last completed one. The lost primary's clock has set `since`. If the promoted unit
+-- knows their outcomes, its history reaches beyond them whatever that clock said, so nothing older is lost.
+CREATE FUNCTION export_earlier_transfers(since timestamptz, slots int4multirange, own_slots int4multirange)
+    RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    -- A posting has the time at which its transaction began.
+    earlier CONSTANT timestamptz := (
+        SELECT coalesce(max(own.created_at) - interval '1 minute', '-infinity')
+        FROM postings AS own LEFT JOIN outbox.history ON id = posting
+        WHERE own.created_at < since AND account_slot(account) <@ own_slots AND CASE own.kind
+            WHEN 'transfer_in' THEN payee_slot(details ->> 'debtor_account') <@ slots
+            WHEN 'transfer_out' THEN payee_slot(to_account) <@ slots AND is_pending IS NOT TRUE AND reason IS NULL
+                AND greatest(own.created_at, settled_by) < since END);
+BEGIN
+    RETURN QUERY SELECT 'earlier', older.key, jsonb_build_object('kind', older.kind, 'account', older.account) FROM (
+        SELECT fact.kind, fact.key, fact.body ->> 'account' AS account FROM export_transfers(earlier, slots, own_slots) AS fact
+        EXCEPT SELECT fact.kind, fact.key, fact.body ->> 'account' FROM export_transfers(since, slots, own_slots) AS fact
+    ) AS older;
+END
+$$;
+
 -- From a unit that serves after the restore: the reference data, and the documents that its customers have claimed.
 CREATE FUNCTION export_shared_data(since timestamptz, slots int4multirange)
     RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
@@ -302,7 +323,7 @@ $$;
 CREATE FUNCTION export_restore_facts(request jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
-    -- The skew of a lost primary's clock cannot be measured.
+    -- Allows for the skew of a lost primary's clock. `lacks_earlier_transfers` detects a larger one.
     since CONSTANT timestamptz := (request ->> 'since')::timestamptz - CASE WHEN is_promotion THEN interval '5 minutes' ELSE '0' END;
     slots CONSTANT int4multirange := request ->> 'slots';
     own_slots CONSTANT int4multirange := request ->> 'own_slots';
@@ -315,6 +336,7 @@ BEGIN
 
     IF request ->> 'role' IN ('live', 'restored') THEN
         RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);
+        RETURN QUERY SELECT * FROM export_earlier_transfers(since, slots, own_slots) WHERE is_promotion;
         RETURN QUERY SELECT * FROM export_shared_data(since, slots);
         -- The sums of units that keep serving are of different instants, and cannot be compared.
         RETURN QUERY SELECT * FROM transit_sums(request, false) WHERE NOT is_promotion;
@@ -349,6 +371,26 @@ $$;
 
 -- The apply hook. Its steps read the platform's temporary table `restore_facts`.
 
+-- Whether the loss began before the time from which transfers are replayed; see `export_earlier_transfers`.
+CREATE FUNCTION lacks_earlier_transfers(slots int4multirange) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (
+            SELECT key::uuid AS transfer, body ->> 'kind' AS side, body ->> 'account' AS payee FROM restore_facts WHERE kind = 'earlier' OFFSET 0
+        ) AS fact WHERE CASE side
+            WHEN 'transfer_out' THEN NOT EXISTS (
+                SELECT FROM postings WHERE posting = transfer AND posting_state(state, posting) <> 'in_transit' OFFSET 0)
+            WHEN 'transfer_in' THEN NOT EXISTS (SELECT FROM postings WHERE peer_posting = transfer OFFSET 0) AND (
+                payee_slot(payee) IS NOT NULL
+                OR payee IN (SELECT number FROM migrated_numbers WHERE account_slot(account) <@ slots)
+                OR payee IN (SELECT key FROM restore_facts WHERE kind = 'legacy_number'))
+            ELSE EXISTS (
+                SELECT FROM postings WHERE (posting = transfer OR peer_posting = transfer) AND posting_state(state, posting) = 'completed'
+                    AND account_slot(CASE WHEN kind = 'transfer' AND side = 'recall_debit' THEN to_account ELSE account END) <@ slots)
+        END);
+END
+$$;
+
 CREATE FUNCTION require_reconcilable(request jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     changed text;
@@ -362,8 +404,9 @@ BEGIN
     FROM (SELECT body FROM restore_facts WHERE kind = 'history' OFFSET 0) AS replaced,
         history_before((body ->> 'since')::timestamptz, (request ->> 'slots')::int4multirange)
     WHERE count < (body ->> relation)::bigint;
-    IF FOUND THEN
-        RAISE EXCEPTION 'discarded rows of % are dated before the restored time, so a clock was wrong; restore to an earlier time', changed;
+    IF FOUND OR lacks_earlier_transfers((request ->> 'slots')::int4multirange) THEN
+        RAISE EXCEPTION 'discarded rows of % are dated before the restored time, so a clock was wrong; restore to an earlier time',
+            coalesce(changed, 'postings');
     END IF;
 
     -- Both systems would serve the accounts, or neither.

@@ -13,6 +13,7 @@ use crate::common::rows::enum_to_text;
 /// A gap has no account, so the one in the request only selects the unit.
 const RESPONSIBLE_MEMBER: &str = "
     SELECT responsible_member(CASE WHEN NOT EXISTS (SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL) THEN $2::text END)";
+const GAP: &str = "SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL";
 const LOCK: &str = "
     SELECT resolution IS NOT NULL FROM discrepancies WHERE discrepancy = $1 AND coalesce(account = $2, true) FOR UPDATE";
 const RESOLVE: &str = "SELECT resolve_discrepancy($1, $2, $3, $4)";
@@ -47,6 +48,11 @@ pub(crate) async fn responsible_member(
         .query_one(RESPONSIBLE_MEMBER, &[&discrepancy, &account.to_string()])
         .await?;
     Ok(row.try_get(0)?)
+}
+
+/// Whether a discrepancy suspends the whole unit: a gap or a mismatch.
+pub(crate) async fn is_gap(tx: &Transaction, discrepancy: Uuid) -> Result<bool, Failure> {
+    Ok(tx.query_opt(GAP, &[&discrepancy]).await?.is_some())
 }
 
 pub(crate) struct ResolveDiscrepancy<'a> {

@@ -136,7 +136,9 @@ impl Principal {
             ),
             Scope::Holds => (channel, "channels"),
             Scope::Approve => (self.kind == PrincipalType::Officer, "officers"),
-            Scope::BusinessDay | Scope::Catalog => (centre, "officers and channels of member 0000"),
+            Scope::BusinessDay | Scope::Catalog | Scope::GapsDismiss => {
+                (centre, "officers and channels of member 0000")
+            }
             Scope::Events
             | Scope::Publish
             | Scope::ImportsRead

@@ -24,6 +24,7 @@ pub(crate) enum Scope {
     LegacyCredits,
     Clearing,
     Gaps,
+    GapsDismiss,
 }
 
 impl Scope {
@@ -51,6 +52,7 @@ impl Scope {
             Self::LegacyCredits => "legacy-credits:write",
             Self::Clearing => "clearing:write",
             Self::Gaps => "gaps:write",
+            Self::GapsDismiss => "gaps:dismiss",
         }
     }
 

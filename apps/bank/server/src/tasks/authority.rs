@@ -12,7 +12,7 @@ use super::task::Task;
 use crate::common::chart::CENTRE;
 use crate::common::errors::{account_not_found, forbidden};
 use crate::common::rows::{currency_of, parse_account_number};
-use crate::operations::discrepancies::responsible_member;
+use crate::operations::discrepancies::{is_gap, responsible_member};
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
 use crate::operations::staff::{self, LOCK_STAFF, OfficerChange};
@@ -125,6 +125,12 @@ impl Task {
                 discrepancy,
                 ..
             } => {
+                if is_gap(tx, *discrepancy).await? {
+                    principal
+                        .require(Scope::GapsDismiss)
+                        .map_err(Failure::Rejected)?;
+                }
+
                 responsible = responsible_member(tx, *account, *discrepancy).await?;
                 Resource::Member(&responsible)
             }

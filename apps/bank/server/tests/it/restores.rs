@@ -687,3 +687,21 @@ async fn promotion_replays_transfers_and_lets_no_money_leave() {
     assert_eq!((audit.in_transit, audit.customers), (0, 900));
     close_day_and_audit(&world).await;
 }
+
+#[tokio::test]
+async fn promotion_raises_a_mismatch_if_a_fast_clock_hides_lost_transfers() {
+    for is_lost in [false, true] {
+        let mut world = World::new(2).await;
+        let own = world.account(0, 1_000, 0).await;
+        let remote = world.account(1, 500, 0).await;
+        send(&world, "kept", &own, &remote, 10).await;
+        let time = world.back_up(0).await;
+        if is_lost {
+            send(&world, "lost", &own, &remote, 300).await;
+        }
+
+        let ahead = time + jiff::SignedDuration::from_hours(1);
+        let report = world.force_promote(ahead).await;
+        assert_eq!(report.unresolved, if is_lost { 2 } else { 1 }, "{report}");
+    }
+}

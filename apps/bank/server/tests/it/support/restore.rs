@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde_json::json;
 use tokio_postgres::{Client, NoTls};
 
-use super::{TestUnit, World, fresh_key};
+use super::{TestUnit, World, fresh_key, tokens};
 
 const REPLACE: [&str; 3] = [
     "DROP DATABASE IF EXISTS replaced WITH (FORCE)",
@@ -73,6 +73,18 @@ impl World {
         let gap: String = admin.query_one(open, &[]).await.unwrap().get(0);
 
         let path = format!("/v1/accounts/{account}/discrepancies/{gap}/resolution");
+        let till = tokens::scoped("channel", "0000", "till", "corrections:write gaps:write");
+        let refused = self
+            .send(
+                &till,
+                "POST",
+                &path,
+                &fresh_key(),
+                json!({"resolution": "dismiss"}),
+            )
+            .await;
+        assert_eq!(refused.status, 403, "{refused:?}");
+
         let response = self
             .post(&path, &fresh_key(), json!({"resolution": "dismiss"}))
             .await;
