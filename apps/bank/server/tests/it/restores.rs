@@ -700,8 +700,12 @@ async fn promotion_raises_a_mismatch_if_a_fast_clock_hides_lost_transfers() {
             send(&world, "lost", &own, &remote, 300).await;
         }
 
-        let ahead = time + jiff::SignedDuration::from_hours(1);
-        let report = world.force_promote(ahead).await;
+        // The lost primary's clock was an hour ahead of its peer's.
+        let backdate = "SET session_replication_role = replica; UPDATE postings SET created_at = created_at - interval '1 hour'";
+        let peer = world.units[1].postgres.admin().await;
+        peer.batch_execute(backdate).await.unwrap();
+
+        let report = world.force_promote(time).await;
         assert_eq!(report.unresolved, if is_lost { 2 } else { 1 }, "{report}");
     }
 }
