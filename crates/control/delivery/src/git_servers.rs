@@ -20,13 +20,15 @@ impl AdmissionStep for GitServers {
 
         // Machines admit the hosts of their applications, on which builds run too.
         let has_pools = app.cache().list::<PoolSpec>().next().is_some();
+        let is_restricted = app.cache().settings().production || has_pools;
+
+        let kind = request.new.as_ref().map(|document| document.kind.as_str());
+        if !is_restricted && kind == Some(PoolSpec::KIND) {
+            return require_no_git_server(app);
+        }
 
         // An approved change passed this check when it was requested.
-        if !is_changed
-            || request.approved
-            || request.caller.is_staff()
-            || !(app.cache().settings().production || has_pools)
-        {
+        if !is_changed || request.approved || request.caller.is_staff() || !is_restricted {
             return Ok(());
         }
 
@@ -34,6 +36,21 @@ impl AdmissionStep for GitServers {
             can connect to it; ask the platform's application team, or use `dujiang app deploy`";
         Err(ApiError::new(Code::Forbidden, detail))
     }
+}
+
+/// Refuses the first pool while a pipeline has a server that a tenant could choose, because it may be a future machine.
+fn require_no_git_server(app: &App) -> ApiResult<()> {
+    let has_server = app
+        .cache()
+        .list::<PipelineSpec>()
+        .any(|pipeline| pipeline.spec.source.is_some());
+    if !has_server {
+        return Ok(());
+    }
+
+    let detail = "builds could reach machines through Git servers that tenants have chosen; remove spec.source from all pipelines, \
+        and add it again after the first pool";
+    Err(ApiError::new(Code::Forbidden, detail))
 }
 
 /// The scheme and authority of a pipeline's repository.
