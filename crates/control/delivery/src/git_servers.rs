@@ -22,7 +22,7 @@ impl AdmissionStep for GitServers {
         let has_pools = app.cache().list::<PoolSpec>().next().is_some();
         let is_restricted = app.cache().settings().production || has_pools;
 
-        let kind = request.new.as_ref().map(|document| document.kind.as_str());
+        let kind = request.new.as_ref().map(|document| &*document.kind);
         if !is_restricted && kind == Some(PoolSpec::KIND) {
             return require_no_git_server(app);
         }
