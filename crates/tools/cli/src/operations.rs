@@ -22,6 +22,7 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A preflight waits for hosts.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartOptions {
@@ -120,6 +121,27 @@ pub(crate) fn start_with(
             follow(client, response.operation, &options.follow).await
         }
     })
+}
+
+/// Repeats a dry run of `spec` until a leader answers it, for at most [`LEADER_TIMEOUT`]. The request that follows reports errors.
+pub(crate) async fn wait_for_leader(client: &Client, spec: &OperationSpec) {
+    let progress = Progress::new();
+    let started = Instant::now();
+
+    while started.elapsed() < LEADER_TIMEOUT {
+        let request = client.request(Method::POST, "/v1/operations").body(spec);
+        let response = request.query("dry_run", "true").send().await;
+        let is_unavailable = response
+            .is_err_and(|error| error.status().is_none_or(|status| status.is_server_error()));
+        if !is_unavailable {
+            break;
+        }
+
+        progress.update("waiting for the leader of the control plane".to_owned());
+        tokio::time::sleep(POLL_INTERVAL_MAX).await;
+    }
+
+    progress.clear();
 }
 
 /// Runs a workflow that finishes within its request. Returns the operation and its decoded `status.result`.

@@ -60,5 +60,13 @@ pub(super) fn fail_back(args: &FailbackArgs, context: &Context) -> Result<(), Fa
     let spec = OperationSpec::new(&Failback {
         region: args.region.clone(),
     });
-    operations::start_with(&context.client()?.unscoped(), &spec, &args.options, context)
+    let client = context.client()?.unscoped();
+
+    // The control plane can be without a leader while the returning members join the store.
+    context.block_on(async {
+        operations::wait_for_leader(&client, &spec).await;
+        Ok::<(), Failure>(())
+    })?;
+
+    operations::start_with(&client, &spec, &args.options, context)
 }
