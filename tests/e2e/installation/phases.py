@@ -220,8 +220,6 @@ def region():
         assert releases_of_site(SURVIVOR) >= {"first", "second"}
 
         servers.power_on(CHENGDU)
-        # The control plane can lose its leader while the members rejoin.
-        wait_healthy()
         runbooks.follow("RegionLoss", "Fail back")
         status = wait_healthy()
         assert all(view["unit"]["status"]["home"] == view["unit"]["spec"]["home"] for view in status["units"].values())

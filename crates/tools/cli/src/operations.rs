@@ -131,8 +131,8 @@ pub(crate) async fn wait_for_leader(client: &Client, spec: &OperationSpec) {
     while started.elapsed() < LEADER_TIMEOUT {
         let request = client.request(Method::POST, "/v1/operations").body(spec);
         let response = request.query("dry_run", "true").send().await;
-        let is_unavailable = response
-            .is_err_and(|error| error.status().is_none_or(|status| status.is_server_error()));
+        let is_unavailable =
+            response.is_err_and(|error| error.status().is_none_or(|status| status >= 500));
         if !is_unavailable {
             break;
         }
