@@ -1,7 +1,7 @@
 //! Group commit: executes concurrent requests for a unit in one transaction.
 //!
-//! On an idle unit a request starts immediately. Under load a batch lingers for up to 40 ms, to spread its fixed cost
-//! over more requests. Several batches can be in flight, so one executes while another waits for replication.
+//! On an idle unit a request starts immediately. Under load a batch lingers, to spread its fixed cost over more
+//! requests. Several batches can be in flight, so one executes while another waits for replication.
 //!
 //! Each request gets its own response. A batch that fails with an internal error is bisected to isolate the
 //! cause. If a commit's outcome is unknown, so is that of every request in it.
@@ -181,7 +181,7 @@ impl<B: Batch> Batcher<B> {
 
         let queue = Arc::new(Queue {
             state: Mutex::new(BatchQueue::default()),
-            filled: Notify::new(),
+            changed: Notify::new(),
         });
         queues.insert(unit.name().clone(), Arc::clone(&queue));
         queue
@@ -218,8 +218,8 @@ type Receiver<A> = oneshot::Receiver<Result<A, Failure>>;
 /// A unit's request queue.
 struct Queue<B: Batch> {
     state: Mutex<BatchQueue<Ticket<B>>>,
-    /// Ends the linger early.
-    filled: Notify,
+    /// The linger may end early: the queue has filled, or a batch has ended.
+    changed: Notify,
 }
 
 impl<B: Batch> Queue<B> {
@@ -274,7 +274,7 @@ impl<B: Batch> Queue<B> {
     fn try_schedule(&self, lanes: usize) -> bool {
         let mut state = self.state();
         if state.is_scheduled && state.is_filled() {
-            self.filled.notify_one();
+            self.changed.notify_one();
         }
         state.try_schedule(lanes)
     }
@@ -286,7 +286,7 @@ impl<B: Batch> Queue<B> {
     /// Waits until the next batch is due.
     async fn linger(&self) {
         while let Some(delay) = self.delay() {
-            if tokio::time::timeout(delay, self.filled.notified())
+            if tokio::time::timeout(delay, self.changed.notified())
                 .await
                 .is_err()
             {
@@ -323,6 +323,7 @@ struct Lane<B: Batch> {
 impl<B: Batch> Drop for Lane<B> {
     fn drop(&mut self) {
         self.queue.state().release(&self.keys);
+        self.queue.changed.notify_one();
         Self::begin(&self.batcher, &self.queue, &self.metrics);
     }
 }

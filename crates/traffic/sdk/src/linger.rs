@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 /// Limits a saturated unit to 25 partial batches per second.
 const LINGER_MAX: Duration = Duration::from_millis(40);
+/// The limit while a batch is in flight. Batches are slow when CPUs are busy, and more of them would only add to that.
+const OVERLAP_AFTER: Duration = Duration::from_millis(90);
 /// For each other request or batch. Batches therefore grow once more than 250 requests arrive per second.
 const LINGER_STEP: Duration = Duration::from_millis(4);
 /// A database that is idle for two thirds of the time needs no larger batches.
@@ -38,7 +40,12 @@ impl Linger {
         let others = self.size.saturating_sub(1) + in_flight;
         let by_concurrency = LINGER_STEP * u32::try_from(others).unwrap_or(u32::MAX);
         let by_speed = self.last_duration.unwrap_or(LINGER_MAX) * DURATION_FACTOR;
-        let due = self.last_start? + by_concurrency.min(by_speed).min(LINGER_MAX);
+        let limit = if in_flight == 0 {
+            LINGER_MAX
+        } else {
+            OVERLAP_AFTER
+        };
+        let due = self.last_start? + by_concurrency.min(by_speed).min(limit);
 
         (due > now).then(|| due - now)
     }
@@ -72,6 +79,17 @@ mod tests {
         assert_eq!(remaining_ms(&[3], 30, 0), Some(8));
         assert_eq!(remaining_ms(&[100], 2, 0), Some(6));
         assert_eq!(remaining_ms(&[100, 1], 5_000, 0), Some(40));
+    }
+
+    #[test]
+    fn waits_longer_behind_a_slow_batch() {
+        let start = Instant::now();
+        let mut linger = Linger::default();
+        linger.record_start(100, start);
+
+        assert_eq!(linger.remaining(0, start + LINGER_MAX), None);
+        assert!(linger.remaining(1, start + LINGER_MAX).is_some());
+        assert_eq!(linger.remaining(1, start + OVERLAP_AFTER), None);
     }
 
     #[test]
