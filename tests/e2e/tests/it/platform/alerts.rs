@@ -27,7 +27,11 @@ const COMMON: [&str; 7] = [
 /// Labels whose values the rules match. Other values, such as unit names, differ from the fixtures.
 const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
 /// Series that exist only with a real Incus. The API server's tests on Incus check their names.
-const NEED_INCUS: [&str; 3] = ["_disk_backup_", "_machine_unknown", "_pool_member_down"];
+const NEED_INCUS: &[&str] = &["_disk_backup_", "_machine_unknown", "_pool_member_down"];
+/// Series that exist only with an object store and a durable cache. A scenario with Django checks them.
+pub(super) const NEED_STORAGE: &[&str] = &["_object_store_", "_durable_cache_"];
+/// Series that exist only during a major upgrade, whose scenario checks them.
+pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
@@ -39,8 +43,7 @@ fn fixture_series() -> Vec<(String, Labels)> {
     let series = text
         .split("series: '")
         .skip(1)
-        .map(|rest| rest.split_once('\'').unwrap().0)
-        .filter(|series| !NEED_INCUS.iter().any(|name| series.contains(name)));
+        .map(|rest| rest.split_once('\'').unwrap().0);
 
     let read = |series: &str| {
         let (name, labels) = series.split_once('{').unwrap();
@@ -71,6 +74,38 @@ async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
 
         assert!(Instant::now() < deadline, "no series matches {expression}");
         sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Waits for a real series with the name and the labels of each fixture.
+async fn assert_exported(cluster: &Cluster, fixtures: Vec<(String, Labels)>) {
+    for (name, labels) in fixtures {
+        let matchers = labels.iter().map(|(label, value)| {
+            let named = WITH_VALUES.contains(&label.as_str());
+            if named {
+                format!("{label}={value:?}")
+            } else {
+                format!("{label}!=\"\"")
+            }
+        });
+        let expression = format!("{name}{{{}}}", matchers.collect::<Vec<_>>().join(","));
+        let real = wait_for_series(cluster, &expression).await;
+        let extra = real
+            .keys()
+            .find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
+
+        assert_eq!(extra, None, "the fixture of {name} lacks a label: {real:?}");
+    }
+}
+
+/// Checks the fixtures whose names contain one of `parts`.
+pub(super) async fn assert_fixtures_match(cluster: &Cluster, parts: &[&str]) {
+    for part in parts {
+        let mut fixtures = fixture_series();
+        fixtures.retain(|(name, _)| name.contains(part));
+        assert!(!fixtures.is_empty(), "no fixture's name contains {part}");
+
+        assert_exported(cluster, fixtures).await;
     }
 }
 
@@ -112,28 +147,15 @@ async fn rules_match_real_metrics_and_fire() {
             .await
             .unwrap();
     }
-    let fixtures = fixture_series();
+
+    let elsewhere = [NEED_INCUS, NEED_STORAGE, NEED_UPGRADE].concat();
+    let mut fixtures = fixture_series();
+    fixtures.retain(|(name, _)| !elsewhere.iter().any(|part| name.contains(part)));
     assert!(
         fixtures.len() > 50,
         "too few fixture series were parsed: {fixtures:?}"
     );
-    for (name, labels) in fixtures {
-        let matchers = labels.iter().map(|(label, value)| {
-            let named = WITH_VALUES.contains(&label.as_str());
-            if named {
-                format!("{label}={value:?}")
-            } else {
-                format!("{label}!=\"\"")
-            }
-        });
-        let expression = format!("{name}{{{}}}", matchers.collect::<Vec<_>>().join(","));
-        let real = wait_for_series(&cluster, &expression).await;
-        let extra = real
-            .keys()
-            .find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
-
-        assert_eq!(extra, None, "the fixture of {name} lacks a label: {real:?}");
-    }
+    assert_exported(&cluster, fixtures).await;
     load.stop().await.unwrap();
 
     // A frozen agent loses its lease and reports that when it resumes.

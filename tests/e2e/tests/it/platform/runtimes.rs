@@ -9,6 +9,7 @@ use dujiang_drill::Scenario;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, Networks, exclusive_lock};
 use serde_json::json;
 
+use super::alerts::{NEED_STORAGE, assert_fixtures_match};
 use super::support::{cluster, dc, drill};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -162,6 +163,7 @@ async fn django_serves_through_failed_deployments_and_rollback() {
 async fn django_keeps_its_bucket_and_queue_through_a_rotation() {
     let cluster = empty_platform().await;
     run(python(&cluster, "existing.py").args(["django", "--phases", "deploy", "rotation"]));
+    assert_fixtures_match(&cluster, NEED_STORAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,6 +11,7 @@ use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 
+use super::alerts::{NEED_UPGRADE, assert_fixtures_match};
 use super::support::{
     RATE, approved, assert_clean, close_day, dc, failure, json_of, query, stop_without_failure,
     superuser, tool, unit, until_acknowledged, verify_and_audit, write,
@@ -189,6 +190,7 @@ async fn upgrades_major_version_and_rolls_back() {
     assert_eq!(upgrade["status"]["result"]["target"], SHADOW);
     cluster.wait_healthy().await.unwrap();
     assert_eq!(versions(&cluster, UNIT).await, ["18.6"; 3]);
+    assert_fixtures_match(&cluster, NEED_UPGRADE).await;
 
     approved(
         &cluster,
