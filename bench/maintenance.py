@@ -58,7 +58,7 @@ def install(platform, program):
 
 
 def recover_region(platform, accounts):
-    """Seconds from the second operator's command until every unit is reconciled and has acknowledged a write. The gaps are dismissed at once."""
+    """Seconds from the second operator's command until every unit is reconciled and has acknowledged a write. Includes the ledger check and the dismissal of the gaps."""
     def on_survivor(*arguments):
         return subprocess.check_output([platform.program, *arguments, "--data", platform.data / "dc" / SURVIVOR], text=True, cwd=platform.data.parent)
 
@@ -70,7 +70,7 @@ def recover_region(platform, accounts):
 
     approved_at = time.monotonic()
     on_survivor("store", "recover", "--approve", request["id"], "--confirm-fenced", "--identity", "wang.pem")
-    subprocess.check_output([RELEASE / "dujiang-bank-tools", "dismiss-gaps", "--reason", "benchmark", "--data", platform.data])
+    subprocess.check_output([RELEASE / "dujiang-bank-tools", "gaps", "rehearse", "--data", platform.data])
     for account in accounts:
         with Probe(platform.writer(account, exclude=None)) as clients:
             clients.wait_for_writes(1, RECOVERY_TIMEOUT_S)

@@ -106,7 +106,7 @@ spec:
     loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
     smoke_test: [dujiang-bank-tools, hook, smoke-test]
     token:
-      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:dismiss, holds:write, business-day:write, ledger:read]
+      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:verify, holds:write, business-day:write, ledger:read]
       claims: { principal_type: channel, member: "0000" }
   reports:
     token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }

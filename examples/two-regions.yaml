@@ -96,7 +96,7 @@ spec:
     import:
       token: { scopes: [imports:read, imports:write, cash:write, payments:write], claims: { principal_type: channel, member: "0000" } }
     token:
-      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:dismiss, holds:write, business-day:write, ledger:read]
+      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:verify, holds:write, business-day:write, ledger:read]
       claims: { principal_type: channel, member: "0000" }
   reports:
     token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }

@@ -77,21 +77,14 @@ def acknowledged_since(since_us):
     return Counter(units.get(line["key"]) for line in events("sent") if line.get("write") and line["attempt"] == 1 and line["at_us"] > since_us)
 
 
-def acknowledged_among(stored_keys):
-    """The bank stores a key with a prefix for its caller."""
-    keys = tuple(acknowledged())
-    return {stored for stored in stored_keys if stored and stored.endswith(keys)}
-
-
 def abandoned(run_id):
     """The payments of one load whose last attempt got no final response."""
     last = {line["key"]: line["outcome"] for line in events("ended") if line["key"].startswith(run_id)}
     return [key for key, outcome in last.items() if outcome["name"] == "unknown" or outcome.get("transient")]
 
 
-def verify(*options):
-    """Checks the ledger against every response so far. Returns the number of acknowledged payments that are lost."""
-    report = json.loads(run("dujiang-bank-tools", "verify", "--journal", JOURNAL, "-o", "json", *options))
+def verify():
+    """Checks the ledger against every response so far."""
+    report = json.loads(run("dujiang-bank-tools", "verify", "--journal", JOURNAL, "-o", "json"))
     print(f"verified: {report['journal']}", flush=True)
     assert report["journal"]["acknowledged"] > 0 and report["backlog"] == 0, report
-    return report["journal"]["lost"]

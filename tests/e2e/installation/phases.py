@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+import gaps
 import payments
 import runbooks
 import servers
@@ -202,6 +203,7 @@ def region():
     operate("dujiang move unit-1 --to guiyang-1")
     operate("dujiang platform failback")
     on(SURVIVOR, "rm -f li.pem wang.pem; dujiang operator create li --out li.pem; dujiang operator create wang --out wang.pem")
+    gaps.register_officers()
     deploy_site("second")
     wait_healthy()
 
@@ -213,7 +215,7 @@ def region():
 
         runbooks.follow("RegionLoss", "Recover without a quorum")
         wait_for("the gaps", lambda: all("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
-        runbooks.follow("RegionLoss", "Resume payments")
+        missing = resume_payments()
         load.wait()
 
         assert query("unit", "losses", "unit-1")["unknown"], "the report must not claim to be complete"
@@ -229,10 +231,27 @@ def region():
     reports = {unit: query("unit", "losses", unit) for unit in UNITS}
     assert not any(report["unknown"] for report in reports.values()), reports
 
-    missing = {unit: payments.acknowledged_among(record["key"] for record in reports[unit]["lost"] if not record["present"]) for unit in UNITS}
-    assert missing["unit-1"] and not missing["unit-2"], missing
-    assert payments.verify("--accept-losses") == len(missing["unit-1"])
+    # The bank stores a key with a prefix for its caller.
+    listed = {record["key"].split()[-1] for record in reports["unit-1"]["lost"] if record["key"]}
+    assert missing <= listed, (missing, listed)
+    payments.verify()
     wait_for_doctor()
+
+
+def resume_payments():
+    """The bank refuses until the lost payments are entered again. Returns their keys."""
+    gaps.write_records()
+    findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records payouts.csv 2>&1")
+    print(findings, flush=True)
+    missing = set(re.findall(r"not in the ledger: (\S+)", findings))
+    assert {payments.acknowledged()[key] for key in missing} == {"unit-1"}, findings
+
+    operate("dujiang-bank-tools gaps dismiss --token gu.jwt --reason premature")
+    operate("dujiang-bank-tools gaps approve --token shen.jwt 2>&1 | grep restore.gap_unverified")
+
+    gaps.repeat_payments()
+    runbooks.follow("RegionLoss", "Resume payments")
+    return missing
 
 
 def support():

@@ -60,7 +60,7 @@ spec:
     smoke_test: [dujiang-bank-tools, hook, smoke-test]
     restore_check: SELECT posting FROM public.entries GROUP BY posting, currency HAVING sum(amount_minor) <> 0
     token:
-      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:dismiss, holds:write, business-day:write, ledger:read]
+      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, gaps:verify, holds:write, business-day:write, ledger:read]
       claims: { principal_type: channel, member: "0000" }
   reports:
     token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }

@@ -49,5 +49,7 @@ dujiang_api::error_codes! {
         DayRejected = "day.rejected", 409, "Invalid business day";
         /// A restore may have lost postings of the unit. The request can be retried once that gap is closed.
         GapOpen = "restore.gap_open", 503, "Unit awaits reconciliation";
+        /// A gap cannot be dismissed unless its last verification has passed.
+        GapUnverified = "restore.gap_unverified", 409, "Gap not verified";
     }
 }

@@ -54,6 +54,8 @@ CREATE TABLE discrepancies (
     -- The row of the posting.
     posting jsonb,
     created_at timestamptz NOT NULL DEFAULT now(),
+    -- Of a gap or a mismatch: the time of its last verification, if that has passed.
+    verified_at timestamptz,
     resolution text COLLATE "C" CHECK (resolution IN ('book', 'dismiss')),
     -- The posting that resolved it, if one was needed.
     correction uuid UNIQUE,
@@ -172,6 +174,8 @@ BEGIN
         IF obstacle IS NOT NULL THEN
             RETURN obstacle;
         END IF;
+    ELSIF item.account IS NULL AND item.verified_at IS NULL THEN
+        RETURN 'restore.gap_unverified';
     ELSIF item.kind = 'unreconciled' THEN
         draft.account := 'bank';
         item.gl := '0000/0000/122101';

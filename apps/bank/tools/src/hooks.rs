@@ -65,7 +65,7 @@ async fn run_workload() -> Result<Findings, Failure> {
         ..Options::new(environment, journal, rate, seed)
     };
 
-    // The drill dismisses its gaps unchecked, so no money may leave the bank.
+    // The drill has no records of payouts, so no money may leave the bank.
     let load = workload::start(
         &options,
         keys,
@@ -77,6 +77,11 @@ async fn run_workload() -> Result<Findings, Failure> {
     )
     .await?;
     let mut cut_off = CutOff::default();
+
+    // A drill that could not close its gaps must fail before its fault.
+    if lossy {
+        Box::pin(gaps::Officers::register(&options.environment)).await?;
+    }
 
     loop {
         respond(&json!({}))?;
@@ -90,7 +95,7 @@ async fn run_workload() -> Result<Findings, Failure> {
             }
             WorkloadRequest::AfterFault => cut_off.release(),
             WorkloadRequest::AfterLoss => {
-                gaps::dismiss_gaps(&options.environment, "a drill has lost test data").await?;
+                Box::pin(gaps::rehearse(&options.environment)).await?;
             }
             WorkloadRequest::Stop => break,
         }

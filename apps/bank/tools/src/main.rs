@@ -19,7 +19,7 @@ use dujiang_drill::journal;
 use dujiang_drill::losses::LossReport;
 use dujiang_drill::summary::Summary;
 use dujiang_install::{Failure, parse_duration};
-use dujiang_pki::Identity;
+use dujiang_pki::{Identity, read_token_file};
 use serde::Serialize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,16 +69,40 @@ enum Command {
     Load(LoadArgs),
     /// Check the ledger's invariants and reconcile it with the journal; exits with 1 on a violation
     Verify(VerifyArgs),
-    /// Resume the writes that a restore or a forced promotion has suspended; a lost payout that was not entered again can then repeat
-    DismissGaps {
-        /// Who has confirmed that tills and statements agree with the ledger, for the business journal
-        #[arg(long)]
-        reason: String,
-    },
+    /// Resume the writes that a restore or a forced promotion has suspended
+    #[command(subcommand)]
+    Gaps(GapsCommand),
     /// Measure peak throughput through one gateway and print it as JSON
     Saturate(saturate::Args),
     /// Serve a platform hook on stdin and stdout
     Hook { hook: Hook },
+}
+
+#[derive(clap::Subcommand)]
+enum GapsCommand {
+    /// Check the ledger, reconcile it with the external records of payouts, and report the result to the bank
+    Verify {
+        /// CSV file with all payouts from 24 hours before the loss until now
+        #[arg(long, value_name = "FILE")]
+        records: PathBuf,
+    },
+    /// As an officer of the centre, order the dismissal of all gaps
+    Dismiss {
+        /// File with the officer's access token
+        #[arg(long, value_name = "FILE")]
+        token: PathBuf,
+        /// The reason, for the business journal
+        #[arg(long)]
+        reason: String,
+    },
+    /// As a second officer, approve those orders; the bank refuses where no verification has passed
+    Approve {
+        /// File with the officer's access token
+        #[arg(long, value_name = "FILE")]
+        token: PathBuf,
+    },
+    /// Outside production, take all three steps with test officers and without records
+    Rehearse,
 }
 
 #[derive(clap::Args)]
@@ -127,7 +151,7 @@ async fn main() -> ExitCode {
     let result = match &cli.command {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
-        Command::DismissGaps { reason } => cli.dismiss_gaps(reason).await,
+        Command::Gaps(command) => Box::pin(cli.gaps(command)).await,
         Command::Saturate(args) => {
             async {
                 print(
@@ -199,10 +223,25 @@ impl Cli {
             .await
     }
 
-    async fn dismiss_gaps(&self, reason: &str) -> Result<(), Failure> {
+    async fn gaps(&self, command: &GapsCommand) -> Result<(), Failure> {
         let environment = self.environment().await?;
-        let count = Box::pin(gaps::dismiss_gaps(&environment, reason)).await?;
-        self.print(&count, &format!("gaps dismissed: {count}"))
+        let read = |file: &Path| read_token_file(file).map_err(Failure::file("read", file));
+
+        let (state, count) = match command {
+            GapsCommand::Verify { records } => {
+                ("verified", gaps::verify(&environment, records).await?)
+            }
+            GapsCommand::Dismiss { token, reason } => (
+                "awaiting approval",
+                gaps::dismiss(&environment, &read(token)?, reason).await?,
+            ),
+            GapsCommand::Approve { token } => (
+                "dismissed",
+                gaps::approve(&environment, &read(token)?).await?,
+            ),
+            GapsCommand::Rehearse => ("dismissed", gaps::rehearse(&environment).await?),
+        };
+        self.print(&count, &format!("gaps {state}: {count}"))
     }
 
     async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {

@@ -97,7 +97,11 @@ impl TransactionBody for ReadState {
 pub(super) fn is_suspended(method: &Method, route: &str, scope: Scope) -> bool {
     let is_exempt = matches!(
         scope,
-        Scope::Clearing | Scope::LegacyCredits | Scope::ImportsRead | Scope::Approve
+        Scope::Clearing
+            | Scope::LegacyCredits
+            | Scope::ImportsRead
+            | Scope::Approve
+            | Scope::GapsVerify
     );
 
     // Officers cannot enter the lost postings of an interrupted wave before it has ended. No other can begin meanwhile.

@@ -13,7 +13,9 @@ use uuid::Uuid;
 use super::access::Access;
 use crate::common::input;
 use crate::common::rows::currency_of;
-use crate::operations::discrepancies::{DiscrepancyResolution, ResolvedDiscrepancy};
+use crate::operations::discrepancies::{
+    DiscrepancyResolution, GapVerification, ResolvedDiscrepancy,
+};
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
@@ -164,7 +166,7 @@ pub(super) async fn list_restores(
     Ok(Json(access.read(&ListRestores { member }).await?))
 }
 
-/// Books or dismisses a discrepancy, and lifts its block.
+/// Books or dismisses a discrepancy, and lifts its block. A gap or a mismatch requires a passed verification and two officers.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/discrepancies/{discrepancy}/resolution", tag = "restores", request_body = ResolutionRequest,
     params(
@@ -205,6 +207,30 @@ pub(super) async fn resolve_discrepancy(
         resolution,
         to,
         text: text.to_owned(),
+    };
+    Ok(access.execute(&write.key, task).await?)
+}
+
+/// Records the result of `dujiang-bank-tools gaps verify` for an open gap or mismatch, in place of any earlier one.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/discrepancies/{discrepancy}/verification", tag = "restores", request_body = GapVerification,
+    params(
+        ("account" = String, Path, description = "Any account number of the unit"),
+        ("discrepancy" = String, Path, description = "Discrepancy ID"),
+    ),
+    responses((status = 201, description = "Recorded", body = GapVerification)),
+)]
+pub(super) async fn record_verification(
+    access: Access,
+    Path((account, discrepancy)): Path<(String, String)>,
+    write: Write<GapVerification>,
+) -> Result<Reply, Rejection> {
+    input::text(&write.body.text)?;
+
+    let task = Task::GapVerification {
+        account: input::routed_account(&access, &account)?,
+        discrepancy: input::posting(&discrepancy)?,
+        result: write.body,
     };
     Ok(access.execute(&write.key, task).await?)
 }

@@ -56,6 +56,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(suspense::release))
         .routes(routes!(restores::list_restores))
         .routes(routes!(restores::resolve_discrepancy))
+        .routes(routes!(restores::record_verification))
         .routes(routes!(receivables::list))
         .routes(routes!(
             account_states::get_state,

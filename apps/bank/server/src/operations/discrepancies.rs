@@ -16,6 +16,9 @@ const RESPONSIBLE_MEMBER: &str = "
 const GAP: &str = "SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL";
 const LOCK: &str = "
     SELECT resolution IS NOT NULL FROM discrepancies WHERE discrepancy = $1 AND coalesce(account = $2, true) FOR UPDATE";
+const RECORD_VERIFICATION: &str = "
+    UPDATE discrepancies SET verified_at = CASE WHEN $2::boolean THEN now() END
+    WHERE discrepancy = $1 AND account IS NULL AND resolution IS NULL RETURNING discrepancy";
 const RESOLVE: &str = "SELECT resolve_discrepancy($1, $2, $3, $4)";
 const CORRECTION: &str = "SELECT correction FROM discrepancies WHERE discrepancy = $1";
 
@@ -36,6 +39,35 @@ pub(crate) struct ResolvedDiscrepancy {
     discrepancy: Uuid,
     /// ID of the correction, if one was posted.
     posting: Option<Uuid>,
+}
+
+/// The result of checking the ledger, and of reconciling it with the external records of payouts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GapVerification {
+    /// True if there was no violation and no difference.
+    passed: bool,
+    /// Identifies the records, for the business journal; at most 140 characters.
+    pub(crate) text: String,
+}
+
+impl GapVerification {
+    /// Stores the result with its gap, so that it cannot precede that gap or count for another.
+    pub(crate) async fn record(
+        &self,
+        tx: &Transaction,
+        gap: Uuid,
+    ) -> Result<StoredResponse, Failure> {
+        let updated = tx
+            .query_opt(RECORD_VERIFICATION, &[&gap, &self.passed])
+            .await?;
+        if updated.is_none() {
+            let detail = "the unit has no open gap or mismatch with this ID";
+            return Err(Failure::rejected(Code::NotFound, detail));
+        }
+
+        StoredResponse::json(StatusCode::CREATED, self)
+    }
 }
 
 /// The member whose officers and channels may resolve a discrepancy.
@@ -121,6 +153,10 @@ fn rejection(code: &str) -> Failure {
         "money.amount_invalid" => (
             BankCode::AmountInvalid,
             "a gap has no amount; dismiss it once tills and clearing statements are checked",
+        ),
+        "restore.gap_unverified" => (
+            BankCode::GapUnverified,
+            "the gap has no passed verification; run `dujiang-bank-tools gaps verify`, and approve again with a new key",
         ),
         _ => return Failure::internal(format!("unknown error code {code:?}")),
     };

@@ -136,14 +136,15 @@ impl Principal {
             ),
             Scope::Holds => (channel, "channels"),
             Scope::Approve => (self.kind == PrincipalType::Officer, "officers"),
-            Scope::BusinessDay | Scope::Catalog | Scope::GapsDismiss => {
-                (centre, "officers and channels of member 0000")
-            }
+            // A channel has no checker.
+            Scope::GapsDismiss => (centre && !channel, "officers of member 0000"),
+            Scope::BusinessDay | Scope::Catalog => (centre, "officers and channels of member 0000"),
             Scope::Events
             | Scope::Publish
             | Scope::ImportsRead
             | Scope::ImportsWrite
             | Scope::LegacyCredits
+            | Scope::GapsVerify
             | Scope::Clearing => (centre && channel, "channels of member 0000"),
         };
 

@@ -24,6 +24,7 @@ pub(crate) enum Scope {
     LegacyCredits,
     Clearing,
     Gaps,
+    GapsVerify,
     GapsDismiss,
 }
 
@@ -52,6 +53,7 @@ impl Scope {
             Self::LegacyCredits => "legacy-credits:write",
             Self::Clearing => "clearing:write",
             Self::Gaps => "gaps:write",
+            Self::GapsVerify => "gaps:verify",
             Self::GapsDismiss => "gaps:dismiss",
         }
     }
@@ -198,6 +200,9 @@ impl Scope {
             | ("GET", "imports/{key}/{import}/export")
             | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => {
                 Self::ImportsWrite
+            }
+            ("POST", "accounts/{account}/discrepancies/{discrepancy}/verification") => {
+                Self::GapsVerify
             }
             ("POST", "accounts/{account}/legacy-credits") => Self::LegacyCredits,
             ("POST", "accounts/{account}/pacs.008") => Self::Clearing,

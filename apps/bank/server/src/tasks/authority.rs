@@ -293,9 +293,9 @@ impl Task {
             | Self::Relation { .. }
             | Self::RelationEnd { .. }
             | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
-            Self::WriteOff { .. } | Self::DiscrepancyResolution { .. } => {
-                Ok(Authority::Duty(Duty::WriteOffs))
-            }
+            Self::WriteOff { .. }
+            | Self::DiscrepancyResolution { .. }
+            | Self::GapVerification { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
             Self::SuspenseRelease { item, to, .. } => {
                 let business = if to.is_some() {
                     TransactionType::Transfer

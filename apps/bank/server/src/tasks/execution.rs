@@ -289,6 +289,11 @@ impl Task {
                 .run(tx)
                 .await
             }
+            Self::GapVerification {
+                discrepancy,
+                result,
+                ..
+            } => result.record(tx, *discrepancy).await,
             &Self::DiscrepancyResolution {
                 account,
                 discrepancy,

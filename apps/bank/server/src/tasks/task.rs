@@ -18,7 +18,7 @@ use crate::ledger::details::PaymentDetails;
 use crate::operations::accounts::opening::OpenAccount;
 use crate::operations::catalog::{LaunchRequest, RateRequest, TableRequest};
 use crate::operations::customers::kyc::{DocumentRequest, RelationRequest};
-use crate::operations::discrepancies::DiscrepancyResolution;
+use crate::operations::discrepancies::{DiscrepancyResolution, GapVerification};
 use crate::operations::exchange::rates::ExchangeRateRequest;
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
@@ -165,6 +165,12 @@ pub(crate) enum Task {
         to: Option<AccountNumber>,
         text: String,
     },
+    /// The verification of a gap is recorded.
+    GapVerification {
+        account: AccountNumber,
+        discrepancy: Uuid,
+        result: GapVerification,
+    },
     /// An identity document is added.
     Document {
         customer: String,
@@ -306,6 +312,7 @@ impl Task {
             | Self::AccountStep { account, .. }
             | Self::WriteOff { loan: account }
             | Self::DiscrepancyResolution { account, .. }
+            | Self::GapVerification { account, .. }
             | Self::Suspense { account, .. }
             | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
             Self::Customer { customer, .. }
@@ -354,6 +361,7 @@ impl Task {
             Self::Suspense { .. } => "suspense",
             Self::SuspenseRelease { .. } => "suspense_release",
             Self::DiscrepancyResolution { .. } => "discrepancy_resolution",
+            Self::GapVerification { .. } => "gap_verification",
             Self::Document { .. } => "document",
             Self::Relation { .. } => "relation",
             Self::RelationEnd { .. } => "relation_end",
@@ -384,6 +392,7 @@ impl Task {
                 | Self::AccountStep { .. }
                 | Self::WriteOff { .. }
                 | Self::DiscrepancyResolution { .. }
+                | Self::GapVerification { .. }
                 | Self::Document { .. }
                 | Self::Relation { .. }
                 | Self::RelationEnd { .. }

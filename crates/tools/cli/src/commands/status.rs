@@ -10,7 +10,7 @@ use dujiang_api::isolation::Isolation;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
-use dujiang_api::unit::{Durability, Phase};
+use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::unit::{
     FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED, WAVES_MATCH,
 };
@@ -562,20 +562,8 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
         );
     }
 
-    for interval in &unit.unverified {
-        if interval
-            .until
-            .is_some_and(|until| now.duration_since(until) < UNVERIFIED_RETENTION)
-        {
-            add(
-                Tone::Bad,
-                format!(
-                    "{name} may have lost data: {interval}; for the loss report, run `dujiang unit losses {} --scope {}`",
-                    view.unit.name(),
-                    view.unit.scope()
-                ),
-            );
-        }
+    for warning in loss_warnings(&view.unit, now) {
+        add(Tone::Bad, warning);
     }
 
     if let Some(last) = unit
@@ -668,5 +656,50 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
                 replay.mode
             ),
         );
+    }
+}
+
+/// One line for each interval whose commits a recent promotion may have lost.
+fn loss_warnings(unit: &Unit, now: Timestamp) -> Vec<String> {
+    let name = unit.path();
+    let is_recent = |until: Timestamp| now.duration_since(until) < UNVERIFIED_RETENTION;
+
+    let intervals = unit.status.unverified.iter();
+    intervals
+        .filter(|interval| interval.until.is_some_and(is_recent))
+        .map(|interval| {
+            format!(
+                "{name} may have lost data: {interval}; for the loss report, run `dujiang unit losses {} --scope {}`",
+                unit.name(),
+                unit.scope()
+            )
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PROMOTED: &str = r#"{"apiVersion": "dujiang/v1", "kind": "Unit",
+        "metadata": {"name": "unit-1", "scope": "union/core/production"},
+        "spec": {"application": "shop", "home": "a", "replicas": ["a", "b", "c"], "slots": ["0-16383"], "durability": "synchronous"},
+        "status": {"epoch": 103, "home": "a", "phase": {"name": "serving"}, "timing": "fast", "claims": [], "reason": "",
+            "since": "2026-01-05T10:00:00Z", "unverified": [
+                {"dc": "b", "epoch": 4, "since": null, "until": "2026-01-05T10:00:00Z", "reason": "a was promoted past unknown epochs"},
+                {"dc": "c", "epoch": 4, "since": null, "until": "2026-01-05T10:00:00Z", "reason": "a was promoted past unknown epochs"}]}}"#;
+
+    #[test]
+    fn warns_of_a_promotion_past_unknown_epochs_for_a_day() {
+        let unit: Unit = serde_json::from_str(PROMOTED).unwrap();
+        let warnings = loss_warnings(&unit, "2026-01-06T09:59:00Z".parse().unwrap());
+
+        assert_eq!(warnings.len(), 2);
+        for (warning, dc) in warnings.iter().zip(["b", "c"]) {
+            let expected = format!("unit-1 may have lost data: commits in {dc} under epoch 4");
+            assert!(warning.contains(&expected), "{warning}");
+            assert!(warning.contains("past unknown epochs"), "{warning}");
+        }
+        assert!(loss_warnings(&unit, "2026-01-06T10:00:00Z".parse().unwrap()).is_empty());
     }
 }

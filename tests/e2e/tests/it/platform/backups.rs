@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
-use dujiang_bank_tools::gaps::dismiss_gaps;
+use dujiang_bank_tools::gaps;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
@@ -158,7 +158,7 @@ async fn recovers_dropped_table_across_move_and_failover() {
     assert_discarded_data_is_shown(&cluster).await;
     cluster.wait_healthy().await.unwrap();
     assert_eq!(
-        dismiss_gaps(&cluster.environment().unwrap(), "nothing was lost")
+        gaps::rehearse(&cluster.environment().unwrap())
             .await
             .unwrap(),
         1
@@ -379,7 +379,7 @@ async fn rebuilds_platform_from_s3_and_secret() {
     cluster.wait_healthy().await.unwrap();
     // Both units of the split have its gap.
     assert_eq!(
-        dismiss_gaps(&cluster.environment().unwrap(), "nothing was lost")
+        gaps::rehearse(&cluster.environment().unwrap())
             .await
             .unwrap(),
         5

@@ -1,6 +1,6 @@
 //! A superuser disables synchronous replication, and the primary's data is lost before any standby catches up.
 
-use dujiang_bank_tools::gaps::dismiss_gaps;
+use dujiang_bank_tools::gaps;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use nix::sys::signal::{Signal, kill};
@@ -114,12 +114,7 @@ async fn reports_sync_override_without_losing_payments() {
     // Only the promoted unit is suspended.
     wait_for_output(&cluster, &["status"], "unit-1: discrepancies").await;
     let environment = cluster.environment().unwrap();
-    assert_eq!(
-        dismiss_gaps(&environment, "nothing was lost")
-            .await
-            .unwrap(),
-        1
-    );
+    assert_eq!(gaps::rehearse(&environment).await.unwrap(), 1);
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 1);
 }

@@ -191,7 +191,9 @@ async fn recovers_from_region_loss_without_quorum() {
 
     set_region_power(&cluster, false);
     operators.follow(RUNBOOK, "Recover without a quorum").await;
-    operators.follow(RUNBOOK, "Resume payments").await;
+    operators
+        .follow(RUNBOOK, "Resume payments in a rehearsal")
+        .await;
     until_acknowledged(&load, load.progress().acknowledged + 100).await;
 
     let control = cluster.control().unwrap();
@@ -277,7 +279,9 @@ async fn recovers_and_drills_region_loss_from_a_laptop() {
         .await
         .unwrap();
     operators.follow(RUNBOOK, "Recover with a quorum").await;
-    operators.follow(RUNBOOK, "Resume payments").await;
+    operators
+        .follow(RUNBOOK, "Resume payments in a rehearsal")
+        .await;
 
     set_region_power(&cluster, true);
     fail_back(&cluster, &operators).await;

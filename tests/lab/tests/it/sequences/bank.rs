@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_bank_domain::{Currency, Money};
-use dujiang_bank_tools::gaps::dismiss_gaps;
+use dujiang_bank_tools::gaps;
 use dujiang_bank_tools::load::{Client, HttpRequest as _, RetryPolicy};
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::{self, UnitSource};
@@ -125,11 +125,7 @@ impl Workload for Bank {
 
     fn retry(&mut self, writes: &[Write]) -> Vec<bool> {
         // Retries follow each rebuild, before which everything was archived.
-        block_on(dismiss_gaps(
-            &environment(&self.data, NAME),
-            "nothing was lost",
-        ))
-        .unwrap();
+        block_on(gaps::rehearse(&environment(&self.data, NAME))).unwrap();
 
         let client = self.client();
         writes

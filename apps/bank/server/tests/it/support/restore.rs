@@ -10,10 +10,10 @@ use dujiang_postgres::PostgresError;
 use dujiang_postgres::reconciliation::Reconciler;
 use dujiang_sdk::testing::DATABASE;
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_postgres::{Client, NoTls};
 
-use super::{TestUnit, World, fresh_key, tokens};
+use super::{TestUnit, World, fresh_key, tokens, wait_for};
 
 const REPLACE: [&str; 3] = [
     "DROP DATABASE IF EXISTS replaced WITH (FORCE)",
@@ -66,29 +66,69 @@ impl World {
         report
     }
 
-    /// Dismisses the only open gap of the first unit, which has this account.
+    /// Dismisses the only open gap of the first unit, which has this account. Asserts that no step can be skipped.
     pub(crate) async fn dismiss_gap(&self, account: &str) {
         let admin = self.units[0].postgres.admin().await;
         let open = "SELECT discrepancy::text FROM discrepancies WHERE account IS NULL AND resolution IS NULL";
         let gap: String = admin.query_one(open, &[]).await.unwrap().get(0);
+        let resolution = format!("/v1/accounts/{account}/discrepancies/{gap}/resolution");
+        let verification = resolution.replace("resolution", "verification");
 
-        let path = format!("/v1/accounts/{account}/discrepancies/{gap}/resolution");
-        let till = tokens::scoped("channel", "0000", "till", "corrections:write gaps:write");
-        let refused = self
-            .send(
-                &till,
-                "POST",
-                &path,
-                &fresh_key(),
-                json!({"resolution": "dismiss"}),
+        // This is refused if the centre has its officers already.
+        let provisioning = tokens::scoped("channel", "0000", "tests", "staff:write gaps:write");
+        for name in ["gu", "shen"] {
+            let path = format!("/v1/members/0000/officers/{name}");
+            let body = json!({"name": name, "role": "head_office", "branch": "0001"});
+            self.send(&provisioning, "PUT", &path, &fresh_key(), body)
+                .await;
+        }
+        wait_for("the unit knows both officers", || async {
+            let officers = "SELECT FROM officers WHERE member = '0000'";
+            (admin.query(officers, &[]).await.unwrap().len() == 2).then_some(())
+        })
+        .await;
+
+        let post = async |token: &str, path: &str, body: Value| {
+            self.send(token, "POST", path, &fresh_key(), body).await
+        };
+        let channel = tokens::token("channel", "0000", "tests");
+        let maker = tokens::token("officer", "0000", "gu");
+        let checker = tokens::token("officer", "0000", "shen");
+        let verify = async |passed: bool| {
+            let response = post(
+                &channel,
+                &verification,
+                json!({"passed": passed, "text": "tills"}),
             )
             .await;
-        assert_eq!(refused.status, 403, "{refused:?}");
+            assert_eq!(response.status, 201, "{response:?}");
+        };
 
-        let response = self
-            .post(&path, &fresh_key(), json!({"resolution": "dismiss"}))
-            .await;
-        assert_eq!(response.status, 201, "{response:?}");
+        let dismissal = json!({"resolution": "dismiss"});
+        let order = post(&maker, &resolution, dismissal.clone()).await;
+        assert_eq!(order.status, 202, "{order:?}");
+        let approval = format!("{}/approval", order.text("location"));
+        let unverified = (409, "restore.gap_unverified");
+        assert_eq!(
+            post(&checker, &approval, json!({})).await.brief(),
+            unverified
+        );
+
+        verify(true).await;
+        let unscoped = tokens::scoped("officer", "0000", "shen", "orders:approve");
+        assert_eq!(post(&channel, &resolution, dismissal).await.status, 403);
+        assert_eq!(post(&maker, &approval, json!({})).await.status, 403);
+        assert_eq!(post(&unscoped, &approval, json!({})).await.status, 403);
+
+        verify(false).await;
+        assert_eq!(
+            post(&checker, &approval, json!({})).await.brief(),
+            unverified
+        );
+
+        verify(true).await;
+        let approved = post(&checker, &approval, json!({})).await;
+        assert_eq!(approved.status, 201, "{approved:?}");
     }
 
     /// Like [`Self::restore`]. The units stay closed if it fails.

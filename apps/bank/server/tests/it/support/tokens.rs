@@ -6,7 +6,7 @@ use dujiang_sdk::testing::TestIssuer;
 use serde_json::json;
 
 pub(crate) const SCOPES: &str = "accounts:read accounts:open accounts:manage payments:write customers:write cash:write \
-    credit:write corrections:write gaps:dismiss holds:write ledger:read events:read business-day:write catalog:write catalog:publish \
+    credit:write corrections:write gaps:verify gaps:dismiss holds:write ledger:read events:read business-day:write catalog:write catalog:publish \
     staff:write orders:approve clearing:write";
 
 pub(crate) static ISSUER: LazyLock<TestIssuer> = LazyLock::new(TestIssuer::default);

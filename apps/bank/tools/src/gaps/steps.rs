@@ -1,0 +1,271 @@
+//! The three steps that close a gap: a verification, a maker's order and a checker's approval.
+
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::Slot;
+use dujiang_bank_domain::AccountNumber;
+use dujiang_drill::Failure;
+use dujiang_drill::environment::{Environment, Secret};
+use dujiang_routing::slot_of;
+use jiff::Timestamp;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use tokio_postgres::types::Json;
+use uuid::Uuid;
+
+use super::records::{self, Record};
+use crate::load::{Client, HttpRequest, RetryPolicy};
+use crate::verify::Options;
+use crate::verify::source::{Primary, UnitSource, primaries};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Units that serve have no common snapshot, so a transfer can seem one-sided once. A real violation persists.
+const LEDGER_CHECKS_MAX: usize = 3;
+
+const IS_RECONCILED: &str = "SELECT NOT EXISTS (SELECT FROM dujiang.promotions WHERE is_pending)";
+const OPEN_GAPS: &str = "
+    SELECT coalesce(jsonb_agg(jsonb_build_object('id', discrepancy, 'is_mismatch', kind = 'mismatch', 'restored_to', restored_to, 'order', (
+        SELECT max(id::text) FROM officer_orders
+        WHERE state = 'pending' AND expires_at > now() AND task ->> 'discrepancy' = discrepancy::text AND task ->> 'resolution' = 'dismiss'
+    ))), '[]') FROM discrepancies JOIN restores USING (restore) WHERE account IS NULL AND resolution IS NULL";
+
+/// A write to the bank, as its path and body.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Call {
+    Post(String, Value),
+    Put(String, Value),
+}
+
+impl Call {
+    /// Sends it with a new idempotency key, and requires its success.
+    pub(super) async fn send(&self, environment: &Environment, token: &str) -> Result<(), Failure> {
+        let mut environment = environment.clone();
+        environment.credentials.token = Some(Secret(token.to_owned()));
+        environment.credentials.token_file = None;
+
+        let client = Client::new(&environment, None, RetryPolicy::default())?;
+        let key = Uuid::new_v4().to_string();
+        Box::pin(client.require(&key, 0, self)).await.map(drop)
+    }
+}
+
+impl HttpRequest for Call {
+    type Receipt = Value;
+
+    fn method(&self) -> Method {
+        match self {
+            Self::Post(..) => Method::POST,
+            Self::Put(..) => Method::PUT,
+        }
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::Post(path, _) | Self::Put(path, _) => path.clone(),
+        }
+    }
+
+    fn body(&self) -> Option<Value> {
+        match self {
+            Self::Post(_, body) | Self::Put(_, body) => Some(body.clone()),
+        }
+    }
+
+    /// Any slot will do, because the call is not journaled.
+    fn slot(&self) -> Option<Slot> {
+        Some(slot_of(b""))
+    }
+
+    fn is_measured_write(&self) -> bool {
+        false
+    }
+
+    fn receipt(&self, _: u16, response: &Value) -> Option<Value> {
+        Some(response.clone())
+    }
+}
+
+/// An open gap or mismatch.
+#[derive(Debug, Deserialize)]
+struct Gap {
+    id: String,
+    is_mismatch: bool,
+    restored_to: Timestamp,
+    /// The newest order to dismiss it that awaits approval.
+    order: Option<String>,
+}
+
+/// A unit that accepts no writes.
+pub(super) struct SuspendedUnit {
+    primary: Primary,
+    /// Any account number of the unit.
+    account: AccountNumber,
+    gaps: Vec<Gap>,
+}
+
+impl SuspendedUnit {
+    /// Finds all. A promoted unit has its gap only once it is reconciled.
+    pub(super) async fn all(environment: &Environment) -> Result<Vec<Self>, Failure> {
+        let mut units = Vec::new();
+        for primary in connect(environment).await? {
+            wait_for(&primary, "the reconciliation", IS_RECONCILED).await?;
+
+            let account = primary
+                .slots
+                .first()
+                .and_then(|range| AccountNumber::new(range.first, 0));
+            let account =
+                account.ok_or_else(|| Failure::failed(format!("{} has no slots", primary.unit)))?;
+            let gaps = primary
+                .value::<Json<Vec<Gap>>>("the open gaps", OPEN_GAPS, &[])
+                .await?
+                .0;
+            if !gaps.is_empty() {
+                units.push(Self {
+                    primary,
+                    account,
+                    gaps,
+                });
+            }
+        }
+
+        Ok(units)
+    }
+
+    fn post(&self, path: &str, body: Value) -> Call {
+        Call::Post(format!("/v1/accounts/{}/{path}", self.account), body)
+    }
+}
+
+/// The primaries of all units.
+pub(super) async fn connect(environment: &Environment) -> Result<Vec<Primary>, Failure> {
+    let sources = UnitSource::all(environment);
+    Ok(Box::pin(primaries(&sources)).await?.0)
+}
+
+/// Waits until `query` returns true.
+pub(super) async fn wait_for(primary: &Primary, subject: &str, query: &str) -> Result<(), Failure> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !primary.value::<bool>(subject, query, &[]).await? {
+        if Instant::now() >= deadline {
+            return Err(Failure::failed(format!(
+                "timed out waiting for {subject} of {}; see `dujiang status`",
+                primary.unit
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+
+    Ok(())
+}
+
+async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Failure> {
+    let sources = UnitSource::all(environment);
+    let mut violations = Vec::new();
+    for _ in 0..LEDGER_CHECKS_MAX {
+        let check = crate::verify::verify(&sources, None, Options::default(), |_| {});
+        violations = Box::pin(check).await?.violations;
+        if violations.is_empty() {
+            break;
+        }
+    }
+
+    Ok(violations.iter().map(ToString::to_string).collect())
+}
+
+/// Checks the ledger's invariants, reconciles each suspended unit with the payouts in the CSV file `path`, and reports the results to
+/// the bank. Returns the number of gaps and mismatches.
+///
+/// # Errors
+/// With all violations and differences, if any unit fails. The others can be dismissed nevertheless.
+pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
+    let records = records::read(path)?;
+    let digest = dujiang_artifact::sha256_of_file(path).map_err(Failure::file("read", path))?;
+    let text = format!("{} records, SHA-256 {digest}", records.len());
+
+    let units = SuspendedUnit::all(environment).await?;
+    verify_units(environment, &units, Some(records.as_slice()), &text).await
+}
+
+/// Only a rehearsal has no `records`. The gaps were listed before the ledger is read, so the result is newer than each of them.
+pub(super) async fn verify_units(
+    environment: &Environment,
+    units: &[SuspendedUnit],
+    records: Option<&[Record]>,
+    text: &str,
+) -> Result<usize, Failure> {
+    let mut findings = ledger_violations(environment).await?;
+    let is_consistent = findings.is_empty();
+
+    let mut count = 0;
+    for unit in units {
+        let earliest = unit.gaps.iter().map(|gap| gap.restored_to).min();
+        let differences = match records.zip(earliest) {
+            Some((records, since)) => records::differences(&unit.primary, since, records).await?,
+            None => Vec::new(),
+        };
+
+        let body = json!({"passed": is_consistent && differences.is_empty(), "text": text});
+        for gap in &unit.gaps {
+            let call = unit.post(
+                &format!("discrepancies/{}/verification", gap.id),
+                body.clone(),
+            );
+            call.send(environment, &environment.credentials.token())
+                .await?;
+            count += 1;
+        }
+        findings.extend(differences);
+    }
+
+    if findings.is_empty() {
+        return Ok(count);
+    }
+    Err(Failure::failed(format!(
+        "the verification has failed; correct the following, and repeat it:\n{}",
+        findings.join("\n")
+    )))
+}
+
+/// Orders the dismissal of every gap as the officer with `token`, and returns their number. Mismatches are left open.
+/// The business journal records `reason`, of at most 140 characters.
+pub async fn dismiss(
+    environment: &Environment,
+    token: &str,
+    reason: &str,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    for unit in SuspendedUnit::all(environment).await? {
+        for gap in unit.gaps.iter().filter(|gap| !gap.is_mismatch) {
+            let body = json!({"resolution": "dismiss", "text": reason});
+            let call = unit.post(&format!("discrepancies/{}/resolution", gap.id), body);
+            call.send(environment, token).await?;
+            count += 1;
+        }
+    }
+
+    Ok(count)
+}
+
+/// Approves the orders of [`dismiss`] as the officer with `token`, and returns their number.
+///
+/// # Errors
+/// The first refusal, after all orders have been tried.
+pub async fn approve(environment: &Environment, token: &str) -> Result<usize, Failure> {
+    let mut results = Vec::new();
+    for unit in SuspendedUnit::all(environment).await? {
+        let gaps = unit.gaps.iter().filter(|gap| !gap.is_mismatch);
+        for order in gaps.filter_map(|gap| gap.order.as_deref()) {
+            let call = unit.post(&format!("orders/{order}/approval"), json!({}));
+            results.push(call.send(environment, token).await);
+        }
+    }
+
+    results
+        .into_iter()
+        .try_fold(0, |count, result| result.map(|()| count + 1))
+}

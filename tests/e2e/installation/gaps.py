@@ -1,0 +1,61 @@
+"""Plays the bank's officers and channels after a loss. The load's journal is the channel's own record of its payments."""
+
+import json
+from pathlib import Path
+
+import payments
+from commands import run
+from servers import ADDRESSES
+
+GATEWAY = f"https://{ADDRESSES['guiyang-1a']}:8443"
+LOAD_SUBJECT = "dujiang-load"
+COUNTERPARTY = "999999999999"
+HEADER = "time,account,amount_minor,currency,reference\n"
+SURVIVING_PAYOUTS = """
+    SELECT concat_ws(',', to_json(created_at) #>> '{}', account, amount_minor, currency, posting)
+    FROM public.postings WHERE kind IN ('withdrawal', 'payment_out')"""
+
+
+def token(kind, subject, scopes):
+    claims = ["--claim", f"principal_type={kind}", "--claim", "member=0000"]
+    return run("dujiang", "app-token", "bank", "--subject", subject, "--oauth-scope", scopes, *claims).strip()
+
+
+def send(bearer, method, path, key, body):
+    headers = ["-H", f"authorization: Bearer {bearer}", "-H", f"idempotency-key: {key}"]
+    run("curl", "-sS", "--fail-with-body", "--retry", 5, "--cacert", "ca.pem", "-X", method, *headers, "--json", json.dumps(body), GATEWAY + path)
+
+
+def register_officers():
+    """Writes their tokens to the files that the runbook names."""
+    provisioning = token("channel", "provisioning", "staff:write")
+    for name in ["gu", "shen"]:
+        send(provisioning, "PUT", f"/v1/members/0000/officers/{name}", name, {"name": name, "role": "head_office", "branch": "0000"})
+        Path(f"{name}.jwt").write_text(token("officer", name, "corrections:write,orders:approve,gaps:dismiss"))
+
+
+def acknowledged_payments():
+    """The first attempts of the last load's acknowledged payments to other banks."""
+    acknowledged = payments.acknowledged()
+    load = payments.events("header")[-1]["run"]
+    attempts = [line for line in payments.events("sent") if line["attempt"] == 1 and line["request"]["do"] == "payment"]
+    return [line for line in attempts if line["key"].startswith(load) and line["key"] in acknowledged]
+
+
+def write_records():
+    """The surviving ledger stands in for the records of all other sources, which have lost nothing."""
+    lines = [run("dujiang", "db", "psql", unit, "--", "-Atc", SURVIVING_PAYOUTS) for unit in payments.UNITS]
+    for line in acknowledged_payments():
+        request = line["request"]
+        lines.append(f"{line['at']},{request['from']},{request['amount']['minor']},{request['amount']['currency']},{line['key']}\n")
+
+    Path("payouts.csv").write_text(HEADER + "".join(lines))
+
+
+def repeat_payments():
+    """With the original subject and keys, so that only the lost ones are booked."""
+    channel = token("channel", LOAD_SUBJECT, "payments:write,gaps:write")
+    for line in acknowledged_payments():
+        request = line["request"]
+        body = {"bank": COUNTERPARTY, "account": request["to"], "name": "Er Lang", "amount": request["amount"]}
+        send(channel, "POST", f"/v1/accounts/{request['from']}/payments", line["key"], body)
