@@ -338,6 +338,7 @@ impl HostState {
                         failure: crashes.then(|| "exited with status 1".to_owned()),
                         log_tail: None,
                         isolation: None,
+                        database_clients: None,
                     };
                     reports.insert(format!("{id}-{number}"), report);
                 }

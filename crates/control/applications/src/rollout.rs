@@ -453,6 +453,7 @@ mod tests {
                         revision: set.revision,
                         log_tail: None,
                         isolation: None,
+                        database_clients: None,
                         waiting: false,
                         failure: (self.command(set) == "crash")
                             .then(|| format!("exited at {}", self.now)),

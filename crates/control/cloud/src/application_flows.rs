@@ -14,7 +14,7 @@ use dujiang_iaas::Inventory;
 use dujiang_iaas::application_flows::compile;
 use dujiang_iaas::kinds::{
     EnvironmentSpec, ExternalSystemSpec, FloatingAddressSpec, FlowRuleSpec, LoadBalancerSpec,
-    MachineSpec, PoolSpec,
+    MachineSpec, NetworkSpec, PoolSpec,
 };
 
 /// The kinds without which the policy allows nothing.
@@ -25,9 +25,10 @@ const POLICY_KINDS: [&str; 4] = [
     LoadBalancerSpec::PLURAL,
 ];
 /// The other kinds that determine the ends of a rule, besides applications.
-const ENDPOINT_KINDS: [&str; 4] = [
+const ENDPOINT_KINDS: [&str; 5] = [
     EnvironmentSpec::PLURAL,
     MachineSpec::PLURAL,
+    NetworkSpec::PLURAL,
     PoolSpec::PLURAL,
     HostSpec::PLURAL,
 ];

@@ -2,7 +2,7 @@
 //!
 //! The objects are `disks/UID/ATTEMPT-NUMBER`. Object 0 describes the instance, and the others are consecutive chunks of
 //! Incus's export. The cipher authenticates each with its name and the record holds their number, so a chunk cannot be
-//! changed, moved or dropped unnoticed.
+//! changed, moved or dropped unnoticed. `disks/UID/manifest` is written last.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,13 +11,16 @@ use std::time::Duration;
 use dujiang_api::error::chain;
 use dujiang_api::keys::KeyName;
 use dujiang_api::protocol::Secret;
+use dujiang_api::tolerant;
 use dujiang_apiserver::archive::{Archive, ArchiveState};
 use dujiang_backup::cipher;
 use dujiang_cluster::Cluster;
+use dujiang_iaas::backups::DiskBackup;
 use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_pki::RootKeys;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use serde::{Deserialize, Serialize};
 use tokio::io::{self, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -26,6 +29,8 @@ use tokio_util::io::StreamReader;
 use crate::incus::{self, Engines};
 use crate::zstd::{self, Verdict};
 
+/// The directory of the archive that has a directory for each backup.
+pub(crate) const DIRECTORY: &str = "disks";
 const CHUNK_BYTES: usize = 4 << 20;
 /// Chunks that one transfer encrypts, decrypts or moves at a time.
 const PARALLEL_CHUNKS: usize = 4;
@@ -44,6 +49,8 @@ pub(crate) enum Error {
         "the backup repository is not ready; an operator finds the cause with `dujiang status`"
     )]
     NotReady,
+    #[error("the manifest of the backup is damaged, or its key is unknown")]
+    Manifest,
 }
 
 impl From<dujiang_backup::Error> for Error {
@@ -90,6 +97,14 @@ fn object_name(content: &DiskBackupContent, number: u64) -> String {
     format!("{}-{number:08}", content.attempt)
 }
 
+/// Describes a complete backup to a control store that was restored to an earlier time.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// A later environment of the same name can have other owners.
+    pub(crate) environment_uid: String,
+    pub(crate) backup: DiskBackup,
+}
+
 /// The objects of one backup.
 #[derive(Clone)]
 pub(crate) struct BackupObjects {
@@ -108,7 +123,7 @@ impl BackupObjects {
 
         let archive = Archive::open(cluster, &state).map_err(|_| Error::NotReady)?;
         Ok(Self {
-            directory: archive.key(&format!("disks/{uid}")),
+            directory: archive.key(&format!("{DIRECTORY}/{uid}")),
             keys: cluster.extension::<Engines>().keys.current(),
             is_accepted: state.repository_revision == archive.resource.metadata.revision,
             archive: Arc::new(archive),
@@ -234,6 +249,40 @@ impl BackupObjects {
         });
 
         chunks.buffered(PARALLEL_CHUNKS).boxed()
+    }
+
+    fn manifest_key(&self) -> String {
+        format!("{}/manifest", self.directory)
+    }
+
+    pub(crate) async fn write_manifest(&self, manifest: &Manifest) -> Result<(), Error> {
+        let key = self.manifest_key();
+        let json = serde_json::to_vec(manifest).map_err(|_| Error::Manifest)?;
+        let object = cipher::encrypt(
+            self.keys.active_private(KeyName::PlatformSecret),
+            &key,
+            &json,
+        )?;
+        Ok(self.archive.repository.put(&key, object, None).await?)
+    }
+
+    /// `None` unless the backup is complete.
+    pub(crate) async fn read_manifest(&self) -> Result<Option<Manifest>, Error> {
+        let key = self.manifest_key();
+        let Some(object) = self.archive.repository.get(&key).await? else {
+            return Ok(None);
+        };
+
+        let versions = self.keys.versions(KeyName::PlatformSecret);
+        let secrets: Vec<Secret> = versions
+            .iter()
+            .filter_map(|version| self.keys.private(KeyName::PlatformSecret, version.number))
+            .cloned()
+            .collect();
+        let json = cipher::decrypt(&secrets, &key, &object).map_err(|_| Error::Manifest)?;
+        tolerant::from_slice(&json)
+            .map(Some)
+            .map_err(|_| Error::Manifest)
     }
 
     /// Checks that all objects exist, and reads the one that a restore found damaged.

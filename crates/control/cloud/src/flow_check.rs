@@ -39,6 +39,7 @@ pub(crate) async fn check(
         verdict.enforced &= caller.is_none_or(|caller| is_enforced(cluster, inventory, caller));
         if let Some(owner) = callee {
             verdict.enforced &= compile(inventory, owner) == owner.status.flows
+                && have_current_clients(cluster, owner)
                 && are_listening(&verdict.addresses).await;
         }
 
@@ -86,6 +87,28 @@ async fn unconfirmed(
     }
 
     Ok(None)
+}
+
+/// Whether each of an application's database proxies was reported to accept exactly the current clients.
+fn have_current_clients(cluster: &Cluster, owner: &Application) -> bool {
+    let flows = &owner.status.flows;
+    if !flows
+        .database_proxies
+        .keys()
+        .all(|host| cluster.is_reporting(host))
+    {
+        return false;
+    }
+
+    let name = format!("{}-proxy", owner.id());
+    let observed = cluster.observed();
+    flows.database_proxies.keys().all(|host| {
+        let proxy = observed
+            .agents
+            .get(host)
+            .and_then(|seen| seen.report.instances.get(&name));
+        proxy.and_then(|proxy| proxy.database_clients.as_ref()) == Some(&flows.database_clients)
+    })
 }
 
 /// Whether the database proxies at these addresses accept connections.

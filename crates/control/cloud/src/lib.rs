@@ -4,6 +4,7 @@
 
 mod admission;
 mod application_flows;
+mod backup_adoption;
 mod backup_objects;
 mod client_certificate;
 mod controller;
@@ -47,6 +48,9 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
     });
     extensions.controller(Settings::new(controller::NAME), |app| {
         controller::Cloud::resources(&app.cluster)
+    });
+    extensions.controller(backup_adoption::SETTINGS, |app| {
+        backup_adoption::BackupAdoption(app.clone())
     });
     extensions.controller(controller::BACKUP_SETTINGS, |app| {
         controller::Cloud::backups(&app.cluster)

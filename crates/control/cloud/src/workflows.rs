@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::incus::{self, Error, Incus};
 use crate::inventory::inventory;
-use crate::reconcile::{snapshot_name, source_path};
+use crate::reconcile::{has_volumes_to_move, snapshot_name, source_path};
 
 /// Copying the disks of a whole host can take hours.
 const ENGINE_STEP: &[Step<()>] = &[Step::new((), "run")
@@ -271,25 +271,29 @@ async fn change_member(
     let path = format!("/cluster/members/{member}");
 
     // Incus rejects a repeated request.
-    if operation.status.result.is_none()
-        && (incus.get(&path).await?["status"] == "Evacuated") == drains
-    {
-        return Ok(if incus.is_evacuating().await? {
-            Progress::Waiting
-        } else {
-            Progress::Done
-        });
-    }
+    let is_started = operation.status.result.is_none()
+        && (incus.get(&path).await?["status"] == "Evacuated") == drains;
+    let is_engine_busy = if is_started {
+        incus.is_evacuating().await?
+    } else {
+        let body = json!({"action": if drains { "evacuate" } else { "restore" }});
+        let progress = drive(
+            &incus,
+            operation,
+            Method::POST,
+            &format!("{path}/state"),
+            body,
+        )
+        .await?;
+        !matches!(progress, Progress::Done)
+    };
 
-    let body = json!({"action": if drains { "evacuate" } else { "restore" }});
-    drive(
-        &incus,
-        operation,
-        Method::POST,
-        &format!("{path}/state"),
-        body,
-    )
-    .await
+    if is_engine_busy
+        || (drains && has_volumes_to_move(&inventory(&ctx.app).await?, &incus.spec, member))
+    {
+        return Ok(Progress::Waiting);
+    }
+    Ok(Progress::Done)
 }
 
 macro_rules! member_workflow {

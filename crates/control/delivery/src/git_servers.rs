@@ -18,17 +18,13 @@ impl AdmissionStep for GitServers {
         let new = request.new.as_ref().and_then(server);
         let is_changed = new.is_some() && new != request.old.as_ref().and_then(server);
 
-        // Machines admit the hosts of their applications, on which builds run too.
-        let has_pools = app.cache().list::<PoolSpec>().next().is_some();
-        let is_restricted = app.cache().settings().production || has_pools;
-
         let kind = request.new.as_ref().map(|document| &*document.kind);
-        if !is_restricted && kind == Some(PoolSpec::KIND) {
+        if kind == Some(PoolSpec::KIND) && !is_restricted(app) {
             return require_no_git_server(app);
         }
 
         // An approved change passed this check when it was requested.
-        if !is_changed || request.approved || request.caller.is_staff() || !is_restricted {
+        if !is_changed || request.approved || request.caller.is_staff() || !is_restricted(app) {
             return Ok(());
         }
 
@@ -38,10 +34,17 @@ impl AdmissionStep for GitServers {
     }
 }
 
+/// Machines admit the hosts of their applications, on which builds run too. The transaction guards this read, so that a
+/// pipeline and the first pool cannot be admitted concurrently.
+fn is_restricted(app: &App) -> bool {
+    app.cache().settings().production || app.cache.reader().list::<PoolSpec>().next().is_some()
+}
+
 /// Refuses the first pool while a pipeline has a server that a tenant could choose, because it may be a future machine.
 fn require_no_git_server(app: &App) -> ApiResult<()> {
     let has_server = app
-        .cache()
+        .cache
+        .reader()
         .list::<PipelineSpec>()
         .any(|pipeline| pipeline.spec.source.is_some());
     if !has_server {

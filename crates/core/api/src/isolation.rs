@@ -56,7 +56,7 @@ pub struct ApplicationFlows {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub database_proxies: BTreeMap<HostId, SocketAddrV4>,
-    /// The addresses from which those proxies accept connections: the ranges of the pools.
+    /// The addresses from which those proxies accept connections: the NAT addresses of the rules' sources.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub database_clients: BTreeSet<Ipv4Net>,

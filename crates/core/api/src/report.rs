@@ -1,8 +1,9 @@
 //! Observed state that agents and gateways report. A missing or stale report means unknown, never absent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -175,6 +176,10 @@ pub struct InstanceReport {
     /// The isolation of a running instance. Absent if unknown, and for the platform's own processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
+    /// For a database proxy, the addresses from which it accepts connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub database_clients: Option<BTreeSet<Ipv4Net>>,
 }
 
 impl InstanceReport {
@@ -192,6 +197,7 @@ impl InstanceReport {
             // Any log under its name is that of an earlier instance.
             log_tail: Some(String::new()),
             isolation: None,
+            database_clients: None,
         }
     }
 }

@@ -5,21 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
 use dujiang_api::platform::Application;
 use dujiang_api::validation::join;
-use ipnet::{Ipv4Net, Ipv4Subnets};
+use ipnet::Ipv4Net;
 
 use crate::application_flows::database_of;
 use crate::database_proxies::host_address;
-use crate::flow::{Peer, Rule, address_of, destinations, grants, resolve, systems};
+use crate::flow::{Peer, Rule, address_of, destinations, grants, nat_addresses, resolve, systems};
 use crate::frontend::Frontend;
-use crate::inventory::{Inventory, within};
-use crate::kinds::{Endpoint, MachineSpec, NetworkSpec, Protocol, network_of};
+use crate::inventory::Inventory;
+use crate::kinds::{Endpoint, MachineSpec, Protocol, network_of};
 
-/// Incus exempts this UDP port from the default action for any destination, so every ACL must drop it.
+/// The UDP port of DHCP servers, which no rule can open.
 pub const DHCP_PORT: u16 = 67;
 const DNS_PORT: u16 = 53;
 
@@ -175,38 +174,6 @@ impl<'a> Acl<'a> {
         self.0.keys()
     }
 
-    /// All addresses to which it allows no traffic.
-    pub fn closed_destinations(&self) -> Vec<Ipv4Net> {
-        let open: Vec<Ipv4Net> = self
-            .rules()
-            .filter(|rule| rule.direction == Direction::Egress)
-            .map(|rule| rule.remote)
-            .collect();
-
-        let mut closed = Vec::new();
-        let mut first = 0;
-        for network in Ipv4Net::aggregate(&open) {
-            if let Some(last) = network.network().to_bits().checked_sub(1) {
-                closed.extend(Ipv4Subnets::new(
-                    Ipv4Addr::from_bits(first),
-                    Ipv4Addr::from_bits(last),
-                    1,
-                ));
-            }
-            match network.broadcast().to_bits().checked_add(1) {
-                Some(next) => first = next,
-                None => return closed,
-            }
-        }
-
-        closed.extend(Ipv4Subnets::new(
-            Ipv4Addr::from_bits(first),
-            Ipv4Addr::BROADCAST,
-            1,
-        ));
-        closed
-    }
-
     /// Its rules as they appear in a machine's status.
     pub fn summary(&self) -> Vec<String> {
         self.rules().map(ToString::to_string).collect()
@@ -241,36 +208,21 @@ pub(crate) fn subnet_of(inventory: &Inventory, machine: &Object<MachineSpec>) ->
     address_of(&inventory.networks.get(&network_of(machine))?.status)
 }
 
-/// The addresses from which an endpoint's connections arrive in another network.
+/// The addresses from which an endpoint's connections arrive in another network. Pods have no flows with machines.
 pub(crate) fn sources(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
-    let mut networks: Vec<&Object<NetworkSpec>> = Vec::new();
-    let mut applications: Vec<&Application> = Vec::new();
-    match resolve(inventory, endpoint) {
-        Some(Peer::Environment) => {
-            networks.extend(within(&inventory.networks, &endpoint.environment));
-            applications.extend(inventory.applications_in(&endpoint.environment));
-        }
-        Some(Peer::Machine(machine)) => {
-            networks.extend(
-                inventory
-                    .networks
-                    .get(&network_of(machine))
-                    .map(|network| &**network),
-            );
-        }
-        Some(Peer::Application(application)) => applications.push(application),
-        _ => {}
-    }
+    let applications: Vec<&Application> = match resolve(inventory, endpoint) {
+        Some(Peer::Environment) => inventory.applications_in(&endpoint.environment).collect(),
+        Some(Peer::Application(application)) => vec![application],
+        _ => Vec::new(),
+    };
 
-    let hosts = applications
+    applications
         .into_iter()
+        .filter(|application| application.spec.image.is_none())
         .flat_map(|application| application.status.placement.keys())
-        .filter_map(|host| host_address(inventory, host));
-    networks
-        .into_iter()
-        .filter_map(|network| network.status.external_address)
-        .chain(hosts)
+        .filter_map(|host| host_address(inventory, host))
         .map(Ipv4Net::from)
+        .chain(nat_addresses(inventory, endpoint))
         .chain(systems(inventory, endpoint))
         .collect()
 }

@@ -9,7 +9,9 @@ use dujiang_api::{Code, Problem};
 
 use crate::applications::DEV_TEST;
 use crate::database_proxies::{self, DATABASE_PORT};
-use crate::flow::{FlowVerdict, Peer, Rule, active_rules, destinations, grants, resolve, systems};
+use crate::flow::{
+    FlowVerdict, Peer, Rule, active_rules, destinations, grants, nat_addresses, resolve, systems,
+};
 use crate::inventory::Inventory;
 use crate::kinds::{Endpoint, ExternalSystemSpec, Protocol};
 
@@ -161,6 +163,23 @@ fn callers<'a>(inventory: &'a Inventory, callee: &Application) -> Vec<(&'a Appli
     allowed
 }
 
+/// The endpoints to whose machines a rule opens an application's database.
+pub(crate) fn database_clients<'a>(
+    inventory: &'a Inventory,
+    application: &Application,
+) -> Vec<(Endpoint, &'a Rule)> {
+    let mut clients = Vec::new();
+    for (rule, from, to) in active_rules(inventory, application.scope()) {
+        if database_of(inventory, rule, &from, &to)
+            .is_some_and(|owner| owner.id() == application.id())
+        {
+            clients.push((from, rule));
+        }
+    }
+
+    clients
+}
+
 /// Compiles the policy for one application.
 pub fn compile(inventory: &Inventory, application: &Application) -> ApplicationFlows {
     let mut flows = ApplicationFlows {
@@ -175,16 +194,12 @@ pub fn compile(inventory: &Inventory, application: &Application) -> ApplicationF
         ..ApplicationFlows::default()
     };
 
-    let serves_machines = active_rules(inventory, application.scope())
-        .iter()
-        .filter_map(|(rule, from, to)| database_of(inventory, rule, from, to))
-        .any(|owner| owner.id() == application.id());
-    if serves_machines {
+    let clients = database_clients(inventory, application);
+    if !clients.is_empty() {
         flows.database_proxies = database_proxies::allocate(inventory, application);
-        flows.database_clients = inventory
-            .pools
-            .values()
-            .map(|pool| pool.spec.address_range.net())
+        flows.database_clients = clients
+            .iter()
+            .flat_map(|(from, _)| nat_addresses(inventory, from))
             .collect();
     }
 

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::frontend::Frontend;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    Endpoint, ExternalSystemSpec, FlowRuleSpec, MachineSpec, Protocol, ProvisionStatus,
+    Endpoint, ExternalSystemSpec, FlowRuleSpec, MachineSpec, Protocol, ProvisionStatus, network_of,
 };
 
 pub(crate) type Rule = Object<FlowRuleSpec>;
@@ -97,6 +97,20 @@ pub(crate) fn systems(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net
     }
 }
 
+/// The addresses from which the connections of an endpoint's machines leave their networks.
+pub(crate) fn nat_addresses(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
+    let peer = resolve(inventory, endpoint);
+    within(&inventory.networks, &endpoint.environment)
+        .filter(|network| match peer {
+            Some(Peer::Environment) => true,
+            Some(Peer::Machine(machine)) => network_of(machine) == network.id(),
+            _ => false,
+        })
+        .filter_map(|network| network.status.external_address)
+        .map(Ipv4Net::from)
+        .collect()
+}
+
 /// The addresses at which an endpoint accepts connections from outside its networks.
 pub(crate) fn destinations(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ipv4Net> {
     frontends(inventory, endpoint)
@@ -108,7 +122,7 @@ pub(crate) fn destinations(inventory: &Inventory, endpoint: &Endpoint) -> Vec<Ip
 }
 
 /// Distinguishes an environment from earlier ones with the same scope. Empty for the built-in one, which never ends.
-pub(crate) fn environment_uid<'a>(inventory: &'a Inventory, scope: &Scope) -> &'a str {
+pub fn environment_uid<'a>(inventory: &'a Inventory, scope: &Scope) -> &'a str {
     inventory
         .environment_of(scope)
         .filter(|_| !scope.is_built_in())

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 
 use crate::acl::{Acl, DHCP_PORT, Direction, sources, subnet_of};
 use crate::application_flows;
-use crate::flow::{FlowVerdict, Peer, Rule, address_of, frontends, resolve};
+use crate::flow::{FlowVerdict, Peer, Rule, address_of, frontends, nat_addresses, resolve};
 use crate::frontend::Frontend;
 use crate::inventory::Inventory;
 use crate::kinds::{Endpoint, MachineSpec, Protocol, ProvisionState, is_ready, network_of};
@@ -319,7 +319,7 @@ impl<'a> Connection<'a> {
         checks
     }
 
-    /// What lets it enter, for each machine of the destination and each address of the source.
+    /// What lets it enter, for each machine or the database of the destination, and each address of the source.
     fn ingress(&self) -> Vec<Causes<'a>> {
         let remotes = match self.source {
             Peer::System(system) => vec![Ipv4Net::from(system.address)],
@@ -327,6 +327,17 @@ impl<'a> Connection<'a> {
         };
 
         let mut checks = Vec::new();
+        if let Peer::Application(owner) = self.destination {
+            for remote in &remotes {
+                let causes: Causes<'a> = application_flows::database_clients(self.inventory, owner)
+                    .into_iter()
+                    .filter(|(client, _)| nat_addresses(self.inventory, client).contains(remote))
+                    .map(|(_, rule)| Some(rule))
+                    .collect();
+                checks.push(causes);
+            }
+        }
+
         for machine in machines_of(self.inventory, self.destination) {
             let acl = Acl::of(self.inventory, machine);
             for remote in &remotes {

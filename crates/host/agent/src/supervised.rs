@@ -108,6 +108,7 @@ impl ProcessSet {
                 waiting: false,
                 failure: status.failure,
                 log_tail: None,
+                database_clients: None,
                 isolation: status
                     .pid
                     .and_then(|_| read_isolation(&process.spec.record)),

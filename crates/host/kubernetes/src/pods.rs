@@ -48,6 +48,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         failure: None,
         log_tail: None,
         isolation: None,
+        database_clients: None,
     }
 }
 

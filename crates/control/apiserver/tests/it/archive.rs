@@ -136,7 +136,7 @@ pub(crate) async fn download_backup(server: &TestServer) -> StoreBackup {
     )
 }
 
-async fn restore_from(server: &mut TestServer, backup: &StoreBackup) {
+pub(crate) async fn restore_from(server: &mut TestServer, backup: &StoreBackup) {
     let at = server.clock.now();
     let taken_at = backup.records.header.taken_at;
     let revision = backup.records.header.revision;

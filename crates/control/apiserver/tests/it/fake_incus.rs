@@ -3,6 +3,7 @@
 //! It runs nothing, so commands, packets and the content of disks need the tests in `incus.rs`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::State;
@@ -16,6 +17,7 @@ use dujiang_service::http::{Limits, Server};
 use dujiang_service::lock;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
@@ -60,9 +62,10 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
         "fingerprint": HEXLOWER.encode(&Sha256::digest(&certificate)),
         "storage_pool": "dujiang",
     });
+    let objects = Objects::new(start_ovn().await);
     let router = Router::new()
         .fallback(respond)
-        .with_state(Arc::new(Mutex::new(Objects::new())));
+        .with_state(Arc::new(Mutex::new(objects)));
     let listener = TlsListener::public(tcp, acceptor);
     tokio::spawn(Server::new(router, Limits::DEFAULT).serve(listener, std::future::pending()));
 
@@ -87,6 +90,26 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
         &format!("/v1/images/linux/content?pool={zone}"),
     );
     assert_eq!(upload.body(image).send().await.unwrap().status(), 204);
+}
+
+/// Starts a northbound database that accepts every change and finds one empty row for every query, so it confirms no flow.
+async fn start_ovn() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let response = json!({"id": 0, "result": [{"rows": [{}]}, {"rows": [{}]}]}).to_string();
+
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut request: Vec<u8> = Vec::new();
+            while matches!(client.read_buf(&mut request).await, Ok(1..)) {
+                if serde_json::from_slice::<Value>(&request).is_ok() {
+                    request.clear();
+                    let _ = client.write_all(response.as_bytes()).await;
+                }
+            }
+        }
+    });
+    address
 }
 
 async fn respond(
@@ -120,10 +143,14 @@ async fn respond(
 struct Objects(BTreeMap<String, Value>);
 
 impl Objects {
-    fn new() -> Self {
+    fn new(ovn: SocketAddr) -> Self {
+        let config = json!({"network.ovn.northbound_connection": format!("tcp:{ovn}")});
         let environment = json!({"server_clustered": true, "server_name": MEMBERS[0], "driver": "lxc", "architectures": ["x86_64"]});
         let fixed = [
-            ("", json!({"auth": "trusted", "environment": environment})),
+            (
+                "",
+                json!({"auth": "trusted", "config": config, "environment": environment}),
+            ),
             (
                 "/networks/dujiang",
                 json!({"config": {"ipv4.gateway": "10.201.0.1/16", "ipv4.routes": "10.201.0.0/16"}}),

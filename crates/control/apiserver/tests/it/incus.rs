@@ -463,6 +463,8 @@ fn incus_machine_lifecycle() {
 fn incus_cluster_grows_and_drains() {
     with_cluster(async |cloud| {
         let web_ip = cloud.booted(WEB).await;
+        let plain = "emei/web/dev/plain";
+        cloud.machine(plain, "small", "running").await;
         cloud
             .apply(&format!("volumes/{}", id(DATA)), json!({"size_gib": 1}))
             .await;
@@ -520,6 +522,16 @@ fn incus_cluster_grows_and_drains() {
             .await;
         cloud.shell(remote, "touch /data/file").await.unwrap();
 
+        let files = json!({"size_gib": 1, "attachment": {"machine": "web", "path": "/data"}});
+        cloud.apply("volumes/files?scope=emei/web/dev", files).await;
+        cloud.shell(WEB, "echo kept >/data/file").await.unwrap();
+        cloud
+            .apply(
+                "snapshots/files?scope=emei/web/dev",
+                json!({"volume": "files"}),
+            )
+            .await;
+
         let node1 = json!({"pool": "dev-test", "member": "node1"});
         let drain = cloud.request("drain-member", node1.clone()).await;
         assert_eq!(
@@ -536,10 +548,24 @@ fn incus_cluster_grows_and_drains() {
             "node2",
             "drained only once it has left"
         );
+        let volume = format!(
+            "/1.0/storage-pools/dujiang/volumes/custom/{}",
+            id("emei/web/dev/files")
+        );
+        assert_eq!(cloud.query(&volume)["location"], "node2");
+        assert!(cloud.query(&format!("{volume}/snapshots"))[0].is_string());
         cloud.finish(drain).await;
         cloud
-            .wait(&format!("machines/{}", id(WEB)), "/status/member", "node2")
+            .wait(
+                &format!("machines/{}", id(plain)),
+                "/status/member",
+                "node2",
+            )
             .await;
+        cloud
+            .wait(&format!("machines/{}", id(WEB)), "/status/state", "running")
+            .await;
+        assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
         assert_eq!(
             cloud
                 .wait(
@@ -552,13 +578,17 @@ fn incus_cluster_grows_and_drains() {
         );
         assert_eq!(
             cloud.server.get("/v1/pools/dev-test").await["status"]["allocated"]["machines"],
-            3
+            4
         );
         cloud
             .finish(cloud.request("undrain-member", node1).await)
             .await;
         cloud
-            .wait(&format!("machines/{}", id(WEB)), "/status/member", "node1")
+            .wait(
+                &format!("machines/{}", id(plain)),
+                "/status/member",
+                "node1",
+            )
             .await;
         cloud
             .wait(

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nix::sched::{CloneFlags, setns};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -77,6 +78,20 @@ impl Namespace {
         UdpSocket::from_std(socket).unwrap()
     }
 
+    /// A socket that sends transport headers as given, and receives every packet of its protocol.
+    fn raw(&self, protocol: SockProtocol) -> UdpSocket {
+        let descriptor = self.enter(|| {
+            socket(
+                AddressFamily::Inet,
+                SockType::Raw,
+                SockFlag::SOCK_NONBLOCK,
+                protocol,
+            )
+            .map_err(io::Error::from)
+        });
+        UdpSocket::from_std(descriptor.into()).unwrap()
+    }
+
     /// Answers with `name`.
     fn serve(&self, name: &'static str, (protocol, port): Service) {
         if protocol == "udp" {
@@ -115,6 +130,31 @@ impl Namespace {
 
         Ok(String::from_utf8(reply).unwrap())
     }
+}
+
+/// A TCP reset, or a datagram from the port of DNS, that carries `data`.
+fn stray_packet(addresses: [&str; 2], (protocol, port): Service, data: [u16; 4]) -> Vec<u8> {
+    let mut words: Vec<u16> = if protocol == "udp" {
+        vec![53, port, 16, 0]
+    } else {
+        vec![53, port, 0, 1, 0, 1, 0x5014, 0, 0, 0]
+    };
+    words.extend(data);
+
+    // The checksum of RFC 9293 is a sum modulo 0xffff. It includes the addresses, the protocol's number and the length.
+    if protocol == "tcp" {
+        let addresses =
+            addresses.map(|address| u64::from(address.parse::<Ipv4Addr>().unwrap().to_bits()));
+        let sum: u64 = words
+            .iter()
+            .copied()
+            .map(u64::from)
+            .chain(addresses)
+            .chain([6, 28])
+            .sum();
+        words[8] = !u16::try_from(sum % 0xffff).unwrap();
+    }
+    words.into_iter().flat_map(u16::to_be_bytes).collect()
 }
 
 struct Testbed {
@@ -370,6 +410,67 @@ impl Testbed {
         );
     }
 
+    async fn delivers_stray_packet(
+        &self,
+        from: &str,
+        to: &str,
+        service: Service,
+        attempts: u32,
+    ) -> bool {
+        let protocol = if service.0 == "udp" {
+            SockProtocol::Udp
+        } else {
+            SockProtocol::Tcp
+        };
+        let receiver = self.namespaces[to].raw(protocol);
+        let sender = self.namespaces[from].raw(protocol);
+        let source = self.addresses[from].last().unwrap().as_str();
+        let destination = self.addresses[to][0].as_str();
+        let packet = stray_packet([source, destination], service, rand::random());
+
+        for _ in 0..attempts {
+            sender.send_to(&packet, (destination, 0)).await.unwrap();
+            let arrival = async {
+                let mut buffer: Vec<u8> = Vec::with_capacity(64);
+                while !buffer.ends_with(&packet[packet.len() - 8..]) {
+                    buffer.clear();
+                    receiver.recv_buf(&mut buffer).await.unwrap();
+                }
+            };
+            if timeout(ATTEMPT_TIMEOUT, arrival).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Incus and OVN exempt these packets from their ACLs.
+    async fn drops_stray_packets(&self) {
+        assert!(
+            self.delivers_stray_packet(WEB, RIGHT, SERVICES[0], 15)
+                .await,
+            "a rule allows it"
+        );
+
+        let mut checks = Vec::new();
+        for (from, to) in [
+            (WEB, RIGHT),
+            (WEB, STRANGER),
+            (WEB, LEGACY),
+            (LEGACY, RIGHT),
+        ] {
+            for service in [("tcp", 7009), ("udp", 7009)] {
+                checks.push(async move {
+                    assert!(
+                        !self.delivers_stray_packet(from, to, service, 3).await,
+                        "{from} -> {to} {service:?}"
+                    );
+                });
+            }
+        }
+        join_all(checks).await;
+    }
+
     async fn has_no_way_around_the_rules(&self) {
         assert!(!self.cloud.connects(WEB, "10.200.0.1", 8443).await);
 
@@ -442,6 +543,7 @@ fn incus_flow_verdicts_match_packets() {
         testbed.resolves_names_only_within_a_network().await;
         testbed.is_enforced_only_once_ovn_has_applied_it().await;
         testbed.balances_and_moves_addresses().await;
+        testbed.drops_stray_packets().await;
         testbed.has_no_way_around_the_rules().await;
         testbed.retains_a_deleted_machine().await;
     });

@@ -38,6 +38,7 @@ mod isolation;
 mod join;
 mod keys;
 mod lineage;
+mod machine_copies;
 mod malformed;
 mod members;
 mod mtls;

@@ -7,12 +7,13 @@ use dujiang_apiserver::archive::repository_of;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::{self, Disk, DiskBackup};
+use dujiang_iaas::flow::environment_uid;
 use dujiang_iaas::kinds::{DiskBackupContent, ProvisionState, ProvisionStatus};
 use reqwest::Method;
 use serde_json::json;
 
 use super::context::{Context, Outcome, Progress, find_owned};
-use crate::backup_objects::{self, BackupObjects};
+use crate::backup_objects::{self, BackupObjects, Manifest};
 use crate::incus::{self, Engines, Error, TRANSFER_TIMEOUT};
 
 /// After this time, Incus deletes an export that the controller could not.
@@ -57,6 +58,13 @@ async fn converge(
         return Ok(Progress::Purged);
     }
 
+    // It may have been completed by a previous leader, or after the backup from which the store was restored.
+    if status.content.is_none()
+        && let Some(manifest) = objects.clone()?.read_manifest().await?
+    {
+        *status = manifest.backup.status;
+    }
+
     if let Some(content) = &mut status.content {
         match async { objects?.check(content).await }.await {
             Ok(()) => content.damaged_object = None,
@@ -72,11 +80,20 @@ async fn converge(
     let disk = Disk::source_of(&ctx.inventory, backup)
         .ok_or_else(|| Error::failed("its source does not exist any more; delete the backup"))?;
     let started_at = ctx.cluster.now();
-    let content = Box::pin(take(ctx, backup, disk, &objects?)).await?;
+    let objects = objects?;
+    let content = Box::pin(take(ctx, backup, disk, &objects)).await?;
 
-    status.provisioned = Some(Allocation::storage(content.bytes.div_ceil(1 << 30)));
-    status.backed_up_at = Some(started_at);
-    status.content = Some(content);
+    let mut complete = backup.clone();
+    complete.status.provisioned = Some(Allocation::storage(content.bytes.div_ceil(1 << 30)));
+    complete.status.backed_up_at = Some(started_at);
+    complete.status.content = Some(content);
+    let manifest = Manifest {
+        environment_uid: environment_uid(&ctx.inventory, backup.scope()).to_owned(),
+        backup: complete,
+    };
+    objects.write_manifest(&manifest).await?;
+
+    *status = manifest.backup.status;
     Ok(Progress::Ready(ProvisionState::Available))
 }
 

@@ -13,7 +13,7 @@ pub(super) const ORIGIN_KEY: &str = "user.dujiang.origin";
 /// The generation of the machine at its last confirmed stop.
 const STOPPED_KEY: &str = "user.dujiang.stopped";
 /// Incus starts an instance after an undrain if this is `RUNNING`.
-const LAST_POWER_KEY: &str = "volatile.last_state.power";
+pub(super) const LAST_POWER_KEY: &str = "volatile.last_state.power";
 
 /// Whether the machine cannot start without admission. Undeleting an environment starts its machines without.
 pub(super) fn must_stay_stopped(machine: &Object<MachineSpec>) -> bool {

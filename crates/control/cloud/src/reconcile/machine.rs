@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress, UID_KEY, require_new, size};
 use super::network::engine_name;
-use super::{backup, fencing, nic, restore};
+use super::{backup, evacuation, fencing, nic, restore};
 use crate::incus::{self, Error, Incus, differs, target};
 
 /// Time for a clean shutdown before the machine is killed.
@@ -128,6 +128,10 @@ async fn converge(
     }
 
     observe(ctx, &instance, status);
+    if let Some(progress) = evacuation::relocate(ctx, &incus, machine, &instance, status).await? {
+        return Ok(progress);
+    }
+
     if is_live && (differs(&instance["config"], &config) || instance["devices"] != devices) {
         for (key, value) in config.as_object().into_iter().flatten() {
             instance["config"][key] = value.clone();
@@ -193,6 +197,14 @@ async fn converge_power(
             ));
         }
 
+        if should_run && lacks_volume(ctx, machine, &instance) {
+            let reason = "waiting for its volumes to move to its host";
+            return Ok(Progress::Waiting(
+                ProvisionState::Stopped,
+                reason.to_owned(),
+            ));
+        }
+
         if should_run {
             fencing::require_current_record(machine, &instance)?;
             fencing::require_no_forgotten_copy(ctx, machine).await?;
@@ -216,6 +228,13 @@ async fn set_power(incus: &Incus, path: &str, should_run: bool) -> incus::Result
     }
 
     Ok(())
+}
+
+/// Its programs would find an empty directory instead of their data.
+fn lacks_volume(ctx: &Context, machine: &Object<MachineSpec>, instance: &Value) -> bool {
+    ctx.inventory.attached_volumes(machine.id()).any(|volume| {
+        volume.status.provisioned.is_some() && instance["devices"][volume.id()].is_null()
+    })
 }
 
 fn is_host_drained(ctx: &Context, status: &ProvisionStatus) -> bool {
@@ -274,7 +293,7 @@ fn desired(
     let pool = &incus.spec.storage_pool;
     let mounts = mounts(&ctx.inventory, machine);
 
-    // Evacuation would leave a local volume behind, or could break an anti-affinity group.
+    // Incus's evacuation would leave a local volume behind, or could break an anti-affinity group.
     let is_pinned = anti_affinity.is_some()
         || ctx
             .inventory

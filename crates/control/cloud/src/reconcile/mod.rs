@@ -2,11 +2,13 @@
 
 mod backup;
 mod context;
+mod evacuation;
 mod fencing;
 mod frontend;
 mod machine;
 mod network;
 mod nic;
+mod perimeter;
 mod pool;
 mod restore;
 mod scope;
@@ -30,6 +32,7 @@ use dujiang_iaas::kinds::{
 
 use self::context::Context;
 pub(crate) use self::context::Outcome;
+pub(crate) use self::evacuation::has_volumes_to_move;
 pub(crate) use self::storage::{snapshot_name, source_path};
 
 /// The plural and name of an object.

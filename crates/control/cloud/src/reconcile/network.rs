@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::context::{Context, Outcome, Progress, UID_KEY};
+use super::perimeter;
 use crate::incus::{self, Error, Incus, differs, text};
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,10 +85,20 @@ async fn converge(
     let is_removable = network.metadata.deleted_at.is_some() || ctx.is_expired(&network.metadata);
     if is_removable && !is_used(ctx, network) {
         incus.delete(&path).await?;
+        Box::pin(perimeter::delete(&incus, &name)).await?;
         return Ok(Progress::Purged);
     }
 
-    let config = config(&incus, network)?;
+    let uplink = ctx.pool(&status.pool)?.status.gateway;
+    let external = status
+        .external_address
+        .zip(uplink)
+        .and_then(|(address, uplink)| Ipv4Net::new(address, uplink.prefix_len()).ok());
+    let (subnet, external) = flow::address_of(status)
+        .zip(external)
+        .ok_or_else(|| Error::failed("the network has no subnet"))?;
+
+    let config = config(&incus, network, subnet);
     match incus.find(&path).await? {
         Some(actual) if actual["status"] == "Created" => {
             if differs(&actual["config"], &config) {
@@ -107,6 +118,8 @@ async fn converge(
         }
     }
 
+    // Machines wait for `provisioned`, so none starts without these rules.
+    Box::pin(perimeter::apply(&incus, &name, subnet, external)).await?;
     status.provisioned = Some(status.requested);
     Ok(Progress::Ready(ProvisionState::Available))
 }
@@ -119,11 +132,8 @@ fn is_used(ctx: &Context, network: &Object<NetworkSpec>) -> bool {
             .any(|frontend| frontend.is_in(network.id()))
 }
 
-fn config(incus: &Incus, network: &Object<NetworkSpec>) -> incus::Result<Value> {
-    let subnet = flow::address_of(&network.status)
-        .ok_or_else(|| Error::failed("the network has no subnet"))?;
-
-    Ok(json!({
+fn config(incus: &Incus, network: &Object<NetworkSpec>, subnet: Ipv4Net) -> Value {
+    json!({
         UID_KEY: network.metadata.uid,
         "network": incus.spec.uplink,
         "ipv4.address": format!("{}/{}", flow::gateway(subnet), subnet.prefix_len()),
@@ -132,7 +142,7 @@ fn config(incus: &Incus, network: &Object<NetworkSpec>) -> incus::Result<Value> 
         "volatile.network.ipv4.address": network.status.external_address,
         "ipv6.address": "none",
         "dns.domain": DNS_DOMAIN,
-    }))
+    })
 }
 
 pub(super) async fn check_health(

@@ -5,7 +5,7 @@
 
 use dujiang_api::Object;
 use dujiang_api::validation::join;
-use dujiang_iaas::acl::{Acl, DHCP_PORT, Direction};
+use dujiang_iaas::acl::{Acl, Direction};
 use dujiang_iaas::kinds::{MachineSpec, ProvisionStatus};
 use serde_json::{Value, json};
 
@@ -37,13 +37,7 @@ pub(super) async fn apply_acl(
 ) -> incus::Result<()> {
     let acl = Acl::of(&ctx.inventory, machine);
     let mut ingress = Vec::new();
-
-    // Incus exempts DHCP, TCP resets and ICMP errors from the default action, so they could carry data to any address.
-    // With `reject` instead of `drop`, OVN would answer its own resets forever.
-    let mut egress = vec![
-        json!({"action": "drop", "state": "enabled", "protocol": "udp", "destination_port": DHCP_PORT.to_string()}),
-        json!({"action": "drop", "state": "enabled", "destination": join(acl.closed_destinations()).replace(' ', "")}),
-    ];
+    let mut egress = Vec::new();
 
     for rule in acl.rules() {
         let (list, local, remote) = match rule.direction {

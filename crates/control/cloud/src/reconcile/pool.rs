@@ -7,6 +7,7 @@ use dujiang_iaas::kinds::{ImageSpec, PoolMemberState, PoolSpec, PoolStatus, set_
 use serde_json::Value;
 
 use super::context::{Context, Outcome};
+use super::evacuation::has_volumes_to_move;
 use super::network::observe_uplink;
 use crate::incus::{self, Error, Incus, target, text};
 
@@ -14,7 +15,7 @@ use crate::incus::{self, Error, Incus, target, text};
 const REMOTE_DRIVERS: [&str; 3] = ["ceph", "lvmcluster", "linstor"];
 
 pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResult<Outcome> {
-    let observed = observe(&ctx.engine(pool.name())?, &pool.spec).await;
+    let observed = observe(ctx, &ctx.engine(pool.name())?, &pool.spec).await;
     let change = |stored: &mut Object<PoolSpec>| {
         let status = &mut stored.status;
         let (ready, reason) = match &observed {
@@ -58,7 +59,7 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
     })
 }
 
-async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
+async fn observe(ctx: &Context, incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     let server = incus.get("").await?;
     if server["auth"] != "trusted" {
         return Err(Error::untrusted());
@@ -95,7 +96,7 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
         {
             status.members.insert(
                 text(&member["server_name"]).to_owned(),
-                member_state(incus, member).await?,
+                member_state(ctx, incus, member).await?,
             );
         }
     } else {
@@ -137,7 +138,11 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
 }
 
 /// Incus marks a member as evacuated when the evacuation starts, and until it is restored.
-async fn member_state(incus: &Incus, member: &Value) -> incus::Result<PoolMemberState> {
+async fn member_state(
+    ctx: &Context,
+    incus: &Incus,
+    member: &Value,
+) -> incus::Result<PoolMemberState> {
     Ok(match text(&member["status"]) {
         "Online" => PoolMemberState::Online,
         "Evacuated" => {
@@ -148,7 +153,9 @@ async fn member_state(incus: &Incus, member: &Value) -> incus::Result<PoolMember
                         || instance["config"]["cluster.evacuate"] == "migrate")
             };
 
-            if instances.as_array().into_iter().flatten().any(must_leave) {
+            if instances.as_array().into_iter().flatten().any(must_leave)
+                || has_volumes_to_move(&ctx.inventory, &incus.spec, text(&member["server_name"]))
+            {
                 PoolMemberState::Draining
             } else {
                 PoolMemberState::Drained

@@ -3,11 +3,10 @@
 use std::net::SocketAddrV4;
 
 use dujiang_api::Scope;
-use dujiang_iaas::acl::{Acl, Direction};
+use dujiang_iaas::acl::Acl;
 use dujiang_iaas::flow::{self, FlowVerdict};
 use dujiang_iaas::kinds::{Endpoint, Protocol};
 use dujiang_iaas::{application_flows, machine_flows};
-use ipnet::Ipv4Net;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -227,10 +226,8 @@ fn rule_allows_nothing_without_a_usable_address() {
     }
 }
 
-#[test]
-fn machines_and_applications_connect_only_as_rules_say() {
+fn cloud_with_a_database() -> Cloud {
     let mut cloud = cloud_with_applications();
-    let [trial, _, named, neighbor, _] = MACHINES;
     cloud.put("Host", "one", json!({"dc": "a", "address": "127.0.11.1"}));
     cloud.edit("Host", "one", |host| {
         host.spec["address"] = json!("10.9.0.1");
@@ -241,6 +238,13 @@ fn machines_and_applications_connect_only_as_rules_say() {
             json!({"one": {"dc": "a", "has_replica": true, "cache_port": 1, "ports": []}});
     });
 
+    cloud
+}
+
+#[test]
+fn machines_and_applications_connect_only_as_rules_say() {
+    let mut cloud = cloud_with_a_database();
+    let [trial, _, named, neighbor, _] = MACHINES;
     cloud.put("FlowRule", "emei/web/prod/http", rule(RATES, named, 80));
     cloud.put("FlowRule", "leshan/web/prod/sql", rule(named, RATES, 5432));
     cloud.assert_rejects(
@@ -254,6 +258,16 @@ fn machines_and_applications_connect_only_as_rules_say() {
     cloud.edit("Application", RATES, |application| {
         application.status["flows"] = json!(flows);
     });
+
+    // Only the proxy can refuse a machine to which all ports of its host are open.
+    let stranger = "leshan/web/prod/stranger";
+    cloud.put("Machine", stranger, machine("small"));
+    cloud.edit("ExternalSystem", LEGACY, |system| {
+        system.spec["address"] = json!("10.9.0.1");
+    });
+    assert!(passes(&cloud, stranger, LEGACY, 11000));
+    assert!(!passes(&cloud, stranger, RATES, 5432));
+    assert_eq!(json!(flows.database_clients), json!(["10.2.0.1/32"]));
 
     assert_eq!(
         check(&cloud, named, RATES, 5432).addresses,
@@ -285,21 +299,34 @@ fn machine_cannot_take_over_the_rules_of_an_application() {
 }
 
 #[test]
-fn every_address_is_either_open_or_closed() {
-    let inventory = cloud().inventory;
-    let acl = Acl::of(&inventory, &inventory.machines[&id(MACHINES[0])]);
-    let mut all: Vec<Ipv4Net> = acl.closed_destinations();
-    all.extend(
-        acl.rules()
-            .filter(|rule| rule.direction == Direction::Egress)
-            .map(|rule| rule.remote),
+fn pods_have_no_flows_with_machines() {
+    let mut cloud = cloud_with_a_database();
+    let [_, _, target, ..] = MACHINES;
+    cloud.put(
+        "FlowRule",
+        "emei/web/prod/wide",
+        rule("leshan/web/prod", target, 80),
     );
-    all.sort_unstable();
+    assert!(passes(&cloud, RATES, target, 80));
 
-    let mut next = 0;
-    for network in all {
-        assert_eq!(u64::from(network.network().to_bits()), next);
-        next = u64::from(network.broadcast().to_bits()) + 1;
+    cloud.edit("Application", RATES, |application| {
+        application.spec["image"] = json!("rates:1");
+    });
+    cloud.assert_rejects(
+        "FlowRule",
+        "emei/web/prod/named",
+        rule(RATES, target, 80),
+        "Kubernetes",
+    );
+    for (from, to, port) in [(RATES, target, 80), (target, RATES, 5432)] {
+        let verdict = check(&cloud, from, to, port);
+        assert!(
+            !verdict.allowed && verdict.reason.contains("Kubernetes"),
+            "{verdict:?}"
+        );
     }
-    assert_eq!(next, 1 << 32);
+
+    // A Pod can have its node's address.
+    let acl = Acl::of(&cloud.inventory, &cloud.inventory.machines[&id(target)]);
+    assert!(!acl.summary().concat().contains("10.9.0.1"));
 }

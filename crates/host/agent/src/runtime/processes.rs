@@ -12,10 +12,12 @@ use std::{fs, io};
 
 use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::isolation::POLICY_FILE;
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
 use dujiang_service::process::{Priority, Record, Spec};
+use dujiang_service::sandbox::read_policy;
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, logging, proc};
 use futures_util::future::join_all;
@@ -320,13 +322,23 @@ impl Runtime for Processes {
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
+        let mut running = self.instances.report();
+        for (name, report) in &mut running {
+            if name.ends_with("-proxy")
+                && let Some(reservation) = self.reservations.get(name)
+            {
+                let policy = read_policy(&reservation.dir.join(POLICY_FILE));
+                report.database_clients = policy.ok().map(|policy| policy.database_clients);
+            }
+        }
+
         let stopping = self
             .stopping
             .iter()
             .map(|(name, stopping)| (name.clone(), stopping.report.clone()));
         stopping
             .chain(self.waiting.clone())
-            .chain(self.instances.report())
+            .chain(running)
             .collect()
     }
 

@@ -27,7 +27,7 @@ enum Command {
     Certificate,
     /// Move a member's machines to the other members, restarting them
     ///
-    /// Machines with a volume or an anti-affinity group are stopped in place until `undrain`.
+    /// Machines with volumes take them along, and do not return. Those of an anti-affinity group are stopped until `undrain`.
     #[command(after_help = "Example:\n  dujiang pool drain dev-chengdu node2")]
     Drain(MemberArgs),
     /// Return a drained member to service, with its machines

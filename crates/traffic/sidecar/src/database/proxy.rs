@@ -18,7 +18,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::endpoint::{self, read_packet};
@@ -33,6 +33,7 @@ const ENCRYPTION_ACCEPTED: u8 = b'S';
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A machine that is lost, or whose flow rule is deleted, closes nothing. Its session would keep its locks.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+const POLICY_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Proxy {
     context: Arc<Context>,
@@ -75,12 +76,33 @@ pub async fn serve_database_proxy(
 
 impl Proxy {
     async fn serve_client(self: Arc<Self>, client: TcpStream) {
-        match timeout(STARTUP_TIMEOUT, Box::pin(self.admit(client))).await {
+        let Ok(peer) = client.peer_addr().map(|address| address.ip()) else {
+            return;
+        };
+
+        match timeout(STARTUP_TIMEOUT, Box::pin(self.admit(client, peer))).await {
             Ok(Ok(Some((mut client, mut session)))) => {
-                let _ = copy_bidirectional(&mut client, &mut session).await;
+                tokio::select! {
+                    _ = copy_bidirectional(&mut client, &mut session) => {}
+                    () = self.wait_for_revocation(peer) => {}
+                }
             }
             Ok(Err(error)) => tracing::debug!(%error, "a database client has not logged in"),
             _ => {}
+        }
+    }
+
+    fn is_allowed(&self, peer: IpAddr) -> io::Result<bool> {
+        let clients = read_policy(&self.dir.join(POLICY_FILE))?.database_clients;
+        Ok(
+            matches!(peer, IpAddr::V4(address) if clients.iter().any(|client| client.contains(&address))),
+        )
+    }
+
+    /// The machine's ACL does not end a session if another rule opens this host to it.
+    async fn wait_for_revocation(&self, peer: IpAddr) {
+        while matches!(self.is_allowed(peer), Ok(true)) {
+            sleep(POLICY_INTERVAL).await;
         }
     }
 
@@ -88,11 +110,9 @@ impl Proxy {
     async fn admit(
         &self,
         client: TcpStream,
+        peer: IpAddr,
     ) -> io::Result<Option<(TlsStream<TcpStream>, TcpStream)>> {
-        let peer = client.peer_addr()?.ip();
-        let pools = read_policy(&self.dir.join(POLICY_FILE))?.database_clients;
-        if !matches!(peer, IpAddr::V4(address) if pools.iter().any(|range| range.contains(&address)))
-        {
+        if !self.is_allowed(peer)? {
             return Ok(None);
         }
 

@@ -11,10 +11,11 @@ use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use tokio::io::AsyncBufReadExt as _;
 use tokio::process::{Child, Command};
 
 use super::support::{
-    RATE, approved, assert_clean, cluster, dc, failure, json_of, query, superuser, tool, unit,
+    RATE, approved, assert_clean, cluster, dc, failure, json_of, query, superuser, unit,
     until_acknowledged,
 };
 
@@ -257,54 +258,25 @@ async fn reports_damage_outage_and_gap() {
 
 /// Starts `SeaweedFS`, and returns it with a repository in it.
 pub(super) async fn start_s3(dir: &Path) -> (Child, Value) {
-    let run = async |script: String| {
-        let status = Command::new("sh")
-            .args(["-ec", &script])
-            .current_dir(dir)
-            .status()
-            .await
-            .unwrap();
-        assert!(status.success(), "{script}");
-    };
-
-    let identity = json!({"name": "backup", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "List", "Write"]});
-    fs::write(
-        dir.join("s3.json"),
-        json!({"identities": [identity]}).to_string(),
-    )
-    .unwrap();
-    fs::write(
-        dir.join("credentials.json"),
-        json!({"access_key": "key", "secret_key": "secret"}).to_string(),
-    )
-    .unwrap();
-    run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost \
-         -addext basicConstraints=critical,CA:FALSE -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
-
-    let port = dujiang_service::ports::free_port();
-    let weed = tool("seaweedfs").join("weed");
-    let args = format!(
-        "server -dir=s3 -ip=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=50 -s3 -s3.config=s3.json \
-         -s3.port.https={port} -s3.cert.file=s3.crt -s3.key.file=s3.key"
-    );
-    let mut command = Command::new(&weed);
-    let server = command
-        .args(args.split(' '))
-        .current_dir(dir)
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-
-    run(format!(
-        "curl -fsS -o /dev/null --noproxy '*' --retry 60 --retry-delay 1 --retry-all-errors --cacert s3.crt --aws-sigv4 aws:amz:local:s3 \
-         --user key:secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X PUT https://localhost:{port}/backups"
+    let mut server = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../scripts/s3-server"
     ))
-    .await;
+    .arg(dir)
+    .arg(dujiang_service::ports::free_port().to_string())
+    .stdout(Stdio::piped())
+    .kill_on_drop(true)
+    .spawn()
+    .unwrap();
 
-    let s3 = json!({"endpoint": format!("localhost:{port}"), "bucket": "backups", "region": "local",
-        "credentials_file": dir.join("credentials.json"), "ca_file": dir.join("s3.crt")});
-    (server, json!({"path": "/dujiang", "s3": s3}))
+    let spec = tokio::io::BufReader::new(server.stdout.take().unwrap())
+        .lines()
+        .next_line()
+        .await;
+    (
+        server,
+        serde_json::from_str(&spec.unwrap().unwrap()).unwrap(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,17 +2,20 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use dujiang_apiserver::archive::{Archive, ArchiveState};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{Cloud, WEB, run, with_cluster};
+use crate::archive::{download_backup, restore_from};
 use crate::browser::{Browser, signed_in};
 use crate::server::{DEADLINE, problem};
 use crate::tenants::id;
 
+const S3_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/s3-server");
 const COPY: &str = "emei/web/dev/copy";
 const STATE: &str = "/status/state";
 const FINGERPRINT: &str = "cat /file /data/file | md5sum; stat -c %u:%g /file /data/file";
@@ -58,6 +61,43 @@ impl Cloud {
         path
     }
 
+    async fn add_s3_repository(&self) -> tokio::process::Child {
+        let mut server = tokio::process::Command::new(S3_SCRIPT)
+            .arg(&self.dir)
+            .arg("9443")
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let line = BufReader::new(server.stdout.take().unwrap())
+            .lines()
+            .next_line()
+            .await;
+        let spec: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
+        self.submit("backuprepositories/archive", &spec).await;
+        server
+    }
+
+    /// Asserts that neither a backup nor a restore finds space, and that both leave nothing on the host.
+    async fn assert_is_full(&self) {
+        let copy = &key("machines", "copy");
+        self.submit(copy, &restored("stopped")).await;
+        self.assert_fails(copy, "is full").await;
+        self.delete(copy).await;
+
+        let second = &key("diskbackups", "second");
+        self.submit(second, &json!({"machine": "web"})).await;
+        self.assert_fails(second, "is full").await;
+        self.delete(second).await;
+
+        for list in ["/v1/diskbackups", "/v1/machines"] {
+            self.server
+                .wait_for(list, |list| list["items"][1].is_null())
+                .await;
+        }
+        self.assert_nothing_leaked();
+    }
+
     /// Waits for a resource to fail, and checks why.
     async fn assert_fails(&self, key: &str, cause: &str) {
         let has_failed = |resource: &Value| {
@@ -82,6 +122,15 @@ impl Cloud {
         );
     }
 
+    /// Where the storage pool of the first member is mounted.
+    fn storage_dir(&self) -> String {
+        let pid = fs::read_to_string(self.dir.join("pid")).unwrap();
+        format!(
+            "/proc/{}/root/var/lib/incus/storage-pools/dujiang",
+            pid.trim()
+        )
+    }
+
     /// Asserts that the engine has only the machine `web`, and no export or upload.
     fn assert_nothing_leaked(&self) {
         assert_eq!(
@@ -89,11 +138,7 @@ impl Cloud {
             json!([format!("/1.0/instances/{}", id(WEB))])
         );
 
-        let pid = fs::read_to_string(self.dir.join("pid")).unwrap();
-        let pool = format!(
-            "/proc/{}/root/var/lib/incus/storage-pools/dujiang",
-            pid.trim()
-        );
+        let pool = self.storage_dir();
         assert_eq!(
             fs::read_dir(format!("{pool}/containers")).unwrap().count(),
             1
@@ -142,20 +187,7 @@ fn incus_restores_only_intact_backups() {
             "size=8MiB",
         ]);
         fs::write(&chunks[4], intact).unwrap();
-        cloud.assert_fails(copy, "is full").await;
-        cloud.delete(copy).await;
-
-        let second = &key("diskbackups", "second");
-        cloud.submit(second, &json!({"machine": "web"})).await;
-        cloud.assert_fails(second, "is full").await;
-        cloud.delete(second).await;
-        for list in ["/v1/diskbackups", "/v1/machines"] {
-            cloud
-                .server
-                .wait_for(list, |list| list["items"][1].is_null())
-                .await;
-        }
-        cloud.assert_nothing_leaked();
+        cloud.assert_is_full().await;
         assert_eq!(objects(&repository), chunks);
         cloud.incus(&[
             "storage",
@@ -198,6 +230,96 @@ fn incus_restores_only_intact_backups() {
             .wait_for("/v1/diskbackups", |list| list["items"][0].is_null())
             .await;
         assert!(objects(&repository).is_empty());
+    });
+}
+
+#[test]
+#[ignore = "full: needs root to run Incus, and SeaweedFS"]
+fn incus_backups_on_s3_outlive_a_full_pool_and_a_store_restore() {
+    with_cluster(async |mut cloud| {
+        let _s3 = cloud.add_s3_repository().await;
+        let root = &key("diskbackups", "root");
+        cloud.machine(WEB, "small", "running").await;
+        let expected = cloud
+            .shell(WEB, "head -c 20000000 /dev/urandom | tee /file | md5sum")
+            .await
+            .unwrap();
+        let store = download_backup(&cloud.server).await;
+        cloud.apply(root, json!({"machine": "web"})).await;
+
+        let ballast = format!("{}/ballast", cloud.storage_dir());
+        let fill = "mkdir $0; for size in 1G 64M 4M 256K; do while fallocate -l $size $(mktemp -p $0); do :; done; done; sync -f $0";
+        run(Command::new("sh").args(["-c", fill]).arg(&ballast));
+        cloud.assert_is_full().await;
+        run(Command::new("sh")
+            .args(["-c", "rm $0/*; sync -f $0"])
+            .arg(&ballast));
+
+        let state = ArchiveState::read(cloud.server.app())
+            .await
+            .unwrap()
+            .unwrap();
+        let archive = Archive::open(cloud.server.app(), &state).unwrap();
+
+        // The restored store has neither this volume nor this environment.
+        let volume = json!({"size_gib": 1, "backup": {"interval_hours": 1, "retention": 1}});
+        cloud
+            .server
+            .put(
+                "/v1/environments/later?scope=emei/web",
+                &json!({"spec": {"zone": "dev-test"}}),
+            )
+            .await;
+        for key in [
+            "volumes/data?scope=emei/web/dev",
+            "volumes/data?scope=emei/web/later",
+        ] {
+            cloud.apply(key, volume.clone()).await;
+            cloud
+                .server
+                .wait_for(&format!("/v1/{key}"), |volume| {
+                    volume["status"]["backed_up_at"].is_string()
+                })
+                .await;
+        }
+        let incomplete = archive.key("disks/incomplete/chunk");
+        archive
+            .repository
+            .put(&incomplete, vec![0], None)
+            .await
+            .unwrap();
+
+        restore_from(&mut cloud.server, &store).await;
+        cloud
+            .server
+            .wait_for("/v1/controllers", |list| {
+                list.to_string()
+                    .contains("lacks the environment emei/web/later")
+            })
+            .await;
+        cloud
+            .server
+            .wait_for("/v1/diskbackups", |list| list["items"][1].is_object())
+            .await;
+
+        cloud.machine(WEB, "small", "stopped").await;
+        cloud
+            .apply(&key("machines", "copy"), restored("running"))
+            .await;
+        assert_eq!(cloud.shell(COPY, "md5sum </file").await.unwrap(), expected);
+
+        // SeaweedFS keeps empty directories.
+        let mut kept = 0;
+        for uid in archive.list("disks").await.unwrap() {
+            kept += usize::from(
+                !archive
+                    .list(&format!("disks/{uid}"))
+                    .await
+                    .unwrap()
+                    .is_empty(),
+            );
+        }
+        assert_eq!(kept, 3);
     });
 }
 

@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::browser::{Browser, signed_in};
-use crate::server::{TestServer, data_center};
+use crate::server::{TestServer, data_center, problem};
 use crate::tenants::{id, make_cloud, put, send};
 
 fn application(tenant: &str) -> Value {
@@ -280,6 +280,32 @@ async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
     )
     .await;
     assert_eq!(status, 202, "it only awaits approval: {body}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_chooses_no_git_server_before_or_after_the_first_pool() {
+    let (server, li, _) = start().await;
+    let key = "pipelines/web?scope=emei/web/dev";
+    let path = format!("/v1/{key}");
+    let stages = json!([{"name": "dev", "environment": "dev", "application": "web"}]);
+    let source = json!({"url": "http://10.201.1.2/web"});
+    let incus = json!({"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "dujiang"});
+    let pool = json!({"spec": {"zone": "dev-test", "data_center": "a", "address_range": "10.201.1.0/24", "incus": incus}});
+
+    let with_source = json!({"source": source, "stages": stages, "allow_unisolated": true});
+    server.put(&path, &json!({"spec": with_source})).await;
+    let refusal = problem(server.try_put("/v1/pools/first", &pool).await).await;
+    assert!(refusal.detail.contains("remove spec.source"), "{refusal}");
+
+    server
+        .put(
+            &path,
+            &json!({"spec": {"stages": stages, "allow_unisolated": true}}),
+        )
+        .await;
+    server.put("/v1/pools/first", &pool).await;
+    let (_, body) = put(&li, key, json!({"source": source, "stages": stages})).await;
+    assert!(body.to_string().contains("choosing a Git server"), "{body}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

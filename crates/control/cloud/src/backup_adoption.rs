@@ -1,0 +1,115 @@
+//! After a restore of the control store, creates the records of the disk backups that only the repository has (ADR 0124).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::{Code, Kind as _, Revision};
+use dujiang_apiserver::App;
+use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_iaas::Inventory;
+use dujiang_iaas::backups::{Disk, DiskBackup};
+use dujiang_iaas::flow::environment_uid;
+use dujiang_iaas::kinds::DiskBackupSpec;
+
+use crate::backup_objects::{BackupObjects, DIRECTORY, Manifest};
+use crate::inventory::inventory;
+
+const NAME: &str = "disk-backup-adoption";
+/// One backup at a time, because two can have the same name.
+pub(crate) const SETTINGS: Settings = Settings::new(NAME)
+    .concurrency(1)
+    .backoff_max(Duration::from_secs(900));
+
+/// [`SINGLETON`] lists the repository, and the other keys are the UIDs of backups.
+pub(crate) struct BackupAdoption(pub(crate) App);
+
+#[async_trait]
+impl Controller for BackupAdoption {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[BackupRepositorySpec::PLURAL]) {
+            queue.add(SINGLETON);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key != SINGLETON {
+            Box::pin(adopt(&self.0, key)).await?;
+        } else if cluster.cache().restored.is_some() && repository_of(cluster)?.is_some() {
+            queue_orphans(cluster).await?;
+        }
+
+        Ok(Action::Done)
+    }
+}
+
+async fn queue_orphans(cluster: &Cluster) -> ApiResult<()> {
+    let Some(state) = ArchiveState::read(cluster).await? else {
+        return Ok(());
+    };
+    let archive = Archive::open(cluster, &state)?;
+    let mut uids = BTreeSet::from_iter(archive.list(DIRECTORY).await?);
+
+    // A backup's record precedes its objects and outlives them, so the store must be read after the repository.
+    let cache = cluster.cache.linearizable().await?;
+    for backup in cache.list::<DiskBackupSpec>() {
+        uids.remove(&backup.metadata.uid);
+    }
+
+    for uid in &uids {
+        cluster.events.trigger(NAME, uid);
+    }
+    Ok(())
+}
+
+/// Deletes only an incomplete backup. One that cannot be adopted remains an error until an operator removes it.
+async fn adopt(app: &App, uid: &str) -> ApiResult<()> {
+    let inventory = inventory(app).await?;
+    if inventory
+        .disk_backups
+        .values()
+        .any(|backup| backup.metadata.uid == uid)
+    {
+        return Ok(());
+    }
+
+    let objects = BackupObjects::open(app, uid).await.map_err(unavailable)?;
+    let Some(manifest) = objects.read_manifest().await.map_err(unavailable)? else {
+        return objects.delete().await.map_err(unavailable);
+    };
+
+    let mut backup = record_of(&inventory, manifest)?;
+    backup.status.provisioned_at = Some(app.now());
+    app.cluster.save(backup).await?;
+    tracing::info!(uid, "adopted a disk backup");
+    Ok(())
+}
+
+fn record_of(inventory: &Inventory, manifest: Manifest) -> ApiResult<DiskBackup> {
+    let mut backup = manifest.backup;
+    let scope = backup.scope().clone();
+    let uid = &backup.metadata.uid;
+    if environment_uid(inventory, &scope) != manifest.environment_uid {
+        let detail = format!(
+            "the restored store lacks the environment {scope} of a disk backup; restore a later store backup, or delete disks/{uid} in the repository"
+        );
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    if inventory.disk_backups.contains_key(backup.id()) {
+        backup.metadata.name = format!("adopted-{uid:.8}");
+    }
+
+    // A scheduled backup is purged with its source, but this source was only forgotten.
+    if Disk::source_of(inventory, &backup).is_none()
+        && let Some(source) = &mut backup.status.source
+    {
+        source.scheduled = false;
+    }
+
+    Ok(backup.in_scope(&scope).with_revision(Revision(0)))
+}

@@ -1,0 +1,101 @@
+//! Moves machines with volumes off a member that is being drained, where Incus's evacuation only stops them (ADR 0124).
+
+use dujiang_api::Object;
+use dujiang_iaas::Inventory;
+use dujiang_iaas::kinds::{
+    IncusSpec, MachineSpec, PoolMemberState, ProvisionState, ProvisionStatus,
+};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::context::{Context, Progress};
+use super::fencing::LAST_POWER_KEY;
+use crate::incus::{self, Error, Incus, target, text};
+
+/// Whether a drain moves the machine, and one of its volumes is still on `member`. Those leave last.
+fn has_volume_on(inventory: &Inventory, machine: &Object<MachineSpec>, member: &str) -> bool {
+    machine.spec.anti_affinity.is_none()
+        && machine.status.member.is_some()
+        && inventory.is_live(&machine.metadata)
+        && inventory
+            .attached_volumes(machine.id())
+            .any(|volume| volume.status.member.as_deref() == Some(member))
+}
+
+/// Whether a drain of `member` must still move a volume, in any pool of the cluster.
+pub(crate) fn has_volumes_to_move(
+    inventory: &Inventory,
+    cluster: &IncusSpec,
+    member: &str,
+) -> bool {
+    inventory.machines.values().any(|machine| {
+        let pool = inventory.pools.get(&machine.status.pool);
+        pool.is_some_and(|pool| pool.spec.incus.fingerprint == cluster.fingerprint)
+            && has_volume_on(inventory, machine, member)
+    })
+}
+
+/// Moves a stopped instance without its volumes, whose reconcilers then follow it. `None` if it does not have to move.
+pub(super) async fn relocate(
+    ctx: &Context,
+    incus: &Incus,
+    machine: &Object<MachineSpec>,
+    instance: &Value,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Option<Progress>> {
+    let source = text(&instance["location"]);
+    if instance["status"] != "Stopped"
+        || ctx.pool(&status.pool)?.status.members.get(source) != Some(&PoolMemberState::Draining)
+        || !has_volume_on(&ctx.inventory, machine, source)
+    {
+        return Ok(None);
+    }
+
+    let waiting = Progress::Waiting(ProvisionState::Stopped, "moving to another host".to_owned());
+    if incus.is_evacuating().await? {
+        return Ok(Some(waiting));
+    }
+
+    // An undrain must not start it without its volumes.
+    let mut detached = instance.clone();
+    detached["devices"] =
+        json!({"root": instance["devices"]["root"], "eth0": instance["devices"]["eth0"]});
+    detached["config"][LAST_POWER_KEY] = json!("STOPPED");
+
+    let destination = least_allocated_member(ctx, &status.pool)?;
+    let path = format!("/instances/{}", machine.id());
+    incus.run(Method::PUT, &path, &detached).await?;
+
+    let migration = format!("{path}{}", target(Some(destination.as_str())));
+    incus
+        .run(
+            Method::POST,
+            &migration,
+            &json!({"name": machine.id(), "migration": true}),
+        )
+        .await?;
+    status.member = Some(destination);
+    Ok(Some(waiting))
+}
+
+/// The online member whose machines have requested the least memory.
+fn least_allocated_member(ctx: &Context, pool: &str) -> incus::Result<String> {
+    let allocated_mib = |member: &str| -> u64 {
+        ctx.inventory
+            .machines
+            .values()
+            .filter(|machine| {
+                machine.status.pool == pool && machine.status.member.as_deref() == Some(member)
+            })
+            .map(|machine| machine.status.requested.memory_mib)
+            .sum()
+    };
+
+    let members = &ctx.pool(pool)?.status.members;
+    members
+        .iter()
+        .filter(|(_, state)| **state == PoolMemberState::Online)
+        .min_by_key(|(member, _)| allocated_mib(member.as_str()))
+        .map(|(member, _)| member.clone())
+        .ok_or_else(|| Error::failed(format!("pool {pool} has no online host for it")))
+}
