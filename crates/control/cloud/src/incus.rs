@@ -55,6 +55,11 @@ impl Error {
             return Self::Unreachable("a member of its cluster does not respond".to_owned());
         }
 
+        if message.contains("More than one cluster member has a volume") {
+            let reason = "the volume exists on two hosts, as it does while it moves; if this lasts, ask an operator";
+            return Self::Unknown(reason.to_owned());
+        }
+
         let lowercase = message.to_lowercase();
         if lowercase.contains("no space left on device")
             || lowercase.contains("disk quota exceeded")

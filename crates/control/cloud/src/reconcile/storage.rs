@@ -106,6 +106,9 @@ async fn converge_volume(
         incus
             .run(Method::POST, &format!("{path}{}", target(member)), &body)
             .await?;
+
+        // That operation only starts those that copy the data.
+        incus.wait_until_idle(&path).await?;
         return waiting(ProvisionState::Available, "moving to the machine's host");
     }
 
