@@ -35,7 +35,7 @@ impl StoreBackup {
 
     /// The newest version of the platform secret in `keys` that its author knew; `None` if it is forged or another platform's.
     ///
-    /// If that version is exposed, the author can also be whoever has a removed control host's disk.
+    /// If that version is exposed, the author can also be anyone who has a removed control host's disk.
     pub fn proof_of_origin<'a>(&self, keys: &'a RootKeys) -> Option<&'a KeyVersion> {
         let name = KeyName::PlatformSecret;
         let own = RootKeys::parse(&self.keys).ok()?;

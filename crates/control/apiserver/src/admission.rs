@@ -205,19 +205,36 @@ impl<'a> AdmissionRequest<'a> {
 }
 
 /// One step of the chain. It also runs for dry runs and retries, so it must have no side effects.
-#[async_trait]
 pub trait AdmissionStep: Send + Sync {
     /// Accepts the request, or rejects it with an error.
+    fn admit(
+        &self,
+        app: &App,
+        request: &mut AdmissionRequest<'_>,
+    ) -> impl Future<Output = ApiResult<()>> + Send;
+}
+
+/// The dyn-compatible form of [`AdmissionStep`]. Boxing here, and not in each step, saves compile time (ADR 0125).
+#[async_trait]
+pub trait DynAdmissionStep: Send + Sync {
+    /// See [`AdmissionStep::admit`].
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()>;
+}
+
+#[async_trait]
+impl<S: AdmissionStep> DynAdmissionStep for S {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        AdmissionStep::admit(self, app, request).await
+    }
 }
 
 /// The steps in order.
 #[derive(Clone)]
-pub(crate) struct Chain(Arc<[Box<dyn AdmissionStep>]>);
+pub(crate) struct Chain(Arc<[Box<dyn DynAdmissionStep>]>);
 
 impl Chain {
-    pub(crate) fn new(extensions: Vec<Box<dyn AdmissionStep>>) -> Self {
-        let mut steps: Vec<Box<dyn AdmissionStep>> = vec![
+    pub(crate) fn new(extensions: Vec<Box<dyn DynAdmissionStep>>) -> Self {
+        let mut steps: Vec<Box<dyn DynAdmissionStep>> = vec![
             Box::new(Defaulting),
             Box::new(Authorization),
             Box::new(Validation),
@@ -339,7 +356,6 @@ async fn prepare_write(
 /// Decodes the input and fills in defaults, metadata and the initial status.
 struct Defaulting;
 
-#[async_trait]
 impl AdmissionStep for Defaulting {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let (Some(input), now) = (request.input, app.now()) else {
@@ -398,7 +414,6 @@ fn with_data_centers(app: &App, request: &AdmissionRequest<'_>, input: &Value) -
 /// Authorizes the resource as it will be stored, so that a write cannot move it out of the caller's scope.
 struct Authorization;
 
-#[async_trait]
 impl AdmissionStep for Authorization {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let AdmissionRequest {
@@ -449,7 +464,6 @@ impl AdmissionStep for Authorization {
 /// Runs the kind's validation against the related resources.
 struct Validation;
 
-#[async_trait]
 impl AdmissionStep for Validation {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let AdmissionRequest {

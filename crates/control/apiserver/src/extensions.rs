@@ -10,13 +10,13 @@ use dujiang_api::status::Restored;
 use dujiang_api::unknown_fields::{KnownPart, known_part};
 use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
 use dujiang_cache::{RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS, ROOT_KEYS_KEY};
-use dujiang_cluster::controller::{Controller, Settings};
+use dujiang_cluster::controller::{Controller, DynController, Settings};
 use dujiang_store::versioned::RecordTypes;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::admission::AdmissionStep;
+use crate::admission::DynAdmissionStep;
 use crate::archive::{ArchiveState, Collection};
 use crate::authn::{factors, sessions, users};
 use crate::deletion::GarbageCollector;
@@ -33,7 +33,7 @@ use crate::{
 };
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
-type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
+type Constructor = Box<dyn Fn(&App) -> Arc<dyn DynController> + Send>;
 
 /// Everything that a server runs. The default holds the built-in parts.
 pub struct Extensions {
@@ -44,7 +44,7 @@ pub struct Extensions {
     /// HTTP routes.
     pub routes: Routes,
     /// Steps between validation and approval, in order.
-    pub admission: Vec<Box<dyn AdmissionStep>>,
+    pub admission: Vec<Box<dyn DynAdmissionStep>>,
     /// Operation types.
     pub workflows: Workflows,
     /// The records that move to the archive.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use async_trait::async_trait;
 use dujiang_api::host::{Host, HostPhase, HostSpec};
 use dujiang_api::keys::HostPublicKey;
 use dujiang_api::{Code, HostId};
@@ -168,7 +167,6 @@ impl KeyPinning {
     }
 }
 
-#[async_trait]
 impl Controller for KeyPinning {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if let Event::AgentReport(id) = event

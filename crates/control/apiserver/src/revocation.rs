@@ -3,7 +3,6 @@
 //! Deleting a host that has joined leaves a record under its name. The control plane rejects every certificate with
 //! that name from then on, so the name cannot be used again.
 
-use async_trait::async_trait;
 use dujiang_api::host::HostSpec;
 use dujiang_api::{Code, Document, HostId, Kind as _};
 use dujiang_cache::REVOKED_HOSTS;
@@ -18,7 +17,6 @@ use crate::state::App;
 /// Writes the record with the deletion, and rejects a new host with a revoked name.
 pub(crate) struct HostRevocation;
 
-#[async_trait]
 impl AdmissionStep for HostRevocation {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         if request.kind.info.plural != HostSpec::PLURAL {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::host::Host;
 use dujiang_api::member::MemberReport;
 use dujiang_api::report::ReplicaState;
@@ -31,7 +30,6 @@ pub(crate) const PUBLISHER: &str = "status";
 /// Serializes the status once per interval for all watchers, while there are any.
 pub(crate) struct Publisher(pub(crate) App);
 
-#[async_trait]
 impl Controller for Publisher {
     fn watch(&self, _: &Cluster, _: &Event, _: &mut Queue) {}
 

@@ -1,6 +1,5 @@
 //! Audits `dujiang store resume`. It runs while the store is down, so the host's agent reports it afterwards.
 
-use async_trait::async_trait;
 use dujiang_access::audit::{AuditEvent, AuthMethod};
 use dujiang_api::HostId;
 use dujiang_api::host::Host;
@@ -34,7 +33,6 @@ fn unaudited(cluster: &Cluster, id: &HostId) -> Option<(Host, Resumption)> {
     is_new.then(|| (host.clone(), resumed))
 }
 
-#[async_trait]
 impl Controller for ResumptionAudit {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if let Event::AgentReport(id) = event

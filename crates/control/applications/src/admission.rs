@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::ApplicationSpec;
@@ -21,7 +20,6 @@ use dujiang_pki::ApplicationKeys;
 
 pub(crate) struct ApplicationAdmission;
 
-#[async_trait]
 impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let caller = request.caller;

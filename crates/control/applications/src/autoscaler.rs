@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
 use dujiang_apiserver::App;
@@ -81,7 +80,6 @@ impl Autoscaling {
     }
 }
 
-#[async_trait]
 impl Controller for Autoscaling {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

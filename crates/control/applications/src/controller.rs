@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::ownership::is_shadow;
@@ -78,7 +77,6 @@ impl Rollouts {
     }
 }
 
-#[async_trait]
 impl Controller for Rollouts {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {

@@ -1,6 +1,5 @@
 //! The admission step that keeps every hostname within a domain that is delegated to its application.
 
-use async_trait::async_trait;
 use dujiang_api::domain::{DomainSpec, is_delegated};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
@@ -15,7 +14,6 @@ use dujiang_iaas::kinds::EnvironmentSpec;
 /// It also applies to the writes of rollouts and of operator certificates.
 pub(crate) struct DomainAdmission;
 
-#[async_trait]
 impl AdmissionStep for DomainAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let resources = app.cache.reader();

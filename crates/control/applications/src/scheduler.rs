@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use dujiang_api::AppId;
 use dujiang_api::command::RunScheduled;
 use dujiang_api::operation::{Operation, OperationSpec};
@@ -22,7 +21,6 @@ const HISTORY_MAX: usize = 3;
 /// Its keys are the ids of applications.
 pub(crate) struct Scheduler;
 
-#[async_trait]
 impl Controller for Scheduler {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

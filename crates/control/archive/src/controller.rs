@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::archive::Period;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::{ConditionStatus, Kind as _, Revision};
@@ -39,7 +38,6 @@ const EXPIRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 pub(crate) struct Archiver(pub(crate) App);
 
-#[async_trait]
 impl Controller for Archiver {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
@@ -150,7 +148,7 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
     } else {
         (
             ConditionStatus::False,
-            "whoever can write to the repository can delete records; use a bucket with Object Lock",
+            "anyone who can write to the repository can delete records; use a bucket with Object Lock",
         )
     };
     status::set(&mut state.conditions, LOCKED, lock, now);

@@ -3,7 +3,6 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::Subscription;
 use dujiang_cluster::Cluster;
@@ -32,7 +31,6 @@ pub(crate) struct UsageRecorder {
     changed_ms: Mutex<Option<u64>>,
 }
 
-#[async_trait]
 impl Controller for UsageRecorder {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::platform::Empty;
 use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Object, Resource, Revision, Scope};
@@ -34,7 +33,6 @@ const METRICS: &str = "metrics";
 /// Costs grow and months end without any event, so it runs periodically.
 pub(crate) struct Invoicing;
 
-#[async_trait]
 impl Controller for Invoicing {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -2,7 +2,6 @@
 
 use std::sync::LazyLock;
 
-use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Registry};
@@ -41,7 +40,6 @@ async fn may_have_quota(app: &App, application: Option<&Document>) -> ApiResult<
 
 pub(crate) struct CloudAdmission;
 
-#[async_trait]
 impl AdmissionStep for CloudAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let is_concerned = match request.kind.info.plural.as_str() {

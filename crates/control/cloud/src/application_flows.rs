@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
@@ -36,7 +35,6 @@ const ENDPOINT_KINDS: [&str; 5] = [
 /// Its only key is [`SINGLETON`], because one rule can concern the applications of two environments.
 pub(crate) struct FlowCompiler;
 
-#[async_trait]
 impl Controller for FlowCompiler {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         // Most of an application's frequent changes of status do not matter.

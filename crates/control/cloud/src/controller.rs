@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cache::Subscription;
@@ -122,7 +121,6 @@ impl Cloud {
     }
 }
 
-#[async_trait]
 impl Controller for Cloud {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(Inventory::KINDS) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -26,7 +25,6 @@ fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
     )
 }
 
-#[async_trait]
 impl AdmissionStep for AppliedMigrations {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let (Some(old), Some(new)) = (

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{FENCE_MATCHES, Phase, Unit, UnitSpec};
@@ -40,7 +39,6 @@ const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Its keys are the ids of applications.
 pub(crate) struct Catalog;
 
-#[async_trait]
 impl Controller for Catalog {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::AppId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Unit;
@@ -32,7 +31,6 @@ fn has_own_backups(cluster: &Cluster, unit: &Unit) -> bool {
         .is_some_and(|status| status.error.is_none() && !status.windows.is_empty())
 }
 
-#[async_trait]
 impl Controller for Expiry {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::UnitId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
@@ -25,7 +24,6 @@ const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(30);
 /// Its keys are the ids of applications.
 pub(crate) struct FinalBackups;
 
-#[async_trait]
 impl Controller for FinalBackups {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::ownership::expand;
 use dujiang_api::platform::{Application, ApplicationSpec};
@@ -52,7 +51,6 @@ fn recovery_choice(unit: &Unit) -> Option<bool> {
 /// The admission step.
 pub(crate) struct AwaitRestore;
 
-#[async_trait]
 impl AdmissionStep for AwaitRestore {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let (None, Some(new)) = (&request.old, &mut request.new) else {
@@ -75,7 +73,6 @@ impl AdmissionStep for AwaitRestore {
 /// The controller. Its keys are the ids of applications.
 pub(crate) struct Rebuild(pub(crate) KeyStore);
 
-#[async_trait]
 impl Controller for Rebuild {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         let mut add = |unit: &Unit| {

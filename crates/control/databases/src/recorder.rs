@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
@@ -33,7 +32,6 @@ const STORE_IS_BEHIND: &str = "it has units or databases that the control store 
 /// Its keys are the ids of applications.
 pub(crate) struct Recorder(pub(crate) KeyStore);
 
-#[async_trait]
 impl Controller for Recorder {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[BackupRepositorySpec::PLURAL]) {

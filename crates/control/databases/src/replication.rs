@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::unit::{LOGICAL_REPLICATION, Unit, UnitSpec};
 use dujiang_apiserver::error::ApiResult;
@@ -25,7 +24,6 @@ pub(crate) struct ReplicationMonitor {
     suspects: Mutex<BTreeSet<String>>,
 }
 
-#[async_trait]
 impl Controller for ReplicationMonitor {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

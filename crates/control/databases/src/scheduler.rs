@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
@@ -32,7 +31,6 @@ pub(crate) struct TestRestores {
     attempts: Mutex<BTreeMap<UnitId, Instant>>,
 }
 
-#[async_trait]
 impl Controller for TestRestores {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[BackupRepositorySpec::PLURAL]) {

@@ -1,6 +1,5 @@
 //! The admission step for pipelines and their secrets. It also keeps releases and their applications under the rollouts' control.
 
-use async_trait::async_trait;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
@@ -26,7 +25,6 @@ fn typed<K: Kind>(document: Option<&Document>) -> Option<Object<K>> {
     document?.typed().ok()
 }
 
-#[async_trait]
 impl AdmissionStep for DeliveryAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let old = request.old.as_ref();
@@ -158,7 +156,7 @@ fn check_status_url(
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
-/// Whoever chooses the source of a pipeline with privileges can use them, so every change takes an operator certificate.
+/// Anyone who chooses the source of a pipeline with privileges can use them, so every change takes an operator certificate.
 fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiResult<()> {
     // An approved change passed this check when it was requested.
     if !pipeline.spec.grants_privileges() || request.caller.has_certificate() || request.approved {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_apiserver::error::ApiResult;
@@ -39,7 +38,6 @@ const BATCH: usize = 32;
 /// Promotes the releases of each pipeline's automatic stages, and publishes the delivery metrics.
 pub(crate) struct Promotions;
 
-#[async_trait]
 impl Controller for Promotions {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
@@ -81,7 +79,6 @@ impl Controller for Promotions {
 /// Looks for new commits in the repository of each pipeline that has a polling interval.
 pub(crate) struct SourcePolling(pub(crate) GitServers);
 
-#[async_trait]
 impl Controller for SourcePolling {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
@@ -118,7 +115,6 @@ impl Controller for SourcePolling {
 /// Acts on each finished pipeline run and rollout.
 pub(crate) struct Outcomes(pub(crate) GitServers);
 
-#[async_trait]
 impl Controller for Outcomes {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
@@ -158,7 +154,6 @@ impl Controller for Outcomes {
 /// Deletes old releases. Each server then removes their files.
 pub(crate) struct Retention;
 
-#[async_trait]
 impl Controller for Retention {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -2,7 +2,6 @@
 //!
 //! A build's sandbox can connect to that server, so choosing it opens a flow from the hosts to any address.
 
-use async_trait::async_trait;
 use dujiang_api::{Code, Document, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
@@ -10,10 +9,9 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::PoolSpec;
 use dujiang_release::pipeline::PipelineSpec;
 
-pub(crate) struct GitServers;
+pub(crate) struct GitServerAdmission;
 
-#[async_trait]
-impl AdmissionStep for GitServers {
+impl AdmissionStep for GitServerAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let new = request.new.as_ref().and_then(server);
         let is_changed = new.is_some() && new != request.old.as_ref().and_then(server);

@@ -27,7 +27,7 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     // First, so that no other step suggests a remedy that would then be refused.
     extensions
         .admission
-        .insert(0, Box::new(git_servers::GitServers));
+        .insert(0, Box::new(git_servers::GitServerAdmission));
     extensions
         .admission
         .push(Box::new(admission::DeliveryAdmission));

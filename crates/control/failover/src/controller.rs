@@ -7,7 +7,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
@@ -41,7 +40,6 @@ pub(crate) const SETTINGS: Settings = Settings::new("units")
 /// Holds the cluster for commits, which outlive a cancelled reconciliation.
 pub(crate) struct Units(pub(crate) Arc<Cluster>);
 
-#[async_trait]
 impl Controller for Units {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         queue.add_all(event.changed::<UnitSpec>());

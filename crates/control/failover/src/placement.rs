@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{PLACED, Phase, Unit, UnitSpec};
@@ -31,7 +30,6 @@ const RETRY_SPACING: Duration = Duration::from_millis(20);
 /// Places the replicas of a new unit.
 pub(crate) struct InitialPlacement;
 
-#[async_trait]
 impl AdmissionStep for InitialPlacement {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let Some(new) = request
@@ -57,7 +55,6 @@ pub(crate) struct ReplicaPlacement {
     waiting: Mutex<BTreeSet<UnitId>>,
 }
 
-#[async_trait]
 impl Controller for ReplicaPlacement {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

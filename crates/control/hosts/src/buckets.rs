@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, BucketUsage};
 use dujiang_api::deletion::RETENTION_FINALIZER;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
@@ -38,7 +37,6 @@ impl BucketController {
     pub(crate) const SETTINGS: Settings = Settings::new("buckets").backoff_max(IDLE_INTERVAL);
 }
 
-#[async_trait]
 impl Controller for BucketController {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[ObjectStoreSpec::PLURAL]) {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::cache::{CacheReport, DurableCacheSpec, READY, REPLICATED};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::{AppId, HostId};
@@ -35,7 +34,6 @@ impl CacheController {
         Settings::new("caches").backoff_max(Duration::from_secs(2));
 }
 
-#[async_trait]
 impl Controller for CacheController {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

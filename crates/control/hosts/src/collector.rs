@@ -1,6 +1,5 @@
 //! The controller that removes tasks whose operation has ended or whose lifetime is over.
 
-use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
 use dujiang_apiserver::error::ApiResult;
@@ -19,7 +18,6 @@ impl TaskCollector {
     pub(crate) const SETTINGS: Settings = Settings::new("host-tasks");
 }
 
-#[async_trait]
 impl Controller for TaskCollector {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {

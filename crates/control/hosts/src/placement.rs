@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
@@ -74,7 +73,6 @@ impl InstancePlacer {
     }
 }
 
-#[async_trait]
 impl Controller for InstancePlacer {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[HostSpec::PLURAL]) {

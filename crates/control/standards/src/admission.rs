@@ -2,7 +2,6 @@
 //!
 //! Deletions and the standards' own resources are never evaluated, so a broken rule can always be repaired.
 
-use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_apiserver::App;
@@ -26,7 +25,6 @@ const WAIVER_DURATION_MAX: SignedDuration = SignedDuration::from_hours(366 * 24)
 
 pub(crate) struct StandardsAdmission;
 
-#[async_trait]
 impl AdmissionStep for StandardsAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         // A rollout checks its release before it changes anything, and must be able to roll back.

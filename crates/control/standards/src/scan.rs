@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_api::Scope;
@@ -120,7 +119,6 @@ const FIRST_SCAN_DELAY: Duration = Duration::from_secs(15);
 /// Waivers expire without any event, so it scans periodically while there are applications.
 pub(crate) struct Scanner;
 
-#[async_trait]
 impl Controller for Scanner {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::Object;
 use dujiang_api::operation::OperationSpec;
@@ -23,7 +22,6 @@ const CHANGE_DELAY: Duration = Duration::from_secs(2);
 /// Its keys are the ids of applications. Only a restore causes a difference, and every restore changes the units.
 pub(crate) struct WaveMonitor(pub(crate) App);
 
-#[async_trait]
 impl Controller for WaveMonitor {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

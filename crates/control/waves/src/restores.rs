@@ -3,7 +3,6 @@
 //! A cutover sets one barrier before its switch and one after it. Between them, a restore can only return to the complete
 //! data while neither side serves it, and the workflow then repeats the application's part of the switch.
 
-use async_trait::async_trait;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -31,7 +30,6 @@ fn requested_restore(request: &AdmissionRequest<'_>) -> Option<RestoreApplicatio
     document.typed::<OperationSpec>().ok()?.spec.parse()
 }
 
-#[async_trait]
 impl AdmissionStep for KeepCutovers {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let Some(restore) = requested_restore(request) else {

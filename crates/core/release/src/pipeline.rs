@@ -75,7 +75,7 @@ pub struct PipelineSpec {
     /// Accepts packages from `dujiang release create`. The platform cannot verify their commit and tests, and labels them so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_uploads: bool,
-    /// Lets builds and programs run as the platform's user where the agents are not root, and so cannot isolate them. Whoever
+    /// Lets builds and programs run as the platform's user where the agents are not root, and so cannot isolate them. Anyone who
     /// can commit then controls the platform, so this is for a developer's machine. It grants nothing under root.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_unisolated: bool,

@@ -1,6 +1,6 @@
 //! The secret access key of a connection.
 //!
-//! A sidecar states its program's key in the first request, before it relays anything. Whoever reaches the sidecar's port must
+//! A sidecar states its program's key in the first request, before it relays anything. Anyone who reaches the sidecar's port must
 //! therefore know that key, and the control plane need not.
 
 use std::io;

@@ -1,6 +1,6 @@
 //! A sandbox's control group, in the unified hierarchy (v2) or in one hierarchy per controller (v1).
 //!
-//! A supervisor holds a lock on each of its directories. One that is unlocked has lost its supervisor, and whoever creates the
+//! A supervisor holds a lock on each of its directories. One that is unlocked has lost its supervisor, and the process that creates the
 //! next sandbox removes it. The files are those of the kernel's `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/`.
 
 use std::fs::{self, File};

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::member::tenant_of;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
 use dujiang_api::{Document, Scope};
@@ -30,7 +29,6 @@ pub(crate) struct GarbageCollector {
     pub(crate) cluster: Arc<Cluster>,
 }
 
-#[async_trait]
 impl Controller for GarbageCollector {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         let is_marked = |document: &Document| document.metadata.deleted_at.is_some();

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
 use data_encoding::BASE64;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
@@ -98,7 +97,7 @@ fn recipients(app: &App) -> BTreeSet<Recipient> {
     recipients
 }
 
-/// Who may open a store backup: the control hosts, and whoever keeps the recovery key.
+/// Who may open a store backup: the control hosts, and the holder of the recovery key.
 ///
 /// A pending recovery key replaces the active one at once, because a backup also contains the other pending keys. For the same
 /// reason, call this after the keys for the backup were exported.
@@ -181,7 +180,6 @@ impl KeyChange {
 /// Keeps each server's copy current.
 pub(crate) struct Follower(pub(crate) App);
 
-#[async_trait]
 impl Controller for Follower {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[ROOT_KEYS_KEY]) {
@@ -198,7 +196,6 @@ impl Controller for Follower {
 /// Keeps the record sealed to exactly the current control hosts.
 pub(crate) struct Publisher(pub(crate) App);
 
-#[async_trait]
 impl Controller for Publisher {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         let is_control_host = event.versions::<HostSpec>().any(|host| host.spec.control);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::{Code, Revision};
 use dujiang_cluster::Cluster;
@@ -100,7 +99,6 @@ fn failure(driver: &ServerDriver, error: &StepError) -> ApiError {
     ApiError::new(code, error.to_string())
 }
 
-#[async_trait]
 impl Controller for Runner {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

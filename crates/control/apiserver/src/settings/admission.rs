@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use async_trait::async_trait;
 use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant, Policies, Role};
 use dujiang_api::config::{Settings, SettingsSpec};
@@ -24,7 +23,6 @@ const SUPERVISOR: &str = "supervisor";
 /// The admission step for `Settings`.
 pub(crate) struct SettingsAdmission;
 
-#[async_trait]
 impl AdmissionStep for SettingsAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let Some(new) = request

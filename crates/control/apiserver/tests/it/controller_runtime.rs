@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::controller::ControllerView;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -23,7 +22,6 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Marks each data center. It fails for `a` and panics for `b`, until the key `repaired` exists.
 struct Marker;
 
-#[async_trait]
 impl Controller for Marker {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -1,6 +1,5 @@
 //! A kind that exists only in this file gets the whole resource API from one trait implementation and one registration.
 
-use async_trait::async_trait;
 use dujiang_api::discovery::Discovery;
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::{ApplicationSpec, Empty};
@@ -71,7 +70,6 @@ impl Kind for QueueSpec {
 
 struct WorkerQuota;
 
-#[async_trait]
 impl AdmissionStep for WorkerQuota {
     async fn admit(&self, _app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         match request

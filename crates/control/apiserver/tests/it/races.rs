@@ -4,7 +4,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use dujiang_api::Code;
 use dujiang_api::Scope;
 use dujiang_api::unit::UnitSpec;
@@ -30,7 +29,6 @@ struct Gate {
 
 struct HoldAtGate;
 
-#[async_trait]
 impl AdmissionStep for HoldAtGate {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let gate = app.extension::<Arc<Gate>>();

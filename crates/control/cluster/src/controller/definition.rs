@@ -17,7 +17,6 @@ const DEFAULT_CONCURRENCY: usize = 8;
 const DEFAULT_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// A level-triggered control loop. It is recreated for each term, so its fields never outlive the leadership.
-#[async_trait]
 pub trait Controller: Send + Sync + 'static {
     /// Queues the keys that an event concerns. All controllers share the task that calls this, so it must be cheap.
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue);
@@ -26,12 +25,42 @@ pub trait Controller: Send + Sync + 'static {
     ///
     /// Calls for one key never overlap, and are cancelled when the term ends. After an error or a panic, only this key is
     /// retried, with exponential backoff. To wait, return [`Action::RequeueAfter`] instead of sleeping.
-    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action>;
+    fn reconcile(
+        &self,
+        cluster: &Cluster,
+        key: &str,
+    ) -> impl Future<Output = ApiResult<Action>> + Send;
 
     /// The partition of a key, such as the engine that it calls. Each has its own concurrency limit, so that one that
     /// hangs delays no other.
     fn partition(&self, _cluster: &Cluster, _key: &str) -> String {
         String::new()
+    }
+}
+
+/// The dyn-compatible form of [`Controller`]. Boxing here, and not in each controller, saves compile time (ADR 0125).
+#[async_trait]
+pub trait DynController: Send + Sync {
+    /// See [`Controller::watch`].
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue);
+    /// See [`Controller::reconcile`].
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action>;
+    /// See [`Controller::partition`].
+    fn partition(&self, cluster: &Cluster, key: &str) -> String;
+}
+
+#[async_trait]
+impl<C: Controller> DynController for C {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        Controller::watch(self, cluster, event, queue);
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        Controller::reconcile(self, cluster, key).await
+    }
+
+    fn partition(&self, cluster: &Cluster, key: &str) -> String {
+        Controller::partition(self, cluster, key)
     }
 }
 
@@ -129,7 +158,6 @@ impl Periodic {
     }
 }
 
-#[async_trait]
 impl Controller for Periodic {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

@@ -8,7 +8,7 @@ mod queue;
 mod runtime;
 mod statistics;
 
-pub use definition::{Action, Controller, Periodic, SINGLETON, Settings};
+pub use definition::{Action, Controller, DynController, Periodic, SINGLETON, Settings};
 pub use queue::Queue;
 pub use runtime::{Runtime, settle};
 pub use statistics::Statistics;

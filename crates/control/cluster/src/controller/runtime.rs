@@ -12,7 +12,7 @@ use dujiang_cache::Change;
 use tokio::sync::oneshot;
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
-use super::definition::{Action, Controller, Settings};
+use super::definition::{Action, DynController, Settings};
 use super::queue::Queue;
 use super::statistics::Statistics;
 use crate::error::{ApiError, ApiResult};
@@ -22,7 +22,7 @@ use crate::state::Cluster;
 /// A revision conflict is routine, so a reconciliation is repeated this often before it counts as failed.
 const CONFLICT_RETRIES: usize = 3;
 
-type Factory = Box<dyn Fn() -> Arc<dyn Controller> + Send>;
+type Factory = Box<dyn Fn() -> Arc<dyn DynController> + Send>;
 type Finished = Result<(task::Id, ApiResult<Action>), JoinError>;
 
 /// The controllers of one server. Dropping it cancels their reconciliations.
@@ -39,7 +39,7 @@ pub struct Runtime {
 /// A controller that has been started.
 struct Instance {
     settings: Settings,
-    controller: Arc<dyn Controller>,
+    controller: Arc<dyn DynController>,
     queue: Queue,
     running: HashMap<task::Id, Attempt>,
 }
@@ -276,7 +276,7 @@ impl Instance {
 
 async fn reconcile(
     cluster: Arc<Cluster>,
-    controller: Arc<dyn Controller>,
+    controller: Arc<dyn DynController>,
     key: String,
     settings: Settings,
 ) -> ApiResult<Action> {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::operation::{Failover, Operation, OperationSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Code, DcId, OperationId, Revision};
@@ -40,7 +39,6 @@ impl Recorder {
     }
 }
 
-#[async_trait]
 impl Controller for Recorder {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

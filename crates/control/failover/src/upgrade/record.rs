@@ -1,6 +1,5 @@
 //! The stored [`PlatformVersion`], which one operation at a time may change.
 
-use async_trait::async_trait;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::upgrade::{self, UpgradePlatform};
 use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
@@ -17,7 +16,6 @@ use crate::workflows::rejected;
 /// Records the version of a platform's first leader. A newer server that joins later then keeps to its format.
 pub(super) struct Initializer;
 
-#[async_trait]
 impl Controller for Initializer {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {

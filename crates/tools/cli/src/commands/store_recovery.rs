@@ -140,7 +140,7 @@ pub(super) fn restore(
         result.entries
     ))?;
     output::line(format_args!(
-        "users, roles and settings are as of {taken_at:.0}: disable again whoever has left since then"
+        "users, roles and settings are as of {taken_at:.0}: disable again every user who has left since then"
     ))?;
     output::line(if result.keeps_audit_log {
         "the audit log continues; later operations and evidence are listed only if they were archived"

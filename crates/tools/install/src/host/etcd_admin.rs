@@ -12,7 +12,7 @@ use dujiang_pki::Identity;
 use dujiang_store::{EtcdStore, LeaseId, Store as _, Txn};
 use futures_util::future::BoxFuture;
 
-/// Whoever holds this key restarts, so that the others keep the quorum.
+/// Only the holder of this key restarts, so that the others keep the quorum.
 const LOCK_KEY: &str = "control/member-restart";
 /// Frees the lock of an agent that has died.
 const LOCK_TTL: Duration = Duration::from_secs(120);
