@@ -10,7 +10,7 @@ const READ_STATEMENT = {
 /** The load does not use this prefix, so the subscription cannot limit it. */
 const API = {
   application: 'bank',
-  owner: 'Core banking',
+  owner: 'core-banking',
   prefixes: ['/statements/'],
   openapi: { openapi: '3.1.0', paths: { '/statements/{month}': { get: READ_STATEMENT }, '/malformed': null } },
 };

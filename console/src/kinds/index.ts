@@ -3,7 +3,7 @@ import type { Component } from 'svelte';
 import type { KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { session } from '../api/session.svelte';
-import { formatRate, t, translate } from '../i18n/index.svelte';
+import { formatRate, serverText, t, translate } from '../i18n/index.svelte';
 import { applicationNames } from '../model/application';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
 import { formatBytes, formatTime } from '../model/format';
@@ -156,6 +156,7 @@ export function columnsOf(kind: KindInfo): string[] {
 }
 
 function formatCell(field: string, value: unknown): string {
+  if (field === 'error' && typeof value === 'string') return serverText(value);
   if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
   if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : withNames(formatValue(value));

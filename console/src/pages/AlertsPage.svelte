@@ -50,7 +50,7 @@
       {@const { unit = '', dc = '', target_dc = dc } = alert.labels}
       <li>
         <div>
-          <StatusLabel {tone}><span>{serverText(alert.annotations['summary'] ?? rule.name)}</span></StatusLabel>
+          <StatusLabel tone={alert.labels['severity'] === 'heartbeat' ? 'ok' : tone}><span>{serverText(alert.annotations['summary'] ?? rule.name)}</span></StatusLabel>
           <p class="muted">{serverText(alert.annotations['description'])}</p>
           <p class="small muted">{severity(alert.labels)} · {rule.name} · {formatTime(alert.activeAt)}</p>
           {#if silence}<p class="small">{describe(silence)}</p>{/if}

@@ -39,7 +39,10 @@
   <form class="inline-form" {onsubmit}>
     <label>{text.user} <input bind:value={filter.user} /></label>
     <label>{text.action} <input placeholder="operations.create" bind:value={filter.action} /></label>
-    <label>{text.result} <input placeholder="done" bind:value={filter.result} /></label>
+    <label>{text.result} <input list="audit-results" placeholder="done" bind:value={filter.result} /></label>
+    <datalist id="audit-results">
+      {#each Object.entries(text.results) as [value, label] (value)}<option {value}>{label}</option>{/each}
+    </datalist>
     <PeriodInput bind:value={filter.period} />
     <button disabled={log.busy}>{t().search}</button>
   </form>

@@ -9,7 +9,7 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { serverText, t } from '../i18n/index.svelte';
-  import { formatNumber, formatTime } from '../model/format';
+  import { formatTime } from '../model/format';
 
   const POLL_MS = 5_000;
 
@@ -23,7 +23,7 @@
   );
 </script>
 
-<h1>{t().nav.controllers}</h1>
+<div class="page-header"><h1>{t().nav.controllers}</h1></div>
 {#if controllers.problem}
   <ErrorMessage problem={controllers.problem} />
 {:else if controllers.value}
@@ -49,8 +49,8 @@
       </td>
       <td>{queued}</td>
       <td>{running}</td>
-      <td>{formatNumber(reconciliations)}</td>
-      <td>{formatNumber(errors)}</td>
+      <td>{reconciliations}</td>
+      <td>{errors}</td>
       <td>{last ? formatTime(last.at) : '–'}</td>
     {/snippet}
   </Table>

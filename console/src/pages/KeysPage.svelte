@@ -21,7 +21,7 @@
   const columns = $derived([text.key, text.purpose, text.version, text.created, text.storage, text.status, text.action]);
 </script>
 
-<h1>{t().nav.keys}</h1>
+<div class="page-header"><h1>{t().nav.keys}</h1></div>
 {#if keys.problem}
   <ErrorMessage problem={keys.problem} />
 {:else if keys.value}

@@ -72,16 +72,19 @@
 </div>
 <ErrorMessage problem={query.problem} />
 {#if rows}
-  {@const columns = ['name', ...(isScoped ? ['scope'] : []), 'status', ...columnsOf(kind)].map((field) => translate(t().fields, field))}
+  {@const hasStatus = rows.some(healthOf)}
+  {@const columns = ['name', ...(isScoped ? ['scope'] : []), ...(hasStatus ? ['status'] : []), ...columnsOf(kind)].map((field) => translate(t().fields, field))}
   <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
   <Table label={title} {columns} items={filter ? rows.filter(matches) : rows} key={({ name }) => name}>
     {#snippet row(item)}
       {@const health = healthOf(item)}
       <th class="nowrap"><a href={pathTo(plural, item.name)}>{withNames(item.name)}</a></th>
       {#if isScoped}<td class="scope muted">{item.resource?.metadata.scope ?? '–'}</td>{/if}
-      <td class="nowrap">
-        {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}
-      </td>
+      {#if hasStatus}
+        <td class="nowrap">
+          {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}
+        </td>
+      {/if}
       {#each cellsOf(kind, item) as [heading, text] (heading)}<td>{text}</td>{/each}
     {/snippet}
   </Table>

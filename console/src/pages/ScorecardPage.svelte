@@ -30,7 +30,7 @@
   {#if score && checks(score)}<StatusLabel tone={score.passed === checks(score) ? 'ok' : 'warning'}>{percent(score)}%</StatusLabel>{:else}–{/if}
 {/snippet}
 
-<h1>{t().nav.scorecards}</h1>
+<div class="page-header"><h1>{t().nav.scorecards}</h1></div>
 <ErrorMessage problem={scan.problem} />
 {#if scan.value}
   <div class="marks">
@@ -58,7 +58,7 @@
       <Table label="{text.findings} · {team}" columns={[text.standard, t().fields.state, text.subject, text.finding, text.remedy]} items={findings}>
         {#snippet row({ standard, enforcement, waiver, not_examined, kind, name, message, remedy })}
           <td><a href="/handbook{queryString({ search: standard })}">{standard}</a></td>
-          <td>{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
+          <td class="nowrap">{waiver ? text.waived : not_examined ? text.notExamined : text.enforcements[enforcement]}</td>
           <td>{translate(t().resources.kinds, kind)} {name}</td>
           <td>{serverText(message)}</td>
           <td>{localize(remedy).replaceAll('`', '')}</td>

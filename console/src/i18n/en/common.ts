@@ -372,7 +372,7 @@ export const messages = {
     secrets: 'Secrets',
     selector: 'Selector',
     services: 'Services',
-    set: 'Sync set',
+    set: 'Set',
     share_percent: 'Share (%)',
     shared_prefixes: 'Shared path prefixes',
     shares: 'Application shares (%)',

@@ -19,7 +19,7 @@ export const messages = {
     askPlatform: 'Ask a platform administrator',
     askTenant: 'Ask a tenant administrator',
     awaiting: (count: number) => `Requests awaiting approval: ${count}`,
-    decisions: 'Recent approval requests',
+    decisions: 'Past approval requests',
     team: 'Applications and releases',
     rollouts: 'Recent builds and rollouts',
     auditor: 'Audit overview',

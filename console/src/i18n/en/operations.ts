@@ -148,6 +148,7 @@ export const messages = {
     'force-promote': [
       'Another user reviews the potential data loss and approves.',
       'The replica is promoted. Commits that it lacks are lost, and are reported when a replica that has them returns.',
+      'An application with reconciliation hooks stays closed until they have run, and may then refuse writes until the loss is reviewed.',
     ],
     'suspend-sync': [
       'After approval, the primary acknowledges commits without a standby. They are lost if it fails.',
@@ -276,7 +277,7 @@ export const messages = {
     outage: 'Outage duration (seconds)',
     rate: 'Workload (requests per second)',
     load: 'The application’s synthetic workload starts.',
-    kill: (dc: string, seconds: number) => `All processes in ${dc} are killed and restart after ${seconds} s.`,
+    kill: (dc: string, seconds: number) => `All processes in ${dc} are killed. They restart once all units are serving, after at least ${seconds} s.`,
     killPrimary: (unit: string) => `The primary of ${unit} is killed.`,
     failover: (units: string[]) => `${units.join(', ')} will fail over, which delays requests by several seconds.`,
     move: (unit: string) => `${unit} moves between data centers. Each move holds requests briefly.`,

@@ -148,6 +148,7 @@ export const messages = {
     'force-promote': [
       '由另一位用户评估潜在的数据丢失并审批。',
       '该副本升为主库，其缺少的提交将丢失；持有这些提交的副本恢复后会生成丢失清单。',
+      '声明了对账钩子的应用在钩子执行完毕前保持关闭，此后在丢失的数据得到复核前仍可能拒绝写入。',
     ],
     'suspend-sync': ['审批通过后，主库不等待备库即确认提交；若主库故障，这些提交将丢失。', '任一备库恢复流复制后，自动恢复同步复制。'],
     'request-rebuild': [
@@ -273,7 +274,7 @@ export const messages = {
     outage: '故障时长（秒）',
     rate: '负载（每秒请求数）',
     load: '启动应用的模拟负载。',
-    kill: (dc: string, seconds: number) => `终止 ${dc} 的全部进程，${seconds} 秒后重启。`,
+    kill: (dc: string, seconds: number) => `终止 ${dc} 的全部进程；至少 ${seconds} 秒后，待所有单元恢复服务再重启。`,
     killPrimary: (unit: string) => `终止 ${unit} 的主库。`,
     failover: (units: string[]) => `${units.join('、')} 将发生故障切换，请求会延迟数秒。`,
     move: (unit: string) => `${unit} 在数据中心之间迁移，每次会短暂暂存请求。`,
