@@ -60,6 +60,12 @@ class Dujiang:
             raise RuntimeError(f"{' '.join(args)} ended with {done.returncode}: {done.stderr}{done.stdout}")
         return done.stdout
 
+    def remove_bank(self):
+        """Removes the bank and its units from the manifest."""
+        documents = self._manifest.read_text().split("\n---\n")
+        kept = "\n---\n".join(document for document in documents if not re.search(r"^kind: (Application|Unit)$", document, re.M))
+        self._manifest.write_text(re.sub(r"^  shares: .*", "", kept, flags=re.M))
+
     def up(self, *options):
         """Starts everything; returns the seconds until the first payment has succeeded."""
         started_at = time.monotonic()

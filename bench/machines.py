@@ -106,8 +106,8 @@ def backups(ours, first, runs):
 
 def on_private_host(benchmark, runs):
     with Dujiang() as ours:
+        ours.remove_bank()
         ours.up()
-        ours.wait_healthy()
         environment = {**os.environ, "DUJIANG": str(RELEASE / "dujiang"), "DUJIANG_DATA": str(ours.data)}
         subprocess.run([ROOT / "scripts/cloud", "connect", ROOT / "examples/cloud.yaml"], check=True, env=environment, stdout=sys.stderr)
 
