@@ -15,7 +15,7 @@ use dujiang_sdk::{
 };
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
+use dujiang_sdk::routes;
 
 pub use injected_bugs::{BugInjector, InjectedBug};
 pub use transactions::{LISTS_MAX, STEPS_MAX};

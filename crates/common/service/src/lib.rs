@@ -6,6 +6,7 @@ pub mod clock;
 pub mod control_servers;
 pub mod disk_space;
 pub mod files;
+pub mod handlers;
 pub mod http;
 mod isolation;
 pub mod layout;

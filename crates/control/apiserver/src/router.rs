@@ -43,7 +43,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Adds the handlers of a `utoipa_axum::routes!` call.
+    /// Adds the handlers of a `dujiang_service::routes!` call.
     pub fn add(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
         self.insert(
             Endpoint {

@@ -19,7 +19,7 @@ use dujiang_hosts::tasks;
 use dujiang_pki::ApplicationKeys;
 use dujiang_workflow::{Progress, Step};
 use serde_json::{from_value, to_value};
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::admission::check_command;
 use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};

@@ -16,7 +16,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{ApplicationKeys, SpiffeId, credential_name};
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::admission::zones;
 

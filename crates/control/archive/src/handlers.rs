@@ -13,7 +13,7 @@ use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use jiff::SignedDuration;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::backups::{self, BackupState};
 use crate::controller::load_state;

@@ -21,7 +21,7 @@ use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::{history, usage};
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::{Code, Kind as _, Revision};
 use dujiang_apiserver::App;
@@ -28,7 +27,6 @@ pub(crate) const SETTINGS: Settings = Settings::new(NAME)
 /// [`SINGLETON`] lists the repository, and the other keys are the UIDs of backups.
 pub(crate) struct BackupAdoption(pub(crate) App);
 
-#[async_trait]
 impl Controller for BackupAdoption {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[BackupRepositorySpec::PLURAL]) {

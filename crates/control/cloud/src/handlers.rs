@@ -19,7 +19,7 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::flow_check;
 use crate::incus::{self, Incus, text};

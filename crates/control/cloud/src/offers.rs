@@ -11,7 +11,7 @@ use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
+use dujiang_service::routes;
 use uuid::Uuid;
 
 use crate::inventory::inventory_for;

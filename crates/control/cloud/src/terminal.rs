@@ -24,7 +24,7 @@ use serde_json::json;
 use tokio::io;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::handlers::running_machine;
 use crate::incus::{self, Error, Incus, text};

@@ -24,7 +24,7 @@ use reqwest::Method;
 use serde::Deserialize;
 use tokio::sync::{Semaphore, mpsc};
 use utoipa::IntoParams;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 use uuid::Uuid;
 
 use crate::incus::{self, Incus, text};

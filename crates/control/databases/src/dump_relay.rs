@@ -27,7 +27,7 @@ use dujiang_service::lock;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::agents::rejected;
 

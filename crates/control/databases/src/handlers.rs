@@ -22,7 +22,7 @@ use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
 use dujiang_pki::{DBA_DATABASE_ROLE, SpiffeId, credential_name};
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::workflows::write_access;
 use crate::{agents, lineage};

@@ -11,7 +11,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_database::import::ImportSourceRequest;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 

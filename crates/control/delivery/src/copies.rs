@@ -21,7 +21,7 @@ use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_release::release::{Release, ReleaseSpec};
 use futures_util::future::select_ok;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::artifacts;
 use crate::support::send_package;

@@ -29,7 +29,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::support::{rejected, result_of, send_package};
 use crate::{artifacts, copies, deploy, source};

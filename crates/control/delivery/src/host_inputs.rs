@@ -20,7 +20,7 @@ use dujiang_release::pipeline::{
     GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
 };
 use serde_json::json;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::support::{build_zone, is_production, rejected, send_package};
 use crate::{artifacts, handlers, source};

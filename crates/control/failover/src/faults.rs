@@ -17,7 +17,7 @@ use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cache::transaction;
 use dujiang_hosts::tasks;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 /// Label of a drill whose fault was injected. An approval covers one fault.
 const INJECTED: &str = "fault-injected";

@@ -19,7 +19,7 @@ use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::tasks;
 use dujiang_unit::readiness::failover_readiness;
 use serde_json::Value;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 /// How long a check waits for an unreachable agent.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

@@ -17,7 +17,7 @@ use dujiang_apiserver::stream::{Closed, respond};
 use dujiang_apiserver::{App, body};
 use dujiang_assignment::{PATCH_EVENT, SNAPSHOT_EVENT, WorkReport};
 use dujiang_service::http::Disconnect;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::feed::AssignmentFeed;
 use crate::reports::WorkReports;

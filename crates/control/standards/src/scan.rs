@@ -19,7 +19,7 @@ use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
 use futures_util::future::try_join_all;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::evaluation::{
     RunningReleases, SEEDED_KEY, by_tenant, rulebook, stored_inputs, team_and_zone,

@@ -46,6 +46,7 @@ mod trace;
 mod transaction;
 mod units;
 
+pub use dujiang_service::routes;
 pub use application::{AliasQuery, Application};
 pub use batch::{Batch, BatchPlan, Batcher, FencedConnection, conflict_key};
 pub use bearer::Claims;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
+use dujiang_sdk::routes;
 
 use super::state::ApiState;
 use super::{

@@ -34,7 +34,7 @@ pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
 pub(crate) use routing::RoutingEvents;
 pub use telemetry_filter::restrict_query;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use crate::openapi;
 use crate::router::Routes;

@@ -13,7 +13,7 @@ use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED}
 use dujiang_cache::transaction;
 use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use super::submission;
 use super::workflow::{Context, Execution, Workflows, decode_request, lookup};

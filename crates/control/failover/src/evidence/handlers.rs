@@ -15,7 +15,7 @@ use dujiang_apiserver::{archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
+use dujiang_service::routes;
 
 use super::reports::{self, internal};
 use super::signing::EvidenceKey;
