@@ -10,7 +10,7 @@ ARGS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
 RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
 
-.PHONY: help up down build release package provider test test-engines test-full guide reference drill chaos bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
+.PHONY: help up down build release package provider test test-extended test-engines test-full guide reference drill chaos bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -48,9 +48,13 @@ package: release ## build a Debian package with a systemd unit and an SBOM
 provider: ## build the OpenTofu provider into target/opentofu
 	@scripts/build-provider target/opentofu
 
-test: ## unit and integration tests and the main whole-platform scenarios; ARGS=SUBSTRING selects tests
+test: ## unit tests, the main integration tests, the browser and a data-center loss; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
 	@scripts/test default $(ARGS)
+
+test-extended: ## the other integration tests, with a fault at every step of every workflow
+	@scripts/install-deps test
+	@scripts/test extended $(ARGS)
 
 test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test

@@ -125,6 +125,13 @@ const CLOSED: &str = "host all,replication postgres 127.0.0.1/32 trust\n";
 const OPEN: &str = "host all,replication postgres 127.0.0.1/32 trust\n\
                     hostssl app app 127.0.0.1/32 scram-sha-256 clientcert=verify-full\n";
 
+/// Halves the files that each test copies and deletes.
+const DROP_TEMPLATES: [&str; 3] = [
+    "UPDATE pg_database SET datistemplate = false",
+    "DROP DATABASE template0",
+    "DROP DATABASE template1",
+];
+
 /// One server process.
 struct Server {
     data: PathBuf,
@@ -509,7 +516,7 @@ fn template(dir: &Path) -> PathBuf {
         .into_owned();
 
     // The cache key covers the configuration and schema.
-    let content = sha2::Sha256::digest(format!("{CONFIGURATION}{OPEN}{FENCE}"));
+    let content = sha2::Sha256::digest(format!("{CONFIGURATION}{OPEN}{FENCE}{DROP_TEMPLATES:?}"));
     let path = dir.join(format!(
         "template-{version}-{:02x}{:02x}{:02x}",
         content[0], content[1], content[2]
@@ -616,6 +623,10 @@ fn bootstrap(data: &Path) {
         "CREATE DATABASE app OWNER app",
     ]));
     run(psql(DATABASE).args(["-c", FENCE]));
+    for statement in DROP_TEMPLATES {
+        run(psql(DATABASE).args(["-c", statement]));
+    }
+
     server.signal(Signal::SIGINT);
     server.child.take().unwrap().wait().unwrap();
 }

@@ -62,11 +62,13 @@ fn detects_unrecorded_relaxation() {
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn detects_election_by_replay_position() {
     assert_detected(InjectedBug::ReplayPosition, Scenario::Crashes, &[LOSS]);
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn detects_running_receivers() {
     assert_detected(
         InjectedBug::KeepReceivers,
@@ -104,6 +106,7 @@ fn detects_confirmation_by_statistics() {
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn detects_trusted_cancelled_wait() {
     assert_detected(
         InjectedBug::TrustCancelled,
@@ -142,6 +145,7 @@ fn detects_missing_detach() {
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn detects_prematurely_shortened_lease() {
     assert_detected(InjectedBug::ShortenAtOnce, Scenario::Stalls, SINGLE_PRIMARY);
 }

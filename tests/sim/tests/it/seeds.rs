@@ -128,16 +128,19 @@ fn restored() {
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn regions() {
     check_first(Scenario::Regions, 80);
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn busy() {
     check_first(Scenario::Busy, 60);
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn stalls() {
     check_first(Scenario::Stalls, 100);
 }
@@ -156,6 +159,7 @@ fn all_seeds_of_sampled_scenarios() {
 }
 
 #[test]
+#[ignore = "extended: many simulator seeds"]
 fn runs_are_deterministic() {
     for scenario in Scenario::ALL {
         let options = Options {

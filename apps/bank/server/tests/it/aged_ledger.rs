@@ -195,6 +195,7 @@ async fn locks(admin: &Client) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn ten_years_cost_as_much_as_two_months() {
     for mode in ["force_custom_plan", "force_generic_plan"] {
         let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));

@@ -280,6 +280,7 @@ async fn concurrent_duplicates_execute_once() {
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table of cases")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn returns_stable_error_codes() {
     let world = World::new(1).await;
     let a = world.account(0, 100, 0).await;
@@ -502,6 +503,7 @@ async fn returns_stable_error_codes() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn balances_have_an_upper_bound() {
     let world = World::new(1).await;
     let a = world.account(0, 0, 0).await;
@@ -539,6 +541,7 @@ async fn balances_have_an_upper_bound() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn serves_health_metrics_and_openapi() {
     let mut world = World::new(1).await;
     for path in ["/healthz", "/readyz"] {

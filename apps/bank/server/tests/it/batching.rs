@@ -37,6 +37,7 @@ async fn bulk(world: &World, account: &str, transfers: &[Value]) -> ApiResponse 
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn bulk_transfers_have_individual_outcomes() {
     let world = World::new(2).await;
     let a = world.account(0, 100, 0).await;
@@ -141,6 +142,7 @@ fn outcomes(response: &ApiResponse) -> &[Value] {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn accepts_5000_transfers() {
     let world = World::new(1).await;
     let payer = world.account(0, 4_990, 0).await;
@@ -164,6 +166,7 @@ async fn accepts_5000_transfers() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn balance_updates_are_hot() {
     const ROUNDS: usize = 8;
     let world = World::new(1).await;
@@ -204,6 +207,7 @@ async fn balance_updates_are_hot() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn isolates_failures_within_batch() {
     let world = World::new(1).await;
     let a = world.account(0, 1_000, 0).await;
@@ -296,6 +300,7 @@ async fn send(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn idempotent_across_instances() {
     let world = World::new(1).await;
     let a = world.account(0, 30, 0).await;
@@ -355,6 +360,7 @@ async fn idempotent_across_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn exactly_once_despite_terminated_sessions() {
     let world = World::new(1).await;
     let mut accounts = Vec::new();

@@ -37,6 +37,7 @@ async fn open_day(world: &World, unit: usize) -> Date {
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn publishes_product_to_all_units() {
     let world = World::new(2).await;
     // Wait for both schemas.
@@ -156,6 +157,7 @@ async fn publishes_product_to_all_units() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn launch_requires_published_rate() {
     let world = World::new(1).await;
     world.account(0, 0, 0).await;
@@ -286,6 +288,7 @@ async fn outbox_outcomes(admin: &Client) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn rates_converge_despite_reordering() {
     let world = World::new(2).await;
     world.account(0, 0, 0).await;
@@ -352,6 +355,7 @@ async fn rates_converge_despite_reordering() {
 
 /// The first of two units is the home of `loan-risk`.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn publishes_future_dated_tables() {
     let world = World::new(2).await;
     world.account(0, 0, 0).await;
@@ -416,6 +420,7 @@ async fn publishes_future_dated_tables() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn new_unit_receives_current_and_future_rates() {
     let world = World::new(2).await;
     world.account(0, 0, 0).await;

@@ -106,6 +106,7 @@ async fn payments_complete_exactly_once() {
 
 /// Batches two payments with the same end-to-end ID, then an unserializable payment with a valid one.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn batched_payments_fail_independently() {
     let world = World::with_clearing().await;
     let admin = world.units[0].postgres.admin().await;

@@ -142,6 +142,7 @@ async fn terminated_commit_is_unacknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn missing_standby_blocks_acks() {
     let mut world = World::durable().await;
     let a = world.account(0, 100, 0).await;

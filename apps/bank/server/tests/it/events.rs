@@ -36,6 +36,7 @@ async fn follow(gateway: &Caller, account: &str, last: impl Fn() -> Option<Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn feed_is_complete_under_concurrency() {
     let mut world = World::new(1).await;
     let mut accounts = Vec::new();
@@ -125,6 +126,7 @@ async fn feed_is_complete_under_concurrency() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn events_are_immutable_and_expire() {
     let world = World::new(2).await;
     let a = world.account(0, 100, 0).await;

@@ -196,6 +196,7 @@ async fn follows_failover() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn times_out_on_frozen_database() {
     let world = World::new(1).await;
     let a = world.account(0, 1000, 0).await;
@@ -219,6 +220,7 @@ async fn times_out_on_frozen_database() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn retries_deadlocks_and_bounds_lock_waits() {
     let world = World::new(1).await;
     let a = world.account(0, 1000, 0).await;

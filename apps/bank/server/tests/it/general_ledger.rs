@@ -172,6 +172,7 @@ async fn verified_trial(world: &World, admin: &Client) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn aggregates_count_each_entry_once() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -280,6 +281,7 @@ async fn aggregates_count_each_entry_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn reports_cover_all_units() {
     let mut world = World::new(2).await;
     world.units[0].bank.add_remote_unit("unit-2", 8192);

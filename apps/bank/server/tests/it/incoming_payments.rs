@@ -50,6 +50,7 @@ fn transaction_ids() -> [String; 2] {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn rejects_other_payments_under_used_references() {
     let world = World::new(2).await;
     let payee = world.account(0, 0, 0).await;
@@ -172,6 +173,7 @@ async fn credits_once_despite_races_crashes_and_lost_messages() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn split_keeps_claims_and_outcomes_with_their_slots() {
     let world = World::new(1).await;
     let mut accounts = std::collections::BTreeMap::new();
@@ -221,6 +223,7 @@ async fn split_keeps_claims_and_outcomes_with_their_slots() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn credits_legacy_numbers_across_a_migration() {
     const CARD: &str = "6210330002000000001";
     let world = World::new(2).await;

@@ -164,6 +164,7 @@ async fn posts_on_open_day() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn cut_off_waits_for_in_flight_postings() {
     let world = World::durable().await;
     let a = world.account(0, 100, 0).await;

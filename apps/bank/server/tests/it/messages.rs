@@ -231,6 +231,7 @@ async fn executes_payment_file_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn statements_of_closed_days_add_up() {
     let world = World::new(1).await;
     let a = world.account(0, 1_000, 0).await;

@@ -303,6 +303,7 @@ async fn over_limit_order_requires_approval() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn officers_and_limits_apply_in_every_unit() {
     let mut world = World::new(2).await;
     let accounts = [
@@ -422,6 +423,7 @@ async fn officers_and_limits_apply_in_every_unit() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn republishes_officers_to_new_unit() {
     let world = World::new(2).await;
     // The centre's home, and the other one.
@@ -463,6 +465,7 @@ async fn republishes_officers_to_new_unit() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn cash_and_credit_require_staff() {
     let world = World::new(1).await;
     let account = world.account(0, 100_000, 0).await;
@@ -562,6 +565,7 @@ async fn cash_and_credit_require_staff() {
 
 /// Officers can only act for their own member.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn enforces_member_onboarding() {
     let world = World::new(1).await;
     let account = world.account(0, 0, 0).await;

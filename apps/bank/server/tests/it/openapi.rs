@@ -100,6 +100,7 @@ async fn conforms_under_fuzzing() {
 }
 
 #[test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 fn document_is_valid() {
     let document = json!(dujiang_bank::Bank::default().openapi());
     assert_eq!(

@@ -58,6 +58,7 @@ async fn open(world: &World, customer: &str) -> ApiResponse {
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn validates_and_masks_unique_documents() {
     let mut world = World::new(1).await;
     let wang = create_customer(&world, "王小丫").await;
@@ -189,6 +190,7 @@ async fn validates_and_masks_unique_documents() {
 
 /// Runs the first day and the last two days of the 90-day grace period.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn expired_kyc_blocks_debits_until_renewed() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -449,6 +451,7 @@ async fn companies_and_wards_require_representatives() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn identity_number_is_unique_across_units() {
     let world = World::new(2).await;
     let mut outcomes = Vec::new();

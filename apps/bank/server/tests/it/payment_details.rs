@@ -62,6 +62,7 @@ async fn await_balance(world: &World, account: &str, minor: i64) {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn checks_agents_and_payee_names() {
     let world = World::new(2).await;
     let payer = world.account(0, 1_000, 0).await;
@@ -138,6 +139,7 @@ async fn checks_agents_and_payee_names() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn executes_stored_file_once_when_due() {
     // Ahead of the calendar, so only the business day makes a transfer due.
     let mut world = World::beginning_on(1, "2099-01-05").await;
@@ -185,6 +187,7 @@ async fn executes_stored_file_once_when_due() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn statements_show_parties_references_and_returns() {
     let world = World::two_units_with_clearing().await;
     let payer = world.account(0, 1_000, 0).await;
@@ -253,6 +256,7 @@ async fn statements_show_parties_references_and_returns() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn credits_incoming_payment_once() {
     let world = World::new(2).await;
     let payee = world.account(0, 0, 0).await;
@@ -300,6 +304,7 @@ async fn credits_incoming_payment_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
     const UETR: &str = "<UETR>8a562c67-ca16-48ba-b074-65581be6f011</UETR>";
     let world = World::new(1).await;

@@ -60,6 +60,7 @@ fn serial(account: &str) -> &str {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn one_unit_books_again_what_the_other_has_acted_on() {
     let mut world = World::new(2).await;
     let own = world.account(0, 1_000, 0).await;
@@ -126,6 +127,7 @@ async fn one_unit_books_again_what_the_other_has_acted_on() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn discrepancies_block_only_their_accounts_until_corrected() {
     let mut world = World::new(2).await;
     let payer = world.account(0, 100, 0).await;
@@ -207,6 +209,7 @@ async fn copies_of_different_instants_agree() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn messages_in_transit_arrive_once() {
     let mut world = World::new(2).await;
     let own = world.account(0, 1_000, 0).await;
@@ -245,6 +248,7 @@ async fn messages_in_transit_arrive_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn transfer_that_may_reach_the_legacy_system_stays_debited() {
     let mut world = World::new(1).await;
     let own = world.account(0, 1_000, 0).await;
@@ -317,6 +321,7 @@ async fn interbank_payments_are_neither_lost_nor_repeated() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn shared_data_blocks_and_the_journal_survive() {
     let mut world = World::new(2).await;
     let account = world.account(0, 100, 0).await;
@@ -364,6 +369,7 @@ async fn shared_data_blocks_and_the_journal_survive() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
     let mut world = World::with_clearing().await;
     let payer = world.account(0, 21_000, 0).await;
@@ -439,6 +445,7 @@ async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn lost_numbers_are_not_issued_again() {
     let mut world = World::new(1).await;
     let account = world.account(0, 0, 0).await;
@@ -503,6 +510,7 @@ async fn lost_numbers_are_not_issued_again() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn withdrawn_authority_does_not_return() {
     let mut world = World::new(1).await;
     let payee = world.account(0, 0, 0).await;
@@ -564,6 +572,7 @@ async fn withdrawn_authority_does_not_return() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn wrong_clocks_hide_no_posting() {
     let mut world = World::new(2).await;
     let own = world.account(0, 100, 0).await;
@@ -591,6 +600,7 @@ async fn wrong_clocks_hide_no_posting() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn check_covers_payees_and_all_history() {
     let mut world = World::new(2).await;
     let own = world.account(0, 100, 0).await;

@@ -11,6 +11,7 @@ use crate::support::{World, fresh_key, invariants};
 const ACCOUNTS: usize = 900;
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn seeds_resumably_across_units() {
     let world = World::new(2).await;
     // Wait for both schemas.
@@ -63,6 +64,7 @@ async fn seeds_resumably_across_units() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn seeded_data_passes_kyc_and_audit() {
     let world = World::new(1).await;
     let account = world.account(0, 0, 0).await;

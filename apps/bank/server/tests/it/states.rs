@@ -39,6 +39,7 @@ async fn state(world: &World, account: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn block_rejects_only_affected_transfer() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -253,6 +254,7 @@ async fn closure_conserves_concurrent_credits() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn closure_pays_interest_and_returns_use_suspense() {
     // Not a day of interest settlement.
     let world = World::beginning_on(2, "2025-12-18").await;

@@ -69,6 +69,7 @@ async fn money_arrives_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn recall_requires_available_funds() {
     let world = World::new(2).await;
     let a = world.account(0, 100, 0).await;
@@ -281,6 +282,7 @@ async fn requires_valid_message_signature() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn retries_until_receiver_recovers() {
     let mut world = World::new(2).await;
     let a = world.account(0, 100, 0).await;
@@ -570,6 +572,7 @@ async fn rejection_outlives_a_restore_of_the_receiver() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn batch_decides_each_message_once() {
     let world = World::new(2).await;
     let other_unit = world.account(0, 0, 0).await;
@@ -635,6 +638,7 @@ async fn batch_decides_each_message_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn full_backlog_rejects_only_transfers_to_its_destination() {
     let world = World::new(2).await;
     let payer = world.account(0, 1_000_000, 0).await;

@@ -260,6 +260,7 @@ fn hold_injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn detects_every_injected_violation() {
     let fixture = Fixture::new().await;
     let journal = fixture.journal();
@@ -298,6 +299,7 @@ async fn detects_every_injected_violation() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn unknown_operation_may_execute_once() {
     let fixture = Fixture::new().await;
     let journal = fixture.journal();
@@ -317,6 +319,7 @@ async fn unknown_operation_may_execute_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn fails_without_primary() {
     let postgres = TestPostgres::start().await;
     let server = server(&postgres, "dc", "nothing_here");
@@ -379,6 +382,7 @@ async fn detects_split_brain() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn accepts_uninitialized_unit() {
     let fixture = Fixture::new().await;
     let operator = fixture.postgres.connect("postgres").await;

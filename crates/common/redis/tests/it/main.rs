@@ -104,6 +104,7 @@ async fn power_failure_of_all_servers_loses_no_transaction() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for timeouts"]
 async fn isolated_primary_fences_itself() {
     let mut cache = Fixture::start().await;
     cache

@@ -3,11 +3,12 @@
 use crate::suite::{self, Fixture};
 
 macro_rules! conformance {
-    ($($part:ident: $($check:ident),+;)+) => {
+    ($($part:ident: $($(#[$attribute:meta])* $check:ident),+;)+) => {
         mod redb_store {
             use super::*;
             $($(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                $(#[$attribute])*
                 async fn $check() {
                     suite::$part::$check(Fixture::redb().await).await;
                 }
@@ -17,6 +18,7 @@ macro_rules! conformance {
             use super::*;
             $($(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                $(#[$attribute])*
                 async fn $check() {
                     suite::$part::$check(Fixture::etcd().await).await;
                 }
@@ -50,6 +52,7 @@ conformance! {
         slow_reader_gets_compaction_error;
     leases:
         expiry_deletes_keys,
+        #[ignore = "extended: waits for timeouts"]
         keep_alive_extends_lease,
         revoke_deletes_keys,
         last_write_sets_lease,

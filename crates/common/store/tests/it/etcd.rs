@@ -47,6 +47,7 @@ async fn skips_dead_member() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for timeouts"]
 async fn unreachable_cluster_times_out() {
     let dead = format!("https://127.0.0.1:{}", free_port());
     let identity = TestCa::default().identity("control");
@@ -84,6 +85,7 @@ async fn unreachable_cluster_times_out() {
 
 /// A member that is skipped, or defragmented before its compaction finishes, would raise the alarm again.
 #[tokio::test]
+#[ignore = "extended: fills etcd"]
 async fn reclaim_clears_quota_alarm() {
     let servers = Box::pin(EtcdServer::start_two(2 << 20)).await;
     let store = servers[0].connect().await;

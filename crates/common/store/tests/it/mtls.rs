@@ -151,6 +151,7 @@ async fn requires_store_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for timeouts"]
 async fn rejects_untrusted_server() {
     let server = EtcdServer::start().await;
     let (_dir, misled) = cross_ca_identity(&server.authority, &TestCa::default(), "control");
@@ -162,6 +163,7 @@ async fn rejects_untrusted_server() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for timeouts"]
 async fn survives_certificate_renewal() {
     const LIFETIME_S: u64 = 6;
     let mut server = EtcdServer::start_with_ca(TestCa::with_lifetime(LIFETIME_S)).await;

@@ -70,6 +70,7 @@ async fn bounds_history() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for timeouts"]
 async fn locks_file() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;

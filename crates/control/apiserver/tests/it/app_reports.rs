@@ -78,6 +78,7 @@ async fn proxies_only_declared_reports() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn coalesces_and_caches_reports() {
     let (server, mut listeners) = with_gateways().await;
     let read = Arc::new(AtomicUsize::new(0));

@@ -39,6 +39,7 @@ pub(crate) async fn expect_awaiting(response: Response) -> OperationResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn approval_starts_with_first_active_approver() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
@@ -241,6 +242,7 @@ async fn removing_approver_needs_approval() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn request_is_withdrawn_or_rejected() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
@@ -316,6 +318,7 @@ async fn request_is_withdrawn_or_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn stale_request_cannot_enable_user() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
@@ -428,6 +431,7 @@ async fn unapproved_request_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn deletion_is_rechecked_on_approval() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -169,6 +169,7 @@ fn this_month(server: &TestServer) -> Month {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn five_years_leave_the_store_flat() {
     let (server, repository) = start().await;
     let month = this_month(&server);
@@ -288,6 +289,7 @@ async fn nothing_leaves_the_store_before_it_is_archived() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn reports_records_that_stayed_in_the_previous_repository() {
     let (server, first) = start().await;
     let costs = format!("/v1/billing/costs?month={}", this_month(&server));
@@ -342,6 +344,7 @@ async fn restore_keeps_what_followed_the_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn damaged_segment_is_reported_and_stops_nothing() {
     let (server, path) = start().await;
     let state = ArchiveState::read(server.app()).await.unwrap().unwrap();
@@ -440,6 +443,7 @@ async fn only_the_same_tenant_reads_its_archived_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rotation_starts_a_backup_and_keeps_records_readable() {
     let (server, _) = start().await;
     let expiring = PathBuf::from(status(&server).await.backup.unwrap().location);

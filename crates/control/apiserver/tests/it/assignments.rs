@@ -86,6 +86,7 @@ async fn assert_access(server: &TestServer, hosts: &FakeHosts, name: &str, expec
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn fake_host_conforms() {
     let server = TestServer::with_platform().await;
     let _hosts = fake_hosts::with_unit(&server).await;
@@ -132,6 +133,7 @@ async fn host_learns_only_what_it_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn instances_leave_drained_and_lost_hosts() {
     let (server, hosts) = three_hosts().await;
 
@@ -178,6 +180,7 @@ async fn instances_leave_drained_and_lost_hosts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn instances_follow_a_replica_to_its_new_host() {
     let server = TestServer::paused().await;
     server

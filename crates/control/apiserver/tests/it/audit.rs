@@ -122,6 +122,7 @@ async fn chains_changes_denials_and_logins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn quota_prevents_log_flooding() {
     let started = Instant::now();
     let mut server = TestServer::with_platform().await;

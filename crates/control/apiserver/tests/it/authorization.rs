@@ -72,6 +72,7 @@ async fn is_allowed(browser: &Browser, method: &str, path: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn permissions_match_documentation() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -377,6 +378,7 @@ async fn operator_role_is_scoped_to_data_center() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn approver_role_is_scoped_to_data_center() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -454,6 +456,7 @@ when { resource has tenant && resource.tenant == "emei" };
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn custom_policies_forbid_by_zone_and_tenant() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -547,6 +550,7 @@ async fn custom_policies_forbid_by_zone_and_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn invalid_policies_deny_users_only() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -57,6 +57,7 @@ async fn start() -> (TestServer, FakeHosts) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn bucket_is_limited_billed_and_purged_with_its_application() {
     let (server, hosts) = start().await;
     assert_eq!(billed(&server).await, 2);
@@ -120,6 +121,7 @@ async fn deleted_bucket_is_restored_by_declaring_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rotation_reaches_every_host_of_the_store() {
     let (server, hosts) = start().await;
     let rotation = json!({"keys": ["object-store"], "overlap_s": 0});

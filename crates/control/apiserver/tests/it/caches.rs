@@ -19,6 +19,7 @@ fn status(resources: &ResourceCache) -> CacheStatus {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn durable_cache_outlives_its_hosts_until_it_is_purged() {
     let server = TestServer::paused().await;
     make_cloud(&server).await;

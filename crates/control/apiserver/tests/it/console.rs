@@ -46,6 +46,7 @@ pub(crate) async fn run_script(script: &str, views: &str, args: &[&str]) -> Stri
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: drives a browser"]
 async fn manages_users_with_approval() {
     manage_users("light").await;
 }
@@ -63,6 +64,7 @@ async fn manage_users(views: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: drives a browser"]
 async fn adds_data_center_and_unit() {
     add_data_center_and_unit("light").await;
 }
@@ -99,6 +101,7 @@ async fn add_data_center_and_unit(views: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: drives a browser"]
 async fn supports_custom_kind_and_workflow() {
     use_custom_kind_and_workflow("light").await;
 }
@@ -124,6 +127,7 @@ async fn use_custom_kind_and_workflow(views: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: drives a browser"]
 async fn operator_does_ten_jobs_in_chinese() {
     Box::pin(run_operator_jobs("light")).await;
 }

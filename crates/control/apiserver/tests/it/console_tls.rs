@@ -96,6 +96,7 @@ async fn serves_tls_and_audits_client_address() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn reloads_certificate() {
     let mut server = TestServer::start().await;
     let old = TestCa::new("corp");

@@ -76,6 +76,7 @@ async fn unit_initializes_serves_and_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn move_aborts_if_requests_do_not_drain() {
     let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
@@ -140,6 +141,7 @@ async fn failover_waits_for_lease_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn election_starts_within_100_ms_of_lease_expiry_without_an_event() {
     const STEP: Duration = Duration::from_millis(10);
 
@@ -166,6 +168,7 @@ async fn election_starts_within_100_ms_of_lease_expiry_without_an_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn stopped_primary_fails_over_immediately() {
     let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
@@ -334,6 +337,7 @@ async fn forced_promotion_needs_approval() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rejected_move_names_the_rule() {
     let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
@@ -375,6 +379,7 @@ async fn rejected_move_names_the_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn idempotency_key_replays_operation() {
     let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
@@ -439,6 +444,7 @@ async fn assert_consistent(server: &TestServer, fleet: &mut Fleet, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: a fault at every step"]
 async fn move_resumes_after_crash_at_each_step() {
     let mut server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
@@ -470,6 +476,7 @@ async fn move_resumes_after_crash_at_each_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn move_survives_periodic_crashes() {
     // Different crash periods hit different points of the move.
     for after in [1, 2, 3, 5, 8] {
@@ -506,6 +513,7 @@ async fn move_survives_periodic_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn failover_resumes_after_crash() {
     let mut server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
@@ -537,6 +545,7 @@ async fn failover_resumes_after_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn restart_waits_one_lease_before_electing() {
     let mut server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;

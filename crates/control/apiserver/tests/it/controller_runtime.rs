@@ -107,6 +107,7 @@ async fn nothing_polls_an_idle_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn removal_after_a_quiet_period_is_billed_to_the_second() {
     let server = TestServer::paused().await;
     make_cloud(&server).await;

@@ -222,6 +222,7 @@ async fn dry_run_stores_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn selects_by_label() {
     let server = start().await;
     let label = async |name: &str, tier: &str| {
@@ -260,6 +261,7 @@ async fn selects_by_label() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn references_owners_and_finalizers_delay_deletion() {
     let server = start().await;
     let parent = "/v1/applications/shop";
@@ -305,6 +307,7 @@ async fn references_owners_and_finalizers_delay_deletion() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn is_restricted_by_default() {
     let mut server = start().await;
     server.put(PATH, &queue(1, &json!({}))).await;

@@ -137,6 +137,7 @@ pub(crate) async fn billed(server: &TestServer) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn deletion_ends_service_and_billing_until_it_is_cancelled() {
     let (server, hosts) = start().await;
     let (before, uid) = bind(&server).await.unwrap();
@@ -309,6 +310,7 @@ async fn add_implicit_pipeline(server: &TestServer, application: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn implicit_pipeline_ends_with_its_application_or_environment() {
     const ENVIRONMENT: &str = "/v1/environments/dev?scope=emei/web&cascade=true";
 
@@ -398,6 +400,7 @@ async fn populate(server: &TestServer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn every_kind_can_be_deleted() {
     const ROUNDS: usize = 8;
 

@@ -165,6 +165,7 @@ impl Platform {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn member_of_one_environment_deploys_and_rolls_back() {
     let platform = Box::pin(Platform::start("127.0.11.211")).await;
     let member = platform.user("li", "member@emei/web/dev").await;
@@ -262,6 +263,7 @@ async fn others_can_neither_upload_nor_promote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn protected_zone_needs_approval_and_a_member_gains_no_privilege() {
     let platform = Box::pin(Platform::start("127.0.11.213")).await;
     let member = platform.user("li", "member@emei/web/prod").await;

@@ -38,6 +38,7 @@ async fn report_progress(server: &TestServer, name: &str, state: &str, step: &st
 
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts a control plane"]
 async fn drill_reports_progress_and_cancels() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -181,6 +182,7 @@ async fn drill_reports_progress_and_cancels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn move_needs_approval_if_configured() {
     let server = TestServer::with_platform().await;
     server
@@ -288,6 +290,7 @@ async fn move_needs_approval_if_configured() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn production_drill_needs_approval() {
     let mut server = TestServer::with_platform().await;
     server

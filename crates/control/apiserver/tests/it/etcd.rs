@@ -108,6 +108,7 @@ impl Drop for Etcd {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn move_survives_server_crash() {
     let etcd = Etcd::start().await;
     let mut server = etcd.server().await;
@@ -139,6 +140,7 @@ async fn move_survives_server_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn recovers_from_etcd_outage() {
     let mut etcd = Etcd::start().await;
     let server = etcd.server().await;
@@ -275,6 +277,7 @@ async fn routing_table_reaches_version_of_later_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn settings_reach_every_server() {
     let etcd = Etcd::start().await;
     let leader = etcd.server().await;
@@ -297,6 +300,7 @@ async fn settings_reach_every_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn follower_forwards_session_writes() {
     let etcd = Etcd::start().await;
     let mut first = etcd.server().await;

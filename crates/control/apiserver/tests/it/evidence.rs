@@ -226,6 +226,7 @@ async fn failed_drill_sets_metric() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn drill_inherits_rules_and_approvals() {
     let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
@@ -296,6 +297,7 @@ async fn drill_inherits_rules_and_approvals() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn writes_missing_report_after_crash() {
     let mut server = TestServer::paused().await;
     let mut fleet = serving(&server).await;

@@ -135,6 +135,7 @@ async fn login_requires_enrolled_factor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn wrong_codes_cause_lockout() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;

@@ -141,6 +141,7 @@ async fn host_gets_nothing_of_its_neighbor() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn drain_needs_capacity_and_excludes_uncordon() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
@@ -243,6 +244,7 @@ async fn removal_revokes_certificates_and_name() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn assignment_omits_the_units_of_other_hosts() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
@@ -295,6 +297,7 @@ async fn assignment_omits_the_units_of_other_hosts() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn database_credentials_are_for_operators_and_open_no_api() {
     let mut server = TestServer::with_platform().await;
     serving(&server).await;
@@ -348,6 +351,7 @@ async fn database_credentials_are_for_operators_and_open_no_api() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn fault_needs_a_running_drill_and_is_injected_once() {
     let server = TestServer::with_platform().await;
     serving(&server).await;

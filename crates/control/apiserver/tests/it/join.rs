@@ -339,6 +339,7 @@ async fn token_permits_only_joining() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn token_awaits_approval() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -382,6 +383,7 @@ async fn token_awaits_approval() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn cannot_replace_running_agent() {
     let server = TestServer::with_platform().await;
     let (created, secret) = token(&server, "a", TTL_S).await;

@@ -26,6 +26,7 @@ fn labels(cache: &ResourceCache) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn backups_follow_the_repository() {
     let server = TestServer::paused().await;
     let hosts = fake_hosts::with_unit(&server).await;
@@ -165,6 +166,7 @@ async fn rebuilt_platform_finds_its_units() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn deleted_application_is_recovered_only_on_request() {
     let old = TestServer::paused().await;
     let hosts = fake_hosts::with_unit(&old).await;
@@ -181,6 +183,7 @@ async fn deleted_application_is_recovered_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn replaced_database_outlives_an_outdated_store_until_it_expires() {
     let server = TestServer::paused().await;
     let hosts = fake_hosts::with_unit(&server).await;
@@ -227,6 +230,7 @@ async fn replaced_database_outlives_an_outdated_store_until_it_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_inherits_backups_only_after_confirmation() {
     let old = TestServer::paused().await;
     make_cloud(&old).await;
@@ -273,6 +277,7 @@ async fn relabel(server: &TestServer, path: &str, labels: &serde_json::Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rehearsal_does_not_decide_the_next_rebuild() {
     let live = TestServer::paused().await;
     let hosts = fake_hosts::with_unit(&live).await;

@@ -49,6 +49,7 @@ fn bodies() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn rejects_invalid_bodies() {
     let server = TestServer::with_platform().await;
     let targets = [

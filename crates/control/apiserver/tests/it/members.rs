@@ -36,6 +36,7 @@ async fn grant(browser: &Browser, member: &str, role: &str) -> Response {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_manages_members_without_approval() {
     let (server, console, zhao) = start().await;
     let approver = signed_in(&server, console, "wang", &["approver", "tenant-admin@emei"]).await;
@@ -118,6 +119,7 @@ async fn member_roles_stay_within_the_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn other_users_are_out_of_reach() {
     let (server, console, zhao) = start().await;
     let staff = signed_in(&server, console, "li", &["operator", "member@emei"]).await;

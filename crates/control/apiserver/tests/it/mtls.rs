@@ -205,6 +205,7 @@ async fn issues_certificates_for_own_data_center() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn closes_connection_on_certificate_expiry() {
     let server = TestServer::start().await;
     let name = server.ca.name("operator/tester");

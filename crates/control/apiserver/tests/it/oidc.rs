@@ -67,6 +67,7 @@ async fn login(console: &str, name: &str) -> Output {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts a control plane"]
 async fn signs_in_through_oidc() {
     let mut server = TestServer::with_platform().await;
     let address = server.open_console().await;

@@ -74,6 +74,7 @@ async fn privileges_need_a_certificate_and_approval() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn not_even_an_operator_can_shadow_a_route() {
     let server = TestServer::with_platform().await;
     make_cloud(&server).await;

@@ -140,6 +140,7 @@ async fn change(server: &TestServer, path: &str, field: &str, value: Value) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn one_person_cannot_weaken_a_control() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;
@@ -182,6 +183,7 @@ async fn one_person_cannot_weaken_a_control() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn production_protects_settings_and_operations_but_not_dev_test() {
     let mut server = TestServer::with_platform().await;
     server.extend = |extensions| extensions.workflows.register::<crate::workflows::Reserve>();
@@ -277,6 +279,7 @@ async fn approval_covers_only_what_was_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn zone_decides_on_approval() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;
@@ -366,6 +369,7 @@ async fn zone_decides_on_approval() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn deletion_takes_only_the_parts_that_were_shown() {
     let mut server = TestServer::with_platform().await;
     server
@@ -387,6 +391,7 @@ async fn deletion_takes_only_the_parts_that_were_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_neither_waives_a_standard_nor_directs_the_control_plane() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;

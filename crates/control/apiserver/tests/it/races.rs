@@ -139,6 +139,7 @@ async fn quota_and_hostname_go_to_one_writer() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn controller_is_guarded_like_a_client() {
     let server = start().await;
     let input = unit("0-99", 5401, "synchronous");
@@ -193,6 +194,7 @@ async fn reference_never_outlives_its_target() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn exclusive_operation_starts_once() {
     for (winner_key, status) in [("held", 201), ("other", 409)] {
         let server = start().await;
@@ -223,6 +225,7 @@ async fn exclusive_operation_starts_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_cannot_take_all_event_streams() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;

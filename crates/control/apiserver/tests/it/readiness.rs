@@ -10,6 +10,7 @@ use crate::server::TestServer;
 use crate::sse::Reader;
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn preflight_check_round_trips() {
     let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;

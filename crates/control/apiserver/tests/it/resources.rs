@@ -378,6 +378,7 @@ async fn resources_survive_crash() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn isolates_corrupt_records() {
     let mut server = TestServer::with_platform().await;
     server

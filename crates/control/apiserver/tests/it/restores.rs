@@ -75,6 +75,7 @@ async fn replace_leader(server: &mut TestServer, hosts: &mut FakeHosts) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn survives_a_new_leader_but_not_a_new_primary() {
     let mut server = TestServer::paused().await;
     let mut hosts = fake_hosts::with_unit(&server).await;
@@ -114,6 +115,7 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn silent_host_stops_a_restore_unless_it_is_fenced() {
     let mut server = TestServer::paused().await;
     let mut hosts = fake_hosts::with_unit(&server).await;
@@ -204,6 +206,7 @@ async fn reopens_only_once_the_repository_has_the_switch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn split_cancels_a_test_restore() {
     let mut server = TestServer::paused().await;
     let mut shop = application();
@@ -231,6 +234,7 @@ async fn split_cancels_a_test_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn copy_into_another_environment_is_audited_in_both() {
     let server = TestServer::paused().await;
     make_cloud(&server).await;
@@ -281,6 +285,7 @@ async fn audit_entries(server: &TestServer, action: &str) -> Vec<Entry> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn resumption_of_the_store_is_audited_once() {
     let server = TestServer::paused().await;
     server
@@ -315,6 +320,7 @@ async fn resumption_of_the_store_is_audited_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn pending_promotion_is_reconciled_without_a_request() {
     let server = TestServer::paused().await;
     let hosts = fake_hosts::with_unit(&server).await;

@@ -16,6 +16,7 @@ fn names(page: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn finds_by_name_path_and_address_in_pages() {
     let server = TestServer::with_platform().await;
     make_cloud(&server).await;

@@ -147,6 +147,7 @@ impl Deployment for FakeDeployment {
 }
 
 #[test]
+#[ignore = "extended: many generated cases"]
 fn workflows_keep_acknowledged_writes() {
     run_seeds("0-3", &|_| {
         Box::new(Operator::new(
@@ -158,6 +159,7 @@ fn workflows_keep_acknowledged_writes() {
 }
 
 #[test]
+#[ignore = "extended: many generated cases"]
 fn simulation_keeps_acknowledged_writes() {
     run_seeds("0-2999", &|_| Box::new(Simulation::new(None)));
 }
@@ -167,6 +169,7 @@ fn simulate(seed: u64, bug: Option<InjectedBug>) -> Coverage {
 }
 
 #[test]
+#[ignore = "extended: many generated cases"]
 fn draws_every_step_and_fault() {
     let drawn: BTreeSet<&str> = SAMPLE_SEEDS
         .flat_map(|seed| simulate(seed, None).into_keys())

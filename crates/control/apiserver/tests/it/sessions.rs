@@ -130,6 +130,7 @@ async fn lockout_does_not_reveal_users() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn password_spraying_spares_known_devices() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
@@ -214,6 +215,7 @@ async fn requires_csrf_token() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn disabling_ends_sessions_and_watches() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
@@ -274,6 +276,7 @@ async fn age_sessions(server: &mut TestServer, minutes: i64) -> SocketAddr {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn background_requests_do_not_extend_session() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;

@@ -12,6 +12,7 @@ use crate::server::{TestServer, problem, unit};
 const PATH: &str = "/v1/settings/test";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn rejects_lockouts_and_immutable_fields() {
     let server = TestServer::with_platform().await;
     let forbid = |action: &str, except: &str| json!({"policies": format!(r#"forbid (principal, {action}, resource) unless {{ principal == User::"{except}" }};"#)});
@@ -43,6 +44,7 @@ async fn rejects_lockouts_and_immutable_fields() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn leaving_production_takes_a_certificate_and_an_approver() {
     let mut server = TestServer::with_platform().await;
     server

@@ -77,6 +77,7 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
 
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts a control plane"]
 async fn proxies_authorized_queries() {
     let mut server = TestServer::start().await;
     // Addresses unique to this process.

@@ -223,6 +223,7 @@ async fn tenant_sees_nothing_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn administrator_cannot_change_own_scope() {
     let (server, console) = start().await;
     let li = signed_in(&server, console, "li", &["tenant-admin@emei/web"]).await;
@@ -270,6 +271,7 @@ async fn administrator_cannot_change_own_scope() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn approval_applies_the_request_unless_it_is_stale() {
     let (server, console) = start().await;
     let li = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
@@ -350,6 +352,7 @@ async fn one_of_five_parallel_requests_gets_the_last_unit_of_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn expired_environment_takes_its_resources() {
     let (server, _) = start().await;
     let environment =

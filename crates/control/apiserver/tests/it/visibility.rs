@@ -87,6 +87,7 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn watch_ends_when_its_user_loses_a_role() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;

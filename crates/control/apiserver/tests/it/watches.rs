@@ -103,6 +103,7 @@ async fn rejects_unavailable_revision() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn sends_keep_alives() {
     let server = TestServer::start().await;
     let mut watch = server

@@ -198,6 +198,7 @@ proptest! {
 
     /// A leader whose wall clock is behind cannot know how long the outage was, but bills nothing twice.
     #[test]
+    #[ignore = "extended: many generated cases"]
     fn intervals_never_overlap(jumps in prop::collection::vec((0_u32..100, -1000_i64..1000), 1..8)) {
         let mut simulation = Simulation::new();
         for (size, (seconds, jump)) in (1..).zip(jumps) {
@@ -211,6 +212,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "extended: many generated cases"]
     fn windows_and_shares_add_up(offset in 0_i64..200_000, first in 1_u8..60, second in 1_u8..40) {
         let mut simulation = Simulation::new();
         simulation.cloud.add_application();

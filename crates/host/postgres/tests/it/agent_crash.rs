@@ -75,6 +75,7 @@ async fn rows(node: &Node) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn interrupted_clone_is_discarded() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -123,6 +124,7 @@ async fn interrupted_clone_is_discarded() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn interrupted_rewind_marks_data_broken() {
     let dir = temp_dir();
     let (a, a_lease) = primary(dir.path(), "a", &set(0, &[])).await;

@@ -183,6 +183,7 @@ async fn replication_requires_database_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn removed_host_cannot_replicate() {
     let dir = temp_dir();
     let (a, _lease) = fixtures::primary(dir.path(), "a", &set(0, &["a"])).await;
@@ -263,6 +264,7 @@ async fn wait_for_renewal(node: &Node, before: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn renewal_keeps_connections() {
     let dir = temp_dir();
     let (a, _lease) = fixtures::primary(dir.path(), "a", &set(1, &["b"])).await;
@@ -312,6 +314,7 @@ async fn renewal_keeps_connections() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn recovers_from_expired_certificate() {
     let dir = temp_dir();
     let a = fixtures::node(dir.path(), "a").await;

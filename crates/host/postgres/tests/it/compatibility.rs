@@ -56,6 +56,7 @@ async fn declarations_grant_no_existing_privilege() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn logical_copy_has_the_roles_extensions_and_privileges() {
     let dir = temp_dir();
     let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
@@ -112,6 +113,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn move_finds_hidden_settings_unlogged_tables_and_open_transactions() {
     let dir = temp_dir();
     let node = Box::pin(node_with(Settings {

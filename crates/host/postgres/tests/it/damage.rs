@@ -106,6 +106,7 @@ async fn detect_and_rebuild(a: &Node, b: &Node, expected: &str) {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn rebuilds_after_file_damage() {
     let dir = temp_dir();
     let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
@@ -145,6 +146,7 @@ async fn rebuilds_after_file_damage() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn detects_damaged_wal() {
     let dir = temp_dir();
     let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
@@ -184,6 +186,7 @@ async fn detects_damaged_wal() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn port_conflict_and_failed_copy_keep_data() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
@@ -236,6 +239,7 @@ async fn port_conflict_and_failed_copy_keep_data() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn measures_and_resumes_paused_replay() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;

@@ -101,6 +101,7 @@ const RELOAD: &str = "SELECT pg_reload_conf()";
 const CLEAR_SYNC: &str = "ALTER SYSTEM SET synchronous_standby_names = ''";
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn sync_set_override_blocks_acknowledgements() {
     let dir = temp_dir();
     let Pair {
@@ -217,6 +218,7 @@ async fn proof_covers_exactly_the_visible_commits() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn sync_set_change_is_not_drift() {
     let dir = temp_dir();
     let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;
@@ -280,6 +282,7 @@ async fn restores_standby_configuration() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn restores_altered_fence() {
     let dir = temp_dir();
     let Pair { a, admin, app, .. } = &Box::pin(pair(dir.path())).await;
@@ -307,6 +310,7 @@ async fn restores_altered_fence() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn promotion_ignores_role_and_database_defaults() {
     let dir = temp_dir();
     let Pair {
@@ -374,6 +378,7 @@ async fn promotion_ignores_role_and_database_defaults() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn restores_revoked_access() {
     let dir = temp_dir();
     let Pair { a, admin, .. } = &Box::pin(pair(dir.path())).await;
@@ -396,6 +401,7 @@ async fn restores_revoked_access() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn survives_lock_and_connection_exhaustion() {
     let dir = temp_dir();
     let Pair {
@@ -457,6 +463,7 @@ async fn survives_lock_and_connection_exhaustion() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn counter_view_gains_no_privileges() {
     let dir = temp_dir();
     let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;

@@ -231,6 +231,7 @@ async fn terminated_commit_is_not_acknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn confirmation_requires_new_flush() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
@@ -267,6 +268,7 @@ async fn confirmation_requires_new_flush() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn detach_waits_for_receiver_exit() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;

@@ -213,6 +213,7 @@ async fn exits_only_after_all_descendants() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn rejects_extension_after_freeze() {
     let guard = TestGuard::start("/bin/sleep", &["1000"]);
     guard.status().await;
@@ -321,6 +322,7 @@ async fn lease_expiry_stops_every_process() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn primary_stops_when_agent_dies() {
     let dir = temp_dir();
     let a = fixtures::node(dir.path(), "a").await;
@@ -403,6 +405,7 @@ async fn primary_stops_when_guard_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn agent_stops_primary_when_guard_freezes() {
     let dir = temp_dir();
     let (a, renewal) = serving(&dir).await;
@@ -427,6 +430,7 @@ async fn agent_stops_primary_when_guard_freezes() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn primary_survives_agent_restart() {
     const TTL_BACK_MS: u64 = 12_000;
     let dir = temp_dir();
@@ -485,6 +489,7 @@ async fn primary_survives_agent_restart() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn lease_expiry_kills_frozen_processes() {
     let dir = temp_dir();
     let (a, renewal) = serving(&dir).await;

@@ -320,6 +320,7 @@ async fn online_import_and_its_rollback_keep_every_write() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
     let dir = temp_dir();
     let server = PlainServer::start(dir.path()).await;

@@ -238,6 +238,7 @@ async fn copy_has_every_kind_of_object() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn changed_copy_and_stopped_replication_are_reported() {
     let dir = temp_dir();
     let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;

@@ -18,6 +18,7 @@ fn value(families: &[MetricFamily], name: &str, label: &str) -> Option<f64> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn collects_metrics_without_running_application_code() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;

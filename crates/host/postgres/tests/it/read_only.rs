@@ -132,6 +132,7 @@ async fn reader_yields_to_writers_and_cannot_keep_its_role_altered() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn reader_does_not_stall_replay() {
     let dir = temp_dir();
     let (node, app, _lease) = Box::pin(database(dir.path())).await;

@@ -92,6 +92,7 @@ fn hooks(export: &str, apply: &str) -> HooksSpec {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn reconciles_sequences_keys_and_messages_without_privileges() {
     let dir = temp_dir();
     let copy = Node::primary(dir.path(), "a", &set(0, &[])).await;

@@ -211,6 +211,7 @@ async fn rewind_archives_diverged_wal() {
 
 /// `pg_rewind` copies WAL while the source appends to it, so the copy is incomplete.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn rewind_under_load_is_consistent() {
     let dir = temp_dir();
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
@@ -234,6 +235,7 @@ async fn rewind_under_load_is_consistent() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn failed_rewind_marks_data_broken() {
     let dir = temp_dir();
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
@@ -270,6 +272,7 @@ async fn clone_archives_diverged_wal() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn clone_archives_unusable_data() {
     let dir = temp_dir();
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
@@ -298,6 +301,7 @@ async fn clone_archives_unusable_data() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn invalidated_slot_requires_clone() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -348,6 +352,7 @@ async fn invalidated_slot_requires_clone() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn partial_copy_is_never_used() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;

@@ -11,6 +11,7 @@ use tokio_postgres::error::SqlState;
 use crate::support::{Node, TIMEOUT, dc, set, settings, temp_dir, terminate_sessions};
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn serves_only_after_sync_set_is_confirmed() {
     let dir = temp_dir();
     let empty_set = set(1, &[]);
@@ -251,6 +252,7 @@ async fn switchover_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn detached_standby_reports_flush_position() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(1, &[])).await;

@@ -51,6 +51,7 @@ async fn start_primary(dir: &Path) -> (Node, Renewal) {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn standby_follows_a_primary_with_other_passwords() {
     let dir = temp_dir();
     let (primary, _renewal) = start_primary(dir.path()).await;

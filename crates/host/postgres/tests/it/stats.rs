@@ -20,6 +20,7 @@ async fn transactions(node: &Node) -> Option<u64> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn counts_transactions_on_every_replica() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;

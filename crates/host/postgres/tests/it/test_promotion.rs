@@ -151,6 +151,7 @@ async fn promotes_copy_without_side_effects() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn cancellation_removes_copy() {
     let dir = temp_dir();
     let (_a, b, _lease) = Box::pin(pair(&dir)).await;
@@ -179,6 +180,7 @@ async fn cancellation_removes_copy() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn next_agent_removes_orphaned_copy() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(&dir)).await;
@@ -235,6 +237,7 @@ async fn next_agent_removes_orphaned_copy() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn fails_if_standby_is_stopped() {
     let dir = temp_dir();
     let (_a, b, _lease) = Box::pin(pair(&dir)).await;

@@ -137,6 +137,7 @@ fn histories(data: &Path) -> Vec<String> {
 /// With the switch segment of an abandoned timeline, PostgreSQL exits at every start once it sees a
 /// conflicting history.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn abandoned_timeline_requires_clone() {
     let dir = temp_dir();
     let (b, c) = Box::pin(detached_standbys(dir.path())).await;
@@ -175,6 +176,7 @@ async fn abandoned_timeline_requires_clone() {
 
 /// A primary that dies during a long record has sent only its full pages. A clone would prolong the outage.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn follows_past_torn_record() {
     for _ in 0..5 {
         if Box::pin(follow_past_torn_record()).await {
@@ -273,6 +275,7 @@ fn write_partial_segment(node: &Node, end: Position, timeline: u32) {
 
 /// PostgreSQL reads the newest file even if it is partial, and would report less WAL than it flushed.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn start_removes_partial_segment() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -316,6 +319,7 @@ async fn start_removes_partial_segment() {
 
 /// With a partial segment, a promotion panics when it rereads the last record.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn detach_restarts_on_partial_segment() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -371,6 +375,7 @@ fn write_history(node: &Node, end: Position, timeline: u32) {
 /// By default PostgreSQL would name the timeline without WAL as its parent, and lagging standbys would wait
 /// forever.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn promotion_skips_timeline_without_wal() {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -415,6 +420,7 @@ async fn promotion_skips_timeline_without_wal() {
 
 /// The standby is pinned to its timeline, but the newer one turns out to be live.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn follow_clears_recovery_target() {
     let dir = temp_dir();
     let (b, c) = Box::pin(detached_standbys(dir.path())).await;
@@ -441,6 +447,7 @@ async fn follow_clears_recovery_target() {
 
 /// PostgreSQL would request the abandoned timeline's WAL from the new primary forever.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn follow_removes_abandoned_history() {
     let dir = temp_dir();
     let (b, c) = Box::pin(detached_standbys(dir.path())).await;
@@ -517,6 +524,7 @@ async fn independent_promotions_have_distinct_timelines() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn follows_through_three_missed_epochs() {
     let dir = temp_dir();
     let (a, a_lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -554,6 +562,7 @@ async fn follows_through_three_missed_epochs() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn start_removes_unused_placeholders() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;
@@ -586,6 +595,7 @@ async fn start_removes_unused_placeholders() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn active_slot_does_not_block_follow() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;

@@ -105,6 +105,7 @@ async fn adopts_prometheus_after_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts Prometheus"]
 async fn authorizes_reads_and_remote_write() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);
@@ -337,6 +338,7 @@ async fn replicates_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts Prometheus"]
 async fn replicates_silences() {
     let fixture = Fixture::new().await;
     let a = fixture.start(0);

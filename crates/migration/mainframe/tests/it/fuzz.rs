@@ -35,6 +35,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "extended: many generated cases"]
     fn decoded_records_round_trip(entries in prop::collection::vec(prop_oneof![4 => VALID_ENTRY, 1 => ENTRY], 1..4), bytes in bytes(), has_full_tables: bool) {
         let copybook = format!("01 R. 05 N PIC 9.\n{}", entries.concat());
         if layout(&copybook).is_ok() {

@@ -16,6 +16,7 @@ fn requested(output: &str) -> &str {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn shows_requests_with_their_changes_and_their_state() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;

@@ -56,6 +56,7 @@ async fn doctor_finds_what_would_break_an_installation() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn support_bundle_omits_planted_data_and_passes_no_unreachable_host() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;

@@ -73,6 +73,7 @@ async fn wait_for(file: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn join_token_admits_one_agent() {
     let server = TestServer::start().await;
     server.apply(&data_center("chengdu-1", 93, "dmz")).await;

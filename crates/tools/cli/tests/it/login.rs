@@ -207,6 +207,7 @@ async fn verifies_audit_export_offline() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn login_verifies_console_certificate() {
     let ca = TestCa::new("bank");
     let server = TestServer::with(Some(&ca), "control.log").await;
@@ -323,6 +324,7 @@ async fn service_account_logs_in_with_token() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn contexts_select_credentials_and_scope() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;

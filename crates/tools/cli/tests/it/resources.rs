@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::support::{DEADLINE, EXAMPLE, TestServer, data_center};
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn applies_diffs_and_describes_manifest() {
     let server = TestServer::start().await;
     fs::write(server.path("m.yaml"), EXAMPLE).unwrap();
@@ -134,6 +135,7 @@ async fn watches_and_deletes_by_selector() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn starts_and_controls_any_workflow() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;
@@ -177,6 +179,7 @@ async fn starts_and_controls_any_workflow() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn status_fits_100_columns() {
     let server = TestServer::start().await;
     let longest_name = |name: &str| format!("{name:x<63}");

@@ -6,6 +6,7 @@ use dujiang_diskimage::Target::{Container, VirtualMachine};
 use crate::fixture::{BYTES_MAX, Fixture, level, members};
 
 #[test]
+#[ignore = "extended: builds disk images"]
 fn reads_root_file_systems() {
     for (script, format) in [
         ("ext; mv fs source", "raw"),
@@ -99,6 +100,7 @@ fn limits_the_qcow2_output() {
 }
 
 #[test]
+#[ignore = "extended: builds disk images"]
 fn rejects_bad_disks() {
     for (script, expected) in [
         (

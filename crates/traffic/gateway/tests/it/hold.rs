@@ -163,6 +163,7 @@ async fn rejects_held_requests_when_the_unit_closes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for timeouts"]
 async fn enforces_hold_timeout_and_queue_limit() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start_with(moving(1, &[instance.address], Mode::Hold, 1), |options| {

@@ -319,6 +319,7 @@ async fn rejects_oversized_heads_and_bodies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for timeouts"]
 async fn times_out_slow_clients() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {

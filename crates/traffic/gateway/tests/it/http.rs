@@ -209,6 +209,7 @@ async fn forwards_request_bodies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for timeouts"]
 async fn streams_large_responses_to_slow_readers() {
     let body: Arc<Vec<u8>> = Arc::new(
         (0..20 << 20)

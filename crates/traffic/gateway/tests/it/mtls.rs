@@ -147,6 +147,7 @@ async fn applications_cannot_pose_as_gateways() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for timeouts"]
 async fn forwards_only_to_local_applications() {
     let foreign = TestCa::default();
 

@@ -14,6 +14,7 @@ const CLIENTS: usize = 128;
 const SERVICE_TIME: Duration = Duration::from_millis(10);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for timeouts"]
 async fn sheds_only_the_unit_with_a_standing_queue() {
     let gate = Arc::new(Semaphore::new(0));
     let queue = Action::Wait(Arc::clone(&gate));

@@ -22,6 +22,7 @@ async fn raw(shop: &Instance, bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn survives_malformed_requests() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
     let shop = Instance::start(1, &postgres).await;
@@ -135,6 +136,7 @@ async fn shutdown_drains_in_flight_requests() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn does_not_poll_standby() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
     postgres.admit(false).await;

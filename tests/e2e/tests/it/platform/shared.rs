@@ -9,6 +9,7 @@ use super::runtimes::run_suite;
 use super::support::unit;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: whole-platform scenario"]
 async fn imports_pipelines_and_authentication() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = cluster.manifest();

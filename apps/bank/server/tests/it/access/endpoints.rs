@@ -249,6 +249,7 @@ fn plain(value: &Value) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn enforces_authorization_matrix() {
     let fixture = Fixture::new().await;
     let mut documented = BTreeSet::new();

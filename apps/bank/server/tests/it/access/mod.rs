@@ -74,6 +74,7 @@ async fn send_file(
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn denies_by_default_and_reloads_issuer_keys() {
     let world = World::new(1).await;
     let register = async |token: &str, name: &str| {

@@ -330,6 +330,7 @@ async fn audit_command_detects_tampering() {
 
 /// Covers a timely, a prepaid and a defaulted loan, an early withdrawal and an exercised notice.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn audit_command_recomputes_loans_and_time_deposits() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

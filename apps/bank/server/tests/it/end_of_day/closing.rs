@@ -10,6 +10,7 @@ use crate::support::{World, fresh_key, wait_for};
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn closure_settles_interest_during_end_of_day() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

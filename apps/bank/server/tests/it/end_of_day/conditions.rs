@@ -56,6 +56,7 @@ fn as_audited(account: &str) -> Conditions {
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn limits_and_fees_follow_effective_version() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -240,6 +241,7 @@ async fn limits_and_fees_follow_effective_version() {
 /// The first transfer and the first interbank payment of a month are free; later ones cost 1 and 2 yuan.
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn returned_payments_refund_fees() {
     let mut world = World::new(2).await;
     world.units[0].bank.stop().await;

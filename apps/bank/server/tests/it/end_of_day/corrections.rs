@@ -41,6 +41,7 @@ async fn balance(world: &World, account: &str, when: &str) -> i64 {
 /// At 0.05 % on a 360-day year, 240,000 yuan earns a third of a yuan a day.
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn backdated_deposit_earns_from_value_date() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -195,6 +196,7 @@ async fn backdated_deposit_earns_from_value_date() {
 /// Claws back 1 yuan from an empty account and from one with 40 fen, of which 10 are held.
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn unfunded_clawback_becomes_receivable() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

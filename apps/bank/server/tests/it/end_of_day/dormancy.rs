@@ -23,6 +23,7 @@ async fn states<const N: usize>(world: &World, accounts: [&String; N]) -> Vec<St
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn dormancy_and_reactivation() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -484,6 +484,7 @@ async fn applies_effective_holiday_and_risk_tables() {
 
 /// The draw is repaid after one day. Its interest is billed on the 20th.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn unpaid_credit_interest_blocks_closure() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -543,6 +544,7 @@ async fn unpaid_credit_interest_blocks_closure() {
 
 /// A loss-class loan is written off against its allowance, which is topped up first.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn writes_off_loss_loan() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -273,6 +273,7 @@ async fn recovers_from_crashes_and_passes_audit() {
 /// One loan is repaid on time, the other in parts after the grace period.
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn collects_loans_and_charges_penalty() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

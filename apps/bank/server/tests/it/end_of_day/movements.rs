@@ -93,6 +93,7 @@ const LIMIT: (u16, &str) = (422, "account.limit_exceeded");
 /// per withdrawal after the month's first.
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn limits_and_fees_apply_to_all_debits() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -233,6 +234,7 @@ async fn limits_and_fees_apply_to_all_debits() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn maximum_balance_applies_to_all_credits() {
     let world = World::with_clearing().await;
     let admin = world.units[0].postgres.admin().await;

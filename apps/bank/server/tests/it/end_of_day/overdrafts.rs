@@ -10,6 +10,7 @@ use super::{audit_input, until_open};
 use crate::support::{World, amount, fresh_key};
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn charges_overdraft_interest() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -66,6 +67,7 @@ async fn provisions(admin: &Client) -> (Vec<(String, i64)>, i64) {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn provisions_overdraft_until_repaid() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -124,6 +126,7 @@ async fn provisions_overdraft_until_repaid() {
 
 /// One day overdrawn by 10,000 yuan at 0.05 % a day, then two in credit by 720,000 at 0.05 % a year.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn settles_overdraft_and_deposit_interest_separately() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -170,6 +173,7 @@ async fn settles_overdraft_and_deposit_interest_separately() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn back_valued_debit_needs_funds_on_every_day_since() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -135,6 +135,7 @@ async fn load_input(
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn charges_and_collects_scheduled_fees() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -269,6 +270,7 @@ async fn charges_and_collects_scheduled_fees() {
 
 /// A month costs 5 yuan until 30 March, and 7 from the 31st on.
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn audit_command_detects_wrong_or_missing_fees() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -160,6 +160,7 @@ async fn number_of(world: &World, legacy: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn keeps_restrictions_and_arrears_across_an_end_of_day() {
     let world = start().await;
     let import = Import {
@@ -238,6 +239,7 @@ async fn keeps_restrictions_and_arrears_across_an_end_of_day() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn rejects_inconsistent_records_and_discards_the_rest() {
     let world = start().await;
     let import = Import {

@@ -163,6 +163,7 @@ async fn breaks(extract: &Extract, target: &Target) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn faulty_mapping_loses_no_freeze() {
     let migration = Migration::new().await;
     let target = migration.start("one").await;
@@ -233,6 +234,7 @@ async fn faulty_mapping_loses_no_freeze() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn omitted_state_is_compared_with_its_default() {
     let migration = Migration::new().await;
     let target = migration.start("one").await;

@@ -214,6 +214,7 @@ async fn references_and_errors_stay_within_the_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
     const REFUSAL: &str = "choosing a Git server";
 

@@ -20,8 +20,11 @@ use crate::tenants::{id, make_cloud};
 const APPLICATION: &str = "emei/web/dev/web";
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     exec => "exec",
+    #[ignore = "extended: a fault at every step"]
     restart => "restart",
+    #[ignore = "extended: a fault at every step"]
     scheduled_run => "scheduled-run",
 }
 
@@ -121,6 +124,7 @@ impl Case for ProcessCase {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn only_the_requester_reads_the_output() {
     let case = Box::pin(setup("exec")).await;
     let params = json!({"application": id(APPLICATION), "command": ["echo", "top", "secret"]});
@@ -145,6 +149,7 @@ async fn only_the_requester_reads_the_output() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn each_tick_runs_once_and_old_runs_are_deleted() {
     let case = Box::pin(setup("scheduled-run")).await;
     let ProcessCase { hosts, server, .. } = &case;

@@ -17,9 +17,12 @@ const MACHINE: &str = "/v1/machines/web?scope=emei/web/dev";
 const CONTENT: &str = "user.content";
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     drain_member => "drain-member",
     fence_member => "fence-member",
+    #[ignore = "extended: a fault at every step"]
     restore_snapshot => "restore-snapshot",
+    #[ignore = "extended: a fault at every step"]
     undrain_member => "undrain-member",
 }
 

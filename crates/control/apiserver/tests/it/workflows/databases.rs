@@ -23,20 +23,33 @@ const NEXT_MAJOR: &str = VERSIONS[2];
 
 cases! { setup:
     backup => "backup",
+    #[ignore = "extended: a fault at every step"]
     cancel_session => "cancel-session",
+    #[ignore = "extended: a fault at every step"]
     delete_copy => "delete-copy",
+    #[ignore = "extended: a fault at every step"]
     finalize_upgrade => "finalize-upgrade",
+    #[ignore = "extended: a fault at every step"]
     fleet => "fleet",
+    #[ignore = "extended: a fault at every step"]
     grant_write_access => "grant-write-access",
     migrate => "migrate",
+    #[ignore = "extended: a fault at every step"]
     reconcile_unit => "reconcile-unit",
     restore => "restore",
+    #[ignore = "extended: a fault at every step"]
     restore_application => "restore-application",
+    #[ignore = "extended: a fault at every step"]
     roll_back_upgrade => "roll-back-upgrade",
+    #[ignore = "extended: a fault at every step"]
     rotate_credentials => "rotate-credentials",
+    #[ignore = "extended: a fault at every step"]
     split_unit => "split-unit",
+    #[ignore = "extended: a fault at every step"]
     update_database => "update-database",
+    #[ignore = "extended: a fault at every step"]
     upgrade_database => "upgrade-database",
+    #[ignore = "extended: a fault at every step"]
     verify_backup => "verify-backup",
 }
 

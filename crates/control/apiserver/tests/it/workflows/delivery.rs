@@ -21,15 +21,21 @@ const APPLICATION: &str = "emei/web/dev/web";
 const MIGRATIONS: [&str; 3] = ["SELECT 1", "SELECT 2", "-- dujiang: contract\nSELECT 3"];
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     emergency_rollout => "emergency-rollout",
+    #[ignore = "extended: a fault at every step"]
     lift_hold => "lift-hold",
+    #[ignore = "extended: a fault at every step"]
     pipeline_run => "pipeline-run",
+    #[ignore = "extended: a fault at every step"]
     rollback => "rollback",
+    #[ignore = "extended: a fault at every step"]
     rollout => "rollout",
 }
 
 /// Without a stable release there is no canary, and the undo removes the application.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: a fault at every step"]
 async fn first_rollout_survives_faults_at_every_step() {
     let mut case = Box::pin(setup("first-rollout")).await;
     Box::pin(harness::check("rollout", &mut case)).await;

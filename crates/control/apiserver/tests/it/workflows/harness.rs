@@ -43,7 +43,7 @@ pub(crate) trait Case {
 
 /// Defines a test for each `name => "workflow"`, whose [`Case`] comes from `setup(workflow)`, and lists them in `KINDS`.
 macro_rules! cases {
-    ($setup:ident: $($name:ident => $kind:literal),+ $(,)?) => {
+    ($setup:ident: $($(#[$attribute:meta])* $name:ident => $kind:literal),+ $(,)?) => {
         pub(crate) const KINDS: &[&str] = &[$($kind),+];
 
         mod survives_faults_at_every_step {
@@ -55,6 +55,7 @@ macro_rules! cases {
             }
 
             $(#[test]
+            $(#[$attribute])*
             fn $name() {
                 run($kind);
             })+

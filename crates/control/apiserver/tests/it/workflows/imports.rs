@@ -21,10 +21,14 @@ const SOURCE: &str = "192.0.2.7:5432";
 const PASSWORD: &str = "the source's password";
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     export_database => "export-database",
+    #[ignore = "extended: a fault at every step"]
     finalize_import => "finalize-import",
+    #[ignore = "extended: a fault at every step"]
     import_database => "import-database",
     import_dump => "import-dump",
+    #[ignore = "extended: a fault at every step"]
     roll_back_import => "roll-back-import",
 }
 
@@ -152,6 +156,7 @@ impl Case for ImportCase {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn tenant_imports_only_from_listed_addresses_and_leaves_no_password() {
     let ImportCase {
         mut server, hosts, ..
@@ -209,6 +214,7 @@ async fn tenant_imports_only_from_listed_addresses_and_leaves_no_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn only_the_requester_receives_or_cancels_an_export() {
     let ImportCase {
         mut server, hosts, ..
@@ -260,6 +266,7 @@ async fn only_the_requester_receives_or_cancels_an_export() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn restored_store_learns_of_an_import_from_the_fence() {
     let ImportCase { server, hosts, .. } = Box::pin(setup("")).await;
     let mut backup = unit(&server).status;

@@ -99,6 +99,7 @@ async fn run_until(case: &Keys, last: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: a fault at every step"]
 async fn next_leader_finishes_a_rotation_from_every_step() {
     let mut case = Box::pin(setup("rotate-keys")).await;
     let steps = ServerDriver::new(case.server.app(), "rotate-keys")

@@ -23,6 +23,7 @@ async fn transition(server: &TestServer, name: &str, verb: &str) -> reqwest::Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn failover_preempts_irreversible_move() {
     let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
@@ -131,6 +132,7 @@ async fn wait_for(server: &TestServer, path: &str, pointer: &str, expected: &str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn custom_workflow_has_full_lifecycle() {
     let mut server = TestServer::paused().await;
     server.extend = |extensions| extensions.workflows.register::<Reserve>();

@@ -25,18 +25,24 @@ cases! { setup:
     failover => "failover",
     force_promote => "force-promote",
     suspend_sync => "suspend-sync",
+    #[ignore = "extended: a fault at every step"]
     allow_failover => "allow-failover",
     request_rebuild => "request-rebuild",
     drain => "drain",
     undrain => "undrain",
+    #[ignore = "extended: a fault at every step"]
     cordon_host => "cordon-host",
+    #[ignore = "extended: a fault at every step"]
     drain_host => "drain-host",
     uncordon_host => "uncordon-host",
     delete => "delete",
     apply => "apply",
+    #[ignore = "extended: a fault at every step"]
     undelete => "undelete",
+    #[ignore = "extended: a fault at every step"]
     change_user => "change-user",
     join => "join",
+    #[ignore = "extended: a fault at every step"]
     certify_operator => "certify-operator",
 }
 

@@ -14,8 +14,11 @@ use crate::fleet::{UNIT, dc};
 use crate::server::{TestServer, host};
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     recover_units => "recover-units",
+    #[ignore = "extended: a fault at every step"]
     failback => "failback",
+    #[ignore = "extended: a fault at every step"]
     repair_member => "repair-member",
 }
 
@@ -136,6 +139,7 @@ impl Case for RecoveryCase {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn recovery_needs_lost_hosts_and_an_approval() {
     let case = Box::pin(setup("recover-units")).await;
     case.server

@@ -28,8 +28,11 @@ const ROLLBACK: &str = "roll-back-platform";
 const FINALIZE: &str = "finalize-platform";
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     finalize_platform => "finalize-platform",
+    #[ignore = "extended: a fault at every step"]
     roll_back_platform => "roll-back-platform",
+    #[ignore = "extended: a fault at every step"]
     upgrade_platform => "upgrade-platform",
 }
 
@@ -204,6 +207,7 @@ impl Case for Platform {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn upgrades_rolls_back_and_finalizes_while_leaders_die() {
     let mut platform = Box::pin(setup(UPGRADE)).await;
     let before: Unit = serde_json::from_value(platform.stored_unit().await).unwrap();
@@ -244,6 +248,7 @@ async fn upgrades_rolls_back_and_finalizes_while_leaders_die() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn checks_every_host_first_and_pauses_between_hosts() {
     let platform = Box::pin(setup(UPGRADE)).await;
     let is_finished = |current: &Operation| current.status.state.is_finished();

@@ -19,7 +19,9 @@ use crate::server::{TIME_STEP, TestServer, application, data_center, problem};
 const WAVE: &str = "/v1/waves/first";
 
 cases! { setup:
+    #[ignore = "extended: a fault at every step"]
     fall_back => "fall-back",
+    #[ignore = "extended: a fault at every step"]
     migrate_wave => "migrate-wave",
     recover_wave => "recover-wave",
 }
@@ -194,6 +196,7 @@ async fn cutover_is_archived_and_binds_a_rebuilt_platform() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn systems_on_different_business_days_are_not_switched() {
     for kind in ["migrate-wave", "fall-back"] {
         let case = Box::pin(setup(kind)).await;
@@ -217,6 +220,7 @@ async fn systems_on_different_business_days_are_not_switched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn interrupted_wave_is_reported_and_goes_to_the_system_with_its_changes() {
     let case = Box::pin(setup("migrate-wave")).await;
     let server = &case.server;

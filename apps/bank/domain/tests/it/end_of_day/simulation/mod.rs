@@ -79,6 +79,7 @@ proptest! {
 
     /// Loans that share a repayment account pass the audit in any collection order.
     #[test]
+    #[ignore = "extended: many generated cases"]
     fn shared_repayment_account_passes_audit(seed: u64, chaos: u64) {
         check_audit(&run(&Scenario::new(seed, true), Some(chaos), None))?;
     }
@@ -86,6 +87,7 @@ proptest! {
 
 /// Mutation test. Uses several seeds because recomputation after a backdated entry can mask a bug.
 #[test]
+#[ignore = "extended: many generated cases"]
 fn detects_injected_bugs() {
     let clean = |seed, defect| {
         let run = || run(&Scenario::new(seed, false), Some(seed), defect);
