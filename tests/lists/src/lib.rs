@@ -10,12 +10,12 @@ mod injected_bugs;
 mod transactions;
 
 use axum::Router;
+use dujiang_sdk::routes;
 use dujiang_sdk::{
     Application, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit,
 };
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
-use dujiang_sdk::routes;
 
 pub use injected_bugs::{BugInjector, InjectedBug};
 pub use transactions::{LISTS_MAX, STEPS_MAX};

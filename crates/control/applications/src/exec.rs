@@ -17,9 +17,9 @@ use dujiang_assignment::TaskState;
 use dujiang_cache::transaction;
 use dujiang_hosts::tasks;
 use dujiang_pki::ApplicationKeys;
+use dujiang_service::routes;
 use dujiang_workflow::{Progress, Step};
 use serde_json::{from_value, to_value};
-use dujiang_service::routes;
 
 use crate::admission::check_command;
 use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};

@@ -12,8 +12,8 @@ use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of};
 use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
-use jiff::SignedDuration;
 use dujiang_service::routes;
+use jiff::SignedDuration;
 
 use crate::backups::{self, BackupState};
 use crate::controller::load_state;

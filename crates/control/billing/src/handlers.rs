@@ -19,9 +19,9 @@ use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
+use dujiang_service::routes;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use dujiang_service::routes;
 
 use crate::{history, usage};
 

@@ -15,11 +15,11 @@ use dujiang_apiserver::{App, authz};
 use dujiang_iaas::flow::FlowVerdict;
 use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
+use dujiang_service::routes;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
-use dujiang_service::routes;
 
 use crate::flow_check;
 use crate::incus::{self, Incus, text};

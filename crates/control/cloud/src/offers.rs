@@ -9,9 +9,9 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
+use dujiang_service::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use dujiang_service::routes;
 use uuid::Uuid;
 
 use crate::inventory::inventory_for;

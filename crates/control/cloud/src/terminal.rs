@@ -16,6 +16,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_service::lock;
+use dujiang_service::routes;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use reqwest::{Method, Upgraded};
@@ -24,7 +25,6 @@ use serde_json::json;
 use tokio::io;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::IntoParams;
-use dujiang_service::routes;
 
 use crate::handlers::running_machine;
 use crate::incus::{self, Error, Incus, text};

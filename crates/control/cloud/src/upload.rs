@@ -18,13 +18,13 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType, PoolSpec};
+use dujiang_service::routes;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::sync::{Semaphore, mpsc};
 use utoipa::IntoParams;
-use dujiang_service::routes;
 use uuid::Uuid;
 
 use crate::incus::{self, Incus, text};

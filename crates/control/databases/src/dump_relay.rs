@@ -24,10 +24,10 @@ use dujiang_assignment::Work;
 use dujiang_database::import::{ExportDatabase, ImportDump};
 use dujiang_hosts::assigned_work;
 use dujiang_service::lock;
+use dujiang_service::routes;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
-use dujiang_service::routes;
 
 use crate::agents::rejected;
 

@@ -20,8 +20,8 @@ use dujiang_artifact::{LayoutIndex, SignedImage};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_release::release::{Release, ReleaseSpec};
-use futures_util::future::select_ok;
 use dujiang_service::routes;
+use futures_util::future::select_ok;
 
 use crate::artifacts;
 use crate::support::send_package;

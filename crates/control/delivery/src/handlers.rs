@@ -24,12 +24,12 @@ use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::lock;
+use dujiang_service::routes;
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{IntoParams, ToSchema};
-use dujiang_service::routes;
 
 use crate::support::{rejected, result_of, send_package};
 use crate::{artifacts, copies, deploy, source};

@@ -19,8 +19,8 @@ use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{
     GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
 };
-use serde_json::json;
 use dujiang_service::routes;
+use serde_json::json;
 
 use crate::support::{build_zone, is_production, rejected, send_package};
 use crate::{artifacts, handlers, source};

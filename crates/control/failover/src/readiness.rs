@@ -17,9 +17,9 @@ use dujiang_apiserver::state::App;
 use dujiang_assignment::{Task, TaskState, Work};
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::tasks;
+use dujiang_service::routes;
 use dujiang_unit::readiness::failover_readiness;
 use serde_json::Value;
-use dujiang_service::routes;
 
 /// How long a check waits for an unreachable agent.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

@@ -15,11 +15,11 @@ use dujiang_apiserver::{App, admission};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_service::routes;
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
 use futures_util::future::try_join_all;
-use dujiang_service::routes;
 
 use crate::evaluation::{
     RunningReleases, SEEDED_KEY, by_tenant, rulebook, stored_inputs, team_and_zone,

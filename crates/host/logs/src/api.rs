@@ -14,6 +14,7 @@ use dujiang_api::error::chain;
 use dujiang_api::telemetry::LogQuery;
 use dujiang_api::{Code, Problem};
 use dujiang_service::http::problem_response;
+use dujiang_service::routes;
 use futures_util::{Stream, stream};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -21,7 +22,6 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{IntoParams, OpenApi};
 use utoipa_axum::router::OpenApiRouter;
-use dujiang_service::routes;
 
 use crate::error::Error;
 use crate::filter::Filter;

@@ -46,13 +46,13 @@ mod trace;
 mod transaction;
 mod units;
 
-pub use dujiang_service::routes;
 pub use application::{AliasQuery, Application};
 pub use batch::{Batch, BatchPlan, Batcher, FencedConnection, conflict_key};
 pub use bearer::Claims;
 pub use body::BODY_BYTES_MAX;
 pub use context::{Authenticated, InstanceContext, UnitContext};
 pub use dujiang_api::{Code, Problem};
+pub use dujiang_service::routes;
 pub use dujiang_service::shutdown_signal;
 pub use extract::{KEY_LEN_MAX, KeyedWrite, Parameters, Write, XmlWrite, check_key};
 pub use failure::Failure;

@@ -32,11 +32,13 @@ impl Module {
         let mut path = prefix.to_vec();
         let mut public = false;
         let mut re_export = in_re_export;
-        let mut tokens = stream.into_iter();
+        let trees: Vec<TokenTree> = stream.into_iter().collect();
+        let mut tokens = trees.iter();
         while let Some(token) = tokens.next() {
-            match &token {
+            match token {
                 TokenTree::Group(group)
-                    if group.stream().to_string().replace(' ', "") == "cfg(test)" =>
+                    if group.delimiter() == Delimiter::Bracket
+                        && group.stream().to_string().replace(' ', "") == "cfg(test)" =>
                 {
                     tokens.find(|token| is(token, ";") || is_block(token));
                 }
@@ -58,7 +60,7 @@ impl Module {
 
                     self.record(&path, re_export);
                 }
-                _ if is(&token, ";") => re_export = false,
+                _ if is(token, ";") => re_export = false,
                 // A glob or generic arguments end a path.
                 _ if path.len() > prefix.len() => self.record(&path, re_export),
                 _ => {}

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use dujiang_sdk::routes;
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
-use dujiang_sdk::routes;
 
 use super::state::ApiState;
 use super::{

@@ -32,9 +32,9 @@ pub(crate) use app_reports::ReportCache;
 pub use app_tokens::issue as issue_application_token;
 pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
+use dujiang_service::routes;
 pub(crate) use routing::RoutingEvents;
 pub use telemetry_filter::restrict_query;
-use dujiang_service::routes;
 
 use crate::openapi;
 use crate::router::Routes;

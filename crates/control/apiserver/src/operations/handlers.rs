@@ -11,9 +11,9 @@ use dujiang_api::operation::{
 };
 use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_cache::transaction;
+use dujiang_service::routes;
 use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
-use dujiang_service::routes;
 
 use super::submission;
 use super::workflow::{Context, Execution, Workflows, decode_request, lookup};

@@ -13,9 +13,9 @@ use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::{archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
+use dujiang_service::routes;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use dujiang_service::routes;
 
 use super::reports::{self, internal};
 use super::signing::EvidenceKey;

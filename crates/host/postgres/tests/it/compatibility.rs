@@ -3,6 +3,7 @@
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::platform::TimingProfile;
 use dujiang_postgres::Settings;
+use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate, wait_until};
 use crate::fixtures::{TTL_LONG_MS, node_with, primary, promote};
@@ -44,7 +45,11 @@ async fn declarations_grant_no_existing_privilege() {
         "ALTER ROLE clerk LOGIN",
         "SELECT dujiang.serialized_settings()",
     ] {
-        assert_eq!(sqlstate(&app, sql).await, Err("42501".to_owned()), "{sql}");
+        assert_eq!(
+            sqlstate(&app, sql).await,
+            Err(SqlState::INSUFFICIENT_PRIVILEGE),
+            "{sql}"
+        );
     }
 
     run(&app, &["SET ROLE clerk", "SELECT pg_advisory_lock(1)"]).await;

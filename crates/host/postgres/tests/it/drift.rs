@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 use crate::fixtures::{Renewal, primary};
 use crate::support::{Node, TIMEOUT, set, temp_dir};
@@ -49,15 +50,15 @@ pub(crate) async fn run(client: &Client, statements: &[&str]) {
     }
 }
 
-pub(crate) async fn sqlstate(client: &Client, sql: &str) -> Result<(), String> {
+pub(crate) async fn sqlstate(client: &Client, sql: &str) -> Result<(), SqlState> {
     client
         .batch_execute(sql)
         .await
-        .map_err(|error| error.code().unwrap().code().to_owned())
+        .map_err(|error| error.code().unwrap().clone())
 }
 
 /// Writes as the SDK does, with `extra` inside the transaction.
-async fn write(client: &Client, extra: &str) -> Result<(), String> {
+async fn write(client: &Client, extra: &str) -> Result<(), SqlState> {
     let result = async {
         sqlstate(
             client,
@@ -112,7 +113,7 @@ async fn sync_set_override_blocks_acknowledgements() {
         write(app, "SET LOCAL synchronous_commit = off")
             .await
             .unwrap_err(),
-        "DJ002"
+        SqlState::from_code("DJ002")
     );
     b.replica.detach().await.unwrap();
     let (released, ()) = tokio::join!(write(app, ""), async {
@@ -125,10 +126,13 @@ async fn sync_set_override_blocks_acknowledgements() {
     });
     assert_eq!(
         released.unwrap_err(),
-        "DJ004",
+        SqlState::from_code("DJ004"),
         "the override released a waiting commit"
     );
-    assert_eq!(write(app, "").await.unwrap_err(), "DJ003");
+    assert_eq!(
+        write(app, "").await.unwrap_err(),
+        SqlState::from_code("DJ003")
+    );
 
     assert_eq!(enforce(a).await, "synchronous_standby_names:1");
     wait_until(app, "current_setting('synchronous_standby_names') <> ''").await;
@@ -148,11 +152,11 @@ async fn sync_set_override_blocks_acknowledgements() {
 }
 
 /// Proves what is visible, as a sidecar does, and advances `proven`.
-async fn prove_visible(client: &Client, proven: &mut String) -> Result<(), String> {
+async fn prove_visible(client: &Client, proven: &mut String) -> Result<(), SqlState> {
     let row = client
         .query_one("SELECT dujiang.replicated_snapshot($1)", &[&*proven])
         .await
-        .map_err(|error| error.code().unwrap().code().to_owned())?;
+        .map_err(|error| error.code().unwrap().clone())?;
     *proven = row.get(0);
     Ok(())
 }
@@ -181,7 +185,7 @@ async fn proof_covers_exactly_the_visible_commits() {
     b.replica.detach().await.unwrap();
 
     // A waiting commit is hidden. The first one follows a proven commit, and the second the cancelled first.
-    for expected in [Ok(()), Err("DJ004".to_owned())] {
+    for expected in [Ok(()), Err(SqlState::from_code("DJ004"))] {
         let (cancelled, ()) =
             tokio::join!(write(app, "SAVEPOINT s; INSERT INTO t VALUES (2)"), async {
                 wait_until(admin, &format!("EXISTS (SELECT {waiting})")).await;
@@ -193,7 +197,7 @@ async fn proof_covers_exactly_the_visible_commits() {
                 )
                 .await;
             });
-        assert_eq!(cancelled.unwrap_err(), "DJ004");
+        assert_eq!(cancelled.unwrap_err(), SqlState::from_code("DJ004"));
     }
 
     for sql in [
@@ -209,12 +213,15 @@ async fn proof_covers_exactly_the_visible_commits() {
 
         for session in [app, reader] {
             let result = prove_visible(session, &mut proven).await;
-            assert_eq!(result.unwrap_err(), "DJ004", "{sql}");
+            assert_eq!(result.unwrap_err(), SqlState::from_code("DJ004"), "{sql}");
         }
     }
 
     let escape = "SELECT pg_replication_origin_session_reset()";
-    assert_eq!(sqlstate(app, escape).await.unwrap_err(), "42501");
+    assert_eq!(
+        sqlstate(app, escape).await.unwrap_err(),
+        SqlState::INSUFFICIENT_PRIVILEGE
+    );
 }
 
 #[tokio::test]
@@ -303,7 +310,7 @@ async fn restores_altered_fence() {
 
         assert_eq!(
             write(app, "SELECT dujiang.enter(2)").await.unwrap_err(),
-            "DJ001"
+            SqlState::from_code("DJ001")
         );
         assert_eq!(write(app, "SELECT dujiang.enter(1)").await, Ok(()));
     }
@@ -324,7 +331,11 @@ async fn promotion_ignores_role_and_database_defaults() {
         "LOCK dujiang.fence; SELECT",
         "SELECT FROM dujiang.read_unprivileged('') AS r (c text)",
     ] {
-        assert_eq!(sqlstate(app, sql).await.unwrap_err(), "42501", "{sql}");
+        assert_eq!(
+            sqlstate(app, sql).await.unwrap_err(),
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            "{sql}"
+        );
     }
 
     run(
@@ -419,7 +430,7 @@ async fn survives_lock_and_connection_exhaustion() {
             enforce(a).await;
         }
     );
-    assert_eq!(queued.unwrap_err(), "57P01");
+    assert_eq!(queued.unwrap_err(), SqlState::ADMIN_SHUTDOWN);
     run(
         app,
         &[
@@ -439,7 +450,10 @@ async fn survives_lock_and_connection_exhaustion() {
     )
     .await;
     let exhaust = "SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n";
-    assert_eq!(sqlstate(app, exhaust).await.unwrap_err(), "53200");
+    assert_eq!(
+        sqlstate(app, exhaust).await.unwrap_err(),
+        SqlState::OUT_OF_MEMORY
+    );
     // The rest of this check may run before the terminated session has released its locks.
     drop(a.replica.enforce_configuration().await);
     crate::support::wait_for("the exit of the session", || app.is_closed()).await;

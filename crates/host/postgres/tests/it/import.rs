@@ -15,6 +15,7 @@ use dujiang_database::replication::ReplicationState;
 use dujiang_postgres::{DivergenceMonitor, Installation, PostgresError, Replica};
 use dujiang_service::ports::free_address;
 use nix::sys::signal::Signal;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::drift::{run, sqlstate, wait_until};
@@ -267,7 +268,7 @@ async fn online_import_and_its_rollback_keep_every_write() {
     let source = server.connect("postgres", "shop").await.unwrap();
     assert_eq!(
         sqlstate(&source, "SELECT record_write(9)").await,
-        Err("25006".to_owned())
+        Err(SqlState::READ_ONLY_SQL_TRANSACTION)
     );
 
     let app = node.connect().await.unwrap();
@@ -372,7 +373,10 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
     )
     .await;
     for write in ["DELETE FROM works", "TRUNCATE closed_alarms"] {
-        assert_eq!(sqlstate(&source, write).await, Err("25006".to_owned()));
+        assert_eq!(
+            sqlstate(&source, write).await,
+            Err(SqlState::READ_ONLY_SQL_TRANSACTION)
+        );
     }
 
     let unpublished = "ALTER PUBLICATION _transfer DROP TABLE public.remarks; INSERT INTO public.remarks VALUES (9);

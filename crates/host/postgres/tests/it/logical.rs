@@ -6,6 +6,7 @@ use dujiang_database::replication::ReplicationState;
 use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
 use dujiang_postgres::{DivergenceMonitor, ROLE_REPLICATION, Replica};
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate, wait_until};
 use crate::fixtures::primary;
@@ -205,7 +206,7 @@ async fn copy_has_every_kind_of_object() {
     ] {
         assert_eq!(
             sqlstate(&admin, sql).await,
-            Err("42501".to_owned()),
+            Err(SqlState::INSUFFICIENT_PRIVILEGE),
             "{sql}"
         );
     }

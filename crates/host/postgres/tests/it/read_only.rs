@@ -66,7 +66,7 @@ async fn reader_has_no_privilege_beyond_the_applications_rows() {
     ] {
         assert_eq!(
             sqlstate(&reader, sql).await,
-            Err("42501".to_owned()),
+            Err(SqlState::INSUFFICIENT_PRIVILEGE),
             "{sql}"
         );
         run(&app, &[sql]).await;
@@ -82,7 +82,7 @@ async fn reader_has_no_privilege_beyond_the_applications_rows() {
     ] {
         assert_eq!(
             sqlstate(&reader, sql).await,
-            Err("42501".to_owned()),
+            Err(SqlState::INSUFFICIENT_PRIVILEGE),
             "{sql}"
         );
     }
