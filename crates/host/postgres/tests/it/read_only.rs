@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate, wait_until};
 use crate::fixtures::{Renewal, primary};
@@ -163,9 +164,6 @@ async fn reader_does_not_stall_replay() {
             }
         };
         // PostgreSQL's own resolution, after `max_standby_streaming_delay`, is a serialization failure.
-        assert_ne!(
-            terminated.code().map(tokio_postgres::error::SqlState::code),
-            Some("40001")
-        );
+        assert_ne!(terminated.code().map(SqlState::code), Some("40001"));
     }
 }
