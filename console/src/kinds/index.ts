@@ -147,6 +147,9 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
 /** Kinds without an extension are polled. */
 export const RESOURCE_POLL_MS = 3_000;
 
+/** The columns in which the server explains a state. */
+const EXPLANATION = /^\/status\/.*(reason|error)$/;
+
 const fieldName = (heading: string) => heading.toLowerCase().replaceAll(' ', '_');
 
 /** The field names of a kind's columns, without those that `healthOf` covers. */
@@ -156,7 +159,6 @@ export function columnsOf(kind: KindInfo): string[] {
 }
 
 function formatCell(field: string, value: unknown): string {
-  if (field === 'error' && typeof value === 'string') return serverText(value);
   if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
   if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : withNames(formatValue(value));
@@ -164,7 +166,10 @@ function formatCell(field: string, value: unknown): string {
 
 /** The heading and text of each of a row's columns. */
 export function cellsOf(kind: KindInfo, { resource, cells }: ResourceRow): [string, string][] {
-  const discovered = kind.columns.map(({ name, pointer }) => [fieldName(name), resolvePointer(resource, pointer)]);
+  const discovered = kind.columns.map(({ name, pointer }) => {
+    const value = resolvePointer(resource, pointer);
+    return [fieldName(name), EXPLANATION.test(pointer) && typeof value === 'string' ? serverText(value) : value];
+  });
   const values = { ...Object.fromEntries(discovered), ...cells?.() };
   return columnsOf(kind).map((field) => [translate(t().fields, field), formatCell(field, values[field]) || '–']);
 }
