@@ -64,7 +64,7 @@ test-engines: ## short tests that need root or Incus
 	@scripts/install-deps storage
 	@scripts/test engines $(ARGS)
 
-test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
+test-full: ## all remaining tests: test-extended, long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
 	@scripts/install-deps databases
 	@scripts/install-deps delivery

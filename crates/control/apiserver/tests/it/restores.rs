@@ -75,7 +75,6 @@ async fn replace_leader(server: &mut TestServer, hosts: &mut FakeHosts) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: starts a control plane"]
 async fn survives_a_new_leader_but_not_a_new_primary() {
     let mut server = TestServer::paused().await;
     let mut hosts = fake_hosts::with_unit(&server).await;

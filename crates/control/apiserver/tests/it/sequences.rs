@@ -159,7 +159,6 @@ fn workflows_keep_acknowledged_writes() {
 }
 
 #[test]
-#[ignore = "extended: many generated cases"]
 fn simulation_keeps_acknowledged_writes() {
     run_seeds("0-2999", &|_| Box::new(Simulation::new(None)));
 }
