@@ -142,7 +142,8 @@ class Run:
         with self._network.distance():
             yield "round_trips_ms", self._network.round_trips_ms()
         for workload in self._args.workloads.split(","):
-            yield workload, self._alternate(workload, lambda _: self._sample(workload))
+            with self._sampler(workload) as sample:
+                yield workload, self._alternate(workload, lambda _: sample())
         yield "memory_mib", self.bank.memory_mib()
 
     def latency(self):
@@ -240,14 +241,15 @@ class Run:
         return samples
 
     def _rounds(self, name):
-        with self._profiled(name):
-            return [self._sample("single") for _ in range(self._args.rounds)]
+        with self._profiled(name), self._sampler("single") as sample:
+            return [sample() for _ in range(self._args.rounds)]
 
-    def _sample(self, workload):
+    def _sampler(self, workload):
+        """A context with a function that takes one sample of the workload."""
         if workload == "mix":
             return self.bank.default_mix(2 * self._args.seconds)
         load = ("bulk", BULK_CONNECTIONS) if workload == "bulk" else ("transfers", CONNECTIONS)
-        return self.bank.transfers(*load, self._args.seconds)
+        return contextlib.nullcontext(lambda: self.bank.transfers(*load, self._args.seconds))
 
     def _tpcb(self, peer, clients):
         with CpuTimer(peer.data) as timer:

@@ -30,6 +30,8 @@ BUFFERS_MB = 1024
 SLOTS = 16384
 # Above the capacity of two cores.
 MIX_RATE, MIX_ACCOUNTS, MIX_CONCURRENCY = 6000, 3000, 64
+# Between the progress lines of `load`, and from a change of conditions to a sample.
+MIX_PROGRESS_S, MIX_SETTLING_S = 2, 1
 # Queries that depend on the schema come from the measured tree.
 QUERIES = TREE / "bench/ledger/sql"
 # More than this many WAL segments waiting to be archived are a backlog.
@@ -233,20 +235,43 @@ class ShippedBank(Bank):
             finally:
                 client.kill()
 
+    @contextlib.contextmanager
     def default_mix(self, seconds):
-        """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""
+        """Runs the default mix of `load`, and yields a function that measures it for `seconds`.
+
+        The samples share one load, because opening its accounts takes longer than a sample.
+        """
+        def finished():
+            """The operations with a final outcome, from the next progress line."""
+            for line in client.stderr:
+                if counts := re.search(r"(\d+) acknowledged, (\d+) rejected", line):
+                    return int(counts[1]) + int(counts[2])
+            raise RuntimeError("the load generator ended early")
+
+        def finished_after(delay_s):
+            deadline = time.monotonic() + delay_s
+            while True:
+                count = finished()
+                if time.monotonic() >= deadline:
+                    return count, time.monotonic()
+
+        def sample():
+            before, start = finished_after(MIX_SETTLING_S)
+            with CpuTimer(self.data) as timer:
+                after, end = finished_after(seconds - MIX_PROGRESS_S / 2)
+            done = after - before
+            return {"per_second": round(done / (end - start)), "seconds": end - start, "cpu": timer.each(done), "cores": timer.cores()}
+
         self._drain()
         journal = self.data.with_name("mix.jsonl")
-        client = self._tools("load", "--accounts", MIX_ACCOUNTS, "--concurrency", MIX_CONCURRENCY, "--rate", MIX_RATE,
-                             "--duration", f"{seconds:.0f}s", "--journal", journal, "-o", "json",
-                             stderr=subprocess.PIPE)
-        # The first progress line follows two seconds after the accounts are opened.
-        earlier = next(int(line.split()[2]) for line in client.stderr if " started, " in line)
-        with CpuTimer(self.data) as timer:
-            summary = result(client)
+        options = ["--accounts", MIX_ACCOUNTS, "--concurrency", MIX_CONCURRENCY, "--rate", MIX_RATE, "--journal", journal]
+        with self._tools("load", *options, stderr=subprocess.PIPE) as client:
+            try:
+                finished()
+                yield sample
+            finally:
+                client.kill()
         journal.unlink()
-        done = summary["total"]["acknowledged"] + summary["total"]["rejected"]
-        return {"per_second": round(done / summary["seconds"]), "seconds": summary["seconds"], "cpu": timer.each(done - earlier), "cores": timer.cores()}
 
     def data_center_loss(self, rate):
         """Kills the first data center under the default mix. Requests in flight at its gateway are not counted as failed."""
