@@ -2,18 +2,16 @@
 
 use std::process::Stdio;
 
-use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinHandle;
 
-const BUFFER_BYTES: usize = 128 << 10;
-
-fn spawn(mode: &str) -> io::Result<(Child, ChildStdin, ChildStdout)> {
+fn spawn(args: &[&str]) -> io::Result<(Child, ChildStdin)> {
     let mut child = Command::new("zstd")
-        .args([mode, "--stdout"])
+        .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| {
@@ -21,13 +19,13 @@ fn spawn(mode: &str) -> io::Result<(Child, ChildStdin, ChildStdout)> {
         })?;
 
     let stdin = child.stdin.take().expect("it is piped");
-    let stdout = child.stdout.take().expect("it is piped");
-    Ok((child, stdin, stdout))
+    Ok((child, stdin))
 }
 
 /// Returns up to `limit` bytes of the output, and the process.
 async fn filter(mode: &str, input: Vec<u8>, limit: u64) -> io::Result<(Vec<u8>, Child)> {
-    let (child, mut stdin, stdout) = spawn(mode)?;
+    let (mut child, mut stdin) = spawn(&[mode, "--stdout", "--quiet"])?;
+    let stdout = child.stdout.take().expect("it is piped");
     tokio::spawn(async move { stdin.write_all(&input).await });
 
     let mut output = Vec::new();
@@ -58,22 +56,28 @@ pub(crate) enum Verdict {
     Incomplete,
 }
 
-/// Checks the stream that the caller writes to the pipe. The pipe breaks at `limit` uncompressed bytes.
+/// Checks the stream that the caller writes to the pipe, which may have up to `limit` uncompressed bytes.
 pub(crate) fn verify(limit: u64) -> io::Result<(ChildStdin, JoinHandle<io::Result<Verdict>>)> {
-    let (child, stdin, stdout) = spawn("--decompress")?;
-    Ok((stdin, tokio::spawn(measure(child, stdout, limit))))
+    // Receiving the uncompressed data, or passing it between zstd's threads, would cost half as much CPU again.
+    let (child, stdin) = spawn(&["--test", "--no-asyncio"])?;
+    Ok((stdin, tokio::spawn(measure(child, limit))))
 }
 
-async fn measure(mut child: Child, stdout: ChildStdout, limit: u64) -> io::Result<Verdict> {
-    let mut output = BufReader::with_capacity(BUFFER_BYTES, stdout.take(limit));
-    let bytes = io::copy_buf(&mut output, &mut io::sink()).await?;
+async fn measure(child: Child, limit: u64) -> io::Result<Verdict> {
+    let output = child.wait_with_output().await?;
+    if !output.status.success() {
+        return Ok(Verdict::Incomplete);
+    }
 
-    Ok(if bytes == limit {
+    // The summary ends with `1000 bytes`.
+    let summary = String::from_utf8_lossy(&output.stderr);
+    let size = summary.split_whitespace().nth_back(1).unwrap_or_default();
+    let bytes: u64 = size.parse().map_err(io::Error::other)?;
+
+    Ok(if bytes > limit {
         Verdict::TooLarge
-    } else if child.wait().await?.success() {
-        Verdict::Intact(bytes)
     } else {
-        Verdict::Incomplete
+        Verdict::Intact(bytes)
     })
 }
 
