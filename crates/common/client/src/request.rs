@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio_util::io::ReaderStream;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -20,8 +19,6 @@ const FAILOVER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILOVER_WINDOW: Duration = Duration::from_secs(6);
 /// Delay after every endpoint has been tried.
 const ROUND_DELAY: Duration = Duration::from_millis(200);
-/// Each chunk of an upload costs every hop a wakeup, so the default of 4 KiB is far too small.
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// A condition for optimistic concurrency control. A write that violates it fails with 412.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -224,11 +221,7 @@ impl Request {
                 "cannot encode the request body: {error}"
             ))),
             Some(Payload::File(path)) => match std::fs::File::open(path) {
-                Ok(file) => {
-                    let file = tokio::fs::File::from_std(file);
-                    let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
-                    Ok(request.body(Body::wrap_stream(chunks)))
-                }
+                Ok(file) => Ok(request.body(tokio::fs::File::from_std(file))),
                 Err(error) => Err(Error::Config(format!(
                     "cannot open {}: {error}",
                     path.display()
