@@ -82,7 +82,7 @@ enum Command {
 enum GapsCommand {
     /// Check the ledger, reconcile it with the external records of payouts, and report the result to the bank
     Verify {
-        /// CSV file with all payouts from 24 hours before the loss until now
+        /// The sources' exports of all payouts from 24 hours before the loss until now
         #[arg(long, value_name = "FILE")]
         records: PathBuf,
     },
@@ -100,6 +100,9 @@ enum GapsCommand {
         /// File with the officer's access token
         #[arg(long, value_name = "FILE")]
         token: PathBuf,
+        /// The reason that the first officer has given; no other order is approved
+        #[arg(long)]
+        reason: String,
     },
     /// Outside production, take all three steps with test officers and without records
     Rehearse,
@@ -235,9 +238,9 @@ impl Cli {
                 "awaiting approval",
                 gaps::dismiss(&environment, &read(token)?, reason).await?,
             ),
-            GapsCommand::Approve { token } => (
+            GapsCommand::Approve { token, reason } => (
                 "dismissed",
-                gaps::approve(&environment, &read(token)?).await?,
+                gaps::approve(&environment, &read(token)?, reason).await?,
             ),
             GapsCommand::Rehearse => ("dismissed", gaps::rehearse(&environment).await?),
         };

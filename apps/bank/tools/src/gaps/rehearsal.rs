@@ -74,7 +74,7 @@ pub async fn rehearse(environment: &Environment) -> Result<usize, Failure> {
 
     steps::verify_units(environment, &units, None, REASON).await?;
     steps::dismiss(environment, &officers.maker, REASON).await?;
-    steps::approve(environment, &officers.checker).await
+    steps::approve(environment, &officers.checker, REASON).await
 }
 
 /// A token for a principal of the centre: signed with a local platform's key, or else requested through the CLI's current context.

@@ -1,8 +1,10 @@
 //! The three steps that close a gap: a verification, a maker's order and a checker's approval.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_drill::Failure;
@@ -12,6 +14,7 @@ use jiff::Timestamp;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::Json;
 use uuid::Uuid;
@@ -28,8 +31,9 @@ const LEDGER_CHECKS_MAX: usize = 3;
 
 const IS_RECONCILED: &str = "SELECT NOT EXISTS (SELECT FROM dujiang.promotions WHERE is_pending)";
 const OPEN_GAPS: &str = "
-    SELECT coalesce(jsonb_agg(jsonb_build_object('id', discrepancy, 'is_mismatch', kind = 'mismatch', 'restored_to', restored_to, 'order', (
-        SELECT max(id::text) FROM officer_orders
+    SELECT coalesce(jsonb_agg(jsonb_build_object('id', discrepancy, 'is_mismatch', kind = 'mismatch', 'restored_to', restored_to,
+        'opened_at', created_at, 'orders', (
+        SELECT coalesce(jsonb_object_agg(task ->> 'text', id ORDER BY id), '{}') FROM officer_orders
         WHERE state = 'pending' AND expires_at > now() AND task ->> 'discrepancy' = discrepancy::text AND task ->> 'resolution' = 'dismiss'
     ))), '[]') FROM discrepancies JOIN restores USING (restore) WHERE account IS NULL AND resolution IS NULL";
 
@@ -95,8 +99,9 @@ struct Gap {
     id: String,
     is_mismatch: bool,
     restored_to: Timestamp,
-    /// The newest order to dismiss it that awaits approval.
-    order: Option<String>,
+    opened_at: Timestamp,
+    /// The IDs of the pending orders to dismiss it, by their reasons.
+    orders: BTreeMap<String, String>,
 }
 
 /// A unit that accepts no writes.
@@ -177,17 +182,21 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
     Ok(violations.iter().map(ToString::to_string).collect())
 }
 
-/// Checks the ledger's invariants, reconciles each suspended unit with the payouts in the CSV file `path`, and reports the results to
+/// Checks the ledger's invariants, reconciles each suspended unit with the payouts in the file `path`, and reports the results to
 /// the bank. Returns the number of gaps and mismatches.
 ///
 /// # Errors
 /// With all violations and differences, if any unit fails. The others can be dismissed nevertheless.
 pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
-    let records = records::read(path)?;
-    let digest = dujiang_artifact::sha256_of_file(path).map_err(Failure::file("read", path))?;
-    let text = format!("{} records, SHA-256 {digest}", records.len());
-
+    let content = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let units = SuspendedUnit::all(environment).await?;
+
+    let gaps = units.iter().flat_map(|unit| &unit.gaps);
+    let opened_at = gaps.map(|gap| gap.opened_at).max();
+    let records = records::parse(&content, opened_at.unwrap_or(Timestamp::MIN))?;
+
+    let digest = HEXLOWER.encode(&Sha256::digest(&content));
+    let text = format!("{} records, SHA-256 {digest}", records.len());
     verify_units(environment, &units, Some(records.as_slice()), &text).await
 }
 
@@ -251,15 +260,26 @@ pub async fn dismiss(
     Ok(count)
 }
 
-/// Approves the orders of [`dismiss`] as the officer with `token`, and returns their number.
+/// Approves the orders of [`dismiss`] that have this `reason` as the officer with `token`, and returns their number.
 ///
 /// # Errors
-/// The first refusal, after all orders have been tried.
-pub async fn approve(environment: &Environment, token: &str) -> Result<usize, Failure> {
+/// If a unit stays suspended. All orders are tried first.
+pub async fn approve(
+    environment: &Environment,
+    token: &str,
+    reason: &str,
+) -> Result<usize, Failure> {
     let mut results = Vec::new();
     for unit in SuspendedUnit::all(environment).await? {
-        let gaps = unit.gaps.iter().filter(|gap| !gap.is_mismatch);
-        for order in gaps.filter_map(|gap| gap.order.as_deref()) {
+        for gap in &unit.gaps {
+            let Some(order) = gap.orders.get(reason) else {
+                results.push(Err(Failure::failed(format!(
+                    "{} stays suspended: no pending order with this reason dismisses {}",
+                    unit.primary.unit, gap.id
+                ))));
+                continue;
+            };
+
             let call = unit.post(&format!("orders/{order}/approval"), json!({}));
             results.push(call.send(environment, token).await);
         }
