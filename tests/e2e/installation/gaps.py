@@ -1,6 +1,7 @@
 """Plays the bank's officers and channels after a loss. The load's journal is the channel's own record of its payments."""
 
 import json
+from datetime import datetime, timezone
 from pathlib import Path
 
 import payments
@@ -10,10 +11,9 @@ from servers import ADDRESSES
 GATEWAY = f"https://{ADDRESSES['guiyang-1a']}:8443"
 LOAD_SUBJECT = "dujiang-load"
 COUNTERPARTY = "999999999999"
-HEADER = "time,account,amount_minor,currency,reference\n"
 SURVIVING_PAYOUTS = """
-    SELECT concat_ws(',', to_json(created_at) #>> '{}', account, amount_minor, currency, posting)
-    FROM public.postings WHERE kind IN ('withdrawal', 'payment_out')"""
+    SELECT concat_ws(',', account, amount_minor, currency, posting)
+    FROM public.postings WHERE kind IN ('withdrawal', 'payment_out') AND state <> 'reversed'"""
 
 
 def token(kind, subject, scopes):
@@ -44,12 +44,13 @@ def acknowledged_payments():
 
 def write_records():
     """The surviving ledger stands in for the records of all other sources, which have lost nothing."""
-    lines = [run("dujiang", "db", "psql", unit, "--", "-Atc", SURVIVING_PAYOUTS) for unit in payments.UNITS]
+    lines = [line for unit in payments.UNITS for line in run("dujiang", "db", "psql", unit, "--", "-Atc", SURVIVING_PAYOUTS).splitlines()]
     for line in acknowledged_payments():
         request = line["request"]
-        lines.append(f"{line['at']},{request['from']},{request['amount']['minor']},{request['amount']['currency']},{line['key']}\n")
+        lines.append(f"{request['from']},{request['amount']['minor']},{request['amount']['currency']},channel/0000/{LOAD_SUBJECT} {line['key']}")
 
-    Path("payouts.csv").write_text(HEADER + "".join(lines))
+    lines.append(f"end,{datetime.now(timezone.utc).isoformat()},{len(lines)}")
+    Path("payouts.csv").write_text("\n".join(lines))
 
 
 def repeat_payments():

@@ -243,11 +243,11 @@ def resume_payments():
     gaps.write_records()
     findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records payouts.csv 2>&1")
     print(findings, flush=True)
-    missing = set(re.findall(r"not in the ledger: (\S+)", findings))
+    missing = set(re.findall(r"not in the ledger: \S+ (\S+)", findings))
     assert {payments.acknowledged()[key] for key in missing} == {"unit-1"}, findings
 
     operate("dujiang-bank-tools gaps dismiss --token gu.jwt --reason premature")
-    operate("dujiang-bank-tools gaps approve --token shen.jwt 2>&1 | grep restore.gap_unverified")
+    operate("dujiang-bank-tools gaps approve --token shen.jwt --reason premature 2>&1 | grep restore.gap_unverified")
 
     gaps.repeat_payments()
     runbooks.follow("RegionLoss", "Resume payments")
