@@ -316,7 +316,7 @@ CREATE TABLE dujiang_transaction_counter (relation name PRIMARY KEY, column_name
 INSERT INTO dujiang_transaction_counter VALUES ('entries', 'entry', 2);
 -- The columns that the platform extracts from diverged WAL for loss reports.
 INSERT INTO dujiang_loss_columns (relation, column_name)
-SELECT 'postings', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency', 'idempotency_key', 'kind', 'to_account', 'peer_posting', 'created_at'])
+SELECT 'postings', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency', 'idempotency_key', 'kind', 'to_account', 'peer_posting', 'reverses', 'created_at'])
 UNION ALL SELECT 'entries', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency'])
 UNION ALL SELECT 'holds', unnest(ARRAY['hold', 'account', 'amount_minor', 'currency', 'idempotency_key', 'state', 'created_at', 'expires_at'])
 -- Every other idempotent write stores its response.

@@ -12,6 +12,8 @@ const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE pos
     UNION SELECT idempotency_key FROM postings \
         WHERE key_digest(idempotency_key) = ANY (ARRAY(SELECT key_digest(unnest($1::text[])))) \
     UNION SELECT peer_posting || '/credit' FROM postings WHERE peer_posting || '/credit' = ANY ($1) \
+    UNION SELECT peer_posting || '/settlement' FROM postings WHERE peer_posting || '/settlement' = ANY ($1) \
+    UNION SELECT reverses || '/return' FROM postings WHERE reverses || '/return' = ANY ($1) \
     UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
@@ -29,12 +31,19 @@ fn value(row: &Row, column: &str) -> String {
     row.get(column).cloned().unwrap_or_default()
 }
 
-/// A credit is named after its transfer, because a repeated delivery books it under another ID.
+/// An outcome is named after its transfer or payment, because a repeated delivery books it under another ID.
 fn posting_id(row: &Row) -> String {
-    match row.get("peer_posting") {
-        Some(transfer) if value(row, "kind") == "transfer_in" => format!("{transfer}/credit"),
-        _ => value(row, "posting"),
-    }
+    let (column, outcome) = match value(row, "kind").as_str() {
+        "transfer_in" => ("peer_posting", "credit"),
+        "payment_settled" => ("peer_posting", "settlement"),
+        "payment_return" | "transit_return" => ("reverses", "return"),
+        _ => return value(row, "posting"),
+    };
+
+    row.get(column).map_or_else(
+        || value(row, "posting"),
+        |original| format!("{original}/{outcome}"),
+    )
 }
 
 /// The record of a row that has no `kind` column.
@@ -184,6 +193,19 @@ mod tests {
         let lost = records(&serde_json::from_value(manifest).unwrap());
         let ids: Vec<_> = lost.iter().map(|record| record.id.as_str()).collect();
         assert_eq!(ids, ["h", "h/released", "release"]);
+    }
+
+    #[test]
+    fn names_outcomes_after_their_originals() {
+        for (kind, expected) in [
+            ("payment_settled", "peer/settlement"),
+            ("payment_return", "original/return"),
+            ("reversal", "own"),
+        ] {
+            let row = json!({"posting": "own", "kind": kind, "peer_posting": "peer", "reverses": "original"});
+            let row: Row = serde_json::from_value(row).unwrap();
+            assert_eq!(posting_id(&row), expected);
+        }
     }
 
     #[test]
