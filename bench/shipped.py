@@ -27,7 +27,7 @@ from ledger.peer import Peer  # noqa: E402
 from patroni import Patroni  # noqa: E402
 from probe import Probe  # noqa: E402
 
-OURS = ("idle", "seed", "peak", "latency", "overload", "moves", "aged", "archiving", "loss")
+OURS = ("idle", "seed", "peak", "latency", "moves", "overload", "aged", "archiving", "loss")
 BASELINES = ("pgbench", "patroni")
 WORKLOADS = ("single", "bulk", "mix")
 CONNECTIONS = 510

@@ -132,8 +132,9 @@ class ShippedBank(Bank):
 
     def _start(self):
         super()._start()
-        # Otherwise the first scheduled backups would run during a measurement.
+        # Otherwise the first scheduled backups, and the test restore that covers all units, would run during a measurement.
         self.run("db", "backup", "--all")
+        self.run("db", "verify", "unit-1")
 
     def _query(self, sql, **variables):
         """The rows of all units, as the superuser at each unit's original home."""
