@@ -54,8 +54,8 @@ CREATE TABLE discrepancies (
     -- The row of the posting.
     posting jsonb,
     created_at timestamptz NOT NULL DEFAULT now(),
-    -- Of a gap or a mismatch: the time of its last verification, if that has passed.
-    verified_at timestamptz,
+    -- Of a gap or a mismatch: `reversed_payouts()` before its last verification, if that has passed.
+    verified_reversals bigint,
     resolution text COLLATE "C" CHECK (resolution IN ('book', 'dismiss')),
     -- The posting that resolved it, if one was needed.
     correction uuid UNIQUE,
@@ -152,6 +152,13 @@ BEGIN
 END
 $$;
 
+-- A reversal undoes a payout that a verification has found, so a verification is valid only while this number is unchanged.
+CREATE FUNCTION reversed_payouts() RETURNS bigint LANGUAGE sql STABLE AS $$
+    SELECT count(*) FROM postings AS reversal JOIN postings AS paid ON paid.posting = reversal.reverses
+    WHERE reversal.reverses IS NOT NULL AND reversal.kind = 'reversal'
+        AND (paid.kind IN ('withdrawal', 'payment_out', 'suspense_ended') OR paid.to_account !~ '^[0-9]{18}$')
+$$;
+
 -- Resolves a discrepancy and lifts its block. Returns null, or an error code without having changed anything.
 --
 -- `book` posts the amount to `to_account`, by default the discrepancy's own. `dismiss` leaves the customer's balance alone, and
@@ -174,7 +181,7 @@ BEGIN
         IF obstacle IS NOT NULL THEN
             RETURN obstacle;
         END IF;
-    ELSIF item.account IS NULL AND item.verified_at IS NULL THEN
+    ELSIF item.account IS NULL AND item.verified_reversals IS DISTINCT FROM reversed_payouts() THEN
         RETURN 'restore.gap_unverified';
     ELSIF item.kind = 'unreconciled' THEN
         draft.account := 'bank';

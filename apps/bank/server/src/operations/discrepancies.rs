@@ -17,7 +17,7 @@ const GAP: &str = "SELECT FROM discrepancies WHERE discrepancy = $1 AND account 
 const LOCK: &str = "
     SELECT resolution IS NOT NULL FROM discrepancies WHERE discrepancy = $1 AND coalesce(account = $2, true) FOR UPDATE";
 const RECORD_VERIFICATION: &str = "
-    UPDATE discrepancies SET verified_at = CASE WHEN $2::boolean THEN now() END
+    UPDATE discrepancies SET verified_reversals = CASE WHEN $2::boolean THEN $3::bigint END
     WHERE discrepancy = $1 AND account IS NULL AND resolution IS NULL RETURNING discrepancy";
 const RESOLVE: &str = "SELECT resolve_discrepancy($1, $2, $3, $4)";
 const CORRECTION: &str = "SELECT correction FROM discrepancies WHERE discrepancy = $1";
@@ -47,6 +47,8 @@ pub(crate) struct ResolvedDiscrepancy {
 pub(crate) struct GapVerification {
     /// True if there was no violation and no difference.
     passed: bool,
+    /// The unit's number of reversed payouts before the ledger was read. Another reversal invalidates the result.
+    reversed_payouts: i64,
     /// Identifies the records, for the business journal; at most 140 characters.
     pub(crate) text: String,
 }
@@ -59,7 +61,10 @@ impl GapVerification {
         gap: Uuid,
     ) -> Result<StoredResponse, Failure> {
         let updated = tx
-            .query_opt(RECORD_VERIFICATION, &[&gap, &self.passed])
+            .query_opt(
+                RECORD_VERIFICATION,
+                &[&gap, &self.passed, &self.reversed_payouts],
+            )
             .await?;
         if updated.is_none() {
             let detail = "the unit has no open gap or mismatch with this ID";
@@ -156,7 +161,7 @@ fn rejection(code: &str) -> Failure {
         ),
         "restore.gap_unverified" => (
             BankCode::GapUnverified,
-            "the gap has no passed verification; run `dujiang-bank-tools gaps verify`, and approve again with a new key",
+            "the gap has no passed verification, or a payout was reversed since; run `dujiang-bank-tools gaps verify`, and approve again with a new key",
         ),
         _ => return Failure::internal(format!("unknown error code {code:?}")),
     };

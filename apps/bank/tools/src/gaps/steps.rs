@@ -32,7 +32,7 @@ const LEDGER_CHECKS_MAX: usize = 3;
 const IS_RECONCILED: &str = "SELECT NOT EXISTS (SELECT FROM dujiang.promotions WHERE is_pending)";
 const OPEN_GAPS: &str = "
     SELECT coalesce(jsonb_agg(jsonb_build_object('id', discrepancy, 'is_mismatch', kind = 'mismatch', 'restored_to', restored_to,
-        'opened_at', created_at, 'orders', (
+        'opened_at', created_at, 'reversed_payouts', reversed_payouts(), 'orders', (
         SELECT coalesce(jsonb_object_agg(task ->> 'text', id ORDER BY id), '{}') FROM officer_orders
         WHERE state = 'pending' AND expires_at > now() AND task ->> 'discrepancy' = discrepancy::text AND task ->> 'resolution' = 'dismiss'
     ))), '[]') FROM discrepancies JOIN restores USING (restore) WHERE account IS NULL AND resolution IS NULL";
@@ -88,6 +88,10 @@ impl HttpRequest for Call {
         false
     }
 
+    fn is_retried_when_forbidden(&self) -> bool {
+        false
+    }
+
     fn receipt(&self, _: u16, response: &Value) -> Option<Value> {
         Some(response.clone())
     }
@@ -100,6 +104,7 @@ struct Gap {
     is_mismatch: bool,
     restored_to: Timestamp,
     opened_at: Timestamp,
+    reversed_payouts: i64,
     /// The IDs of the pending orders to dismiss it, by their reasons.
     orders: BTreeMap<String, String>,
 }
@@ -186,14 +191,18 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
 /// the bank. Returns the number of gaps and mismatches.
 ///
 /// # Errors
-/// With all violations and differences, if any unit fails. The others can be dismissed nevertheless.
+/// If no gap is open. With all violations and differences, if any unit fails. The others can be dismissed nevertheless.
 pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
     let content = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let units = SuspendedUnit::all(environment).await?;
 
     let gaps = units.iter().flat_map(|unit| &unit.gaps);
-    let opened_at = gaps.map(|gap| gap.opened_at).max();
-    let records = records::parse(&content, opened_at.unwrap_or(Timestamp::MIN))?;
+    let Some(opened_at) = gaps.map(|gap| gap.opened_at).max() else {
+        return Err(Failure::failed(
+            "no gap is open, so the records were not examined",
+        ));
+    };
+    let records = records::parse(&content, opened_at)?;
 
     let digest = HEXLOWER.encode(&Sha256::digest(&content));
     let text = format!("{} records, SHA-256 {digest}", records.len());
@@ -218,12 +227,10 @@ pub(super) async fn verify_units(
             None => Vec::new(),
         };
 
-        let body = json!({"passed": is_consistent && differences.is_empty(), "text": text});
+        let has_passed = is_consistent && differences.is_empty();
         for gap in &unit.gaps {
-            let call = unit.post(
-                &format!("discrepancies/{}/verification", gap.id),
-                body.clone(),
-            );
+            let body = json!({"passed": has_passed, "reversed_payouts": gap.reversed_payouts, "text": text});
+            let call = unit.post(&format!("discrepancies/{}/verification", gap.id), body);
             call.send(environment, &environment.credentials.token())
                 .await?;
             count += 1;

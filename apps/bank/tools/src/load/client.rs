@@ -49,6 +49,11 @@ pub trait HttpRequest:
     /// Extracts the receipt from a 2xx response; `None` if the response is incomplete.
     fn receipt(&self, status: u16, response: &Value) -> Option<Self::Receipt>;
 
+    /// Whether a 403 is retried. A workload must, because it needs the outcome of earlier attempts.
+    fn is_retried_when_forbidden(&self) -> bool {
+        true
+    }
+
     /// Classifies a response. Anything that is not a definite success or rejection is unknown.
     fn outcome(&self, status: u16, body: &[u8]) -> Outcome<Self::Receipt> {
         let unknown = || Outcome::Unknown {
@@ -74,7 +79,8 @@ pub trait HttpRequest:
             ) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
             _ => Outcome::Rejected {
-                transient: !problem.is_final(),
+                transient: !problem.is_final()
+                    && (status != 403 || self.is_retried_when_forbidden()),
                 code: problem.code,
             },
         }

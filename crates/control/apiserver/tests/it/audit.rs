@@ -131,6 +131,7 @@ async fn quota_prevents_log_flooding() {
     let before = all(&server, 1000).await;
 
     // Throttled and forbidden requests both use up the quota, which then blocks the user's changes.
+    let mut first_round = None;
     let waits = loop {
         assert!(
             started.elapsed() < DEADLINE,
@@ -144,6 +145,7 @@ async fn quota_prevents_log_flooding() {
                 .all(|status| [403, 429].contains(&status.as_u16())),
             "{requested:?}"
         );
+        first_round.get_or_insert(requested);
 
         if let Some(rejected) = try_drain(&li).await {
             break rejected;
@@ -164,11 +166,15 @@ async fn quota_prevents_log_flooding() {
     assert!(of_li.len() <= room, "{} entries", of_li.len());
 
     let results: BTreeSet<&str> = of_li.iter().map(|entry| entry.result.as_str()).collect();
-    let expected = ["identity.forbidden", "session.too_many_requests"];
-    assert!(
-        expected.iter().all(|result| results.contains(result)),
-        "{results:?}"
-    );
+
+    // The first round fits in the quota. Whether it exceeds the rate limit depends on the machine's speed.
+    for status in first_round.unwrap() {
+        let expected = match status.as_u16() {
+            403 => "identity.forbidden",
+            _ => "session.too_many_requests",
+        };
+        assert!(results.contains(expected), "{results:?}");
+    }
 }
 
 /// Retries a change until it passes the request rate limit, and returns any other rejection.

@@ -95,10 +95,12 @@ impl World {
         let maker = tokens::token("officer", "0000", "gu");
         let checker = tokens::token("officer", "0000", "shen");
         let verify = async |passed: bool| {
+            let count = admin.query_one("SELECT reversed_payouts()", &[]).await;
+            let reversed: i64 = count.unwrap().get(0);
             let response = post(
                 &channel,
                 &verification,
-                json!({"passed": passed, "text": "tills"}),
+                json!({"passed": passed, "reversed_payouts": reversed, "text": "tills"}),
             )
             .await;
             assert_eq!(response.status, 201, "{response:?}");
@@ -121,6 +123,13 @@ impl World {
         assert_eq!(post(&unscoped, &approval, json!({})).await.status, 403);
 
         verify(false).await;
+        assert_eq!(
+            post(&checker, &approval, json!({})).await.brief(),
+            unverified
+        );
+
+        let outdated = json!({"passed": true, "reversed_payouts": -1, "text": "tills"});
+        assert_eq!(post(&channel, &verification, outdated).await.status, 201);
         assert_eq!(
             post(&checker, &approval, json!({})).await.brief(),
             unverified
