@@ -144,21 +144,26 @@ class Failures(RuntimeTestCase):
         with Load(lambda dc: application.via(dc).sql("SELECT 1")):
             wait_for("the restart of only that instance", instances, lambda seen: seen[0] not in before and seen[1:] == before[1:])
 
-    def test_failed_probe_shows_cause_and_log(self):
-        output = self.failed_rollout(probe="/unhealthy")
-        self.assertIn("is not ready", output)
-        self.assertIn("the index is not loaded", output)
-
-    def test_event_stream_survives_idle_period(self):
-        application = shop()
+    def test_long_requests_outlast_a_rollout_with_a_failed_probe(self):
+        """The parts run concurrently, because each of them waits for up to a minute."""
+        publisher, application = shop(), stock()
         with ThreadPoolExecutor() as executor:
-            for response in executor.map(lambda dc: application.via(dc).request("/events/25"), [HOME, FAR]):
-                self.assertEqual(response[:2], (200, "data: first\n\ndata: second\n\n"))
+            streams = executor.map(lambda dc: publisher.via(dc).request("/events/25"), [HOME, FAR])
+            slow = executor.submit(application.request, "/lenient/sleep", b'{"seconds": 62}')
 
-    def test_route_can_exceed_default_limits(self):
-        application, size = stock(), applications.LARGE_BODY_BYTES
-        self.assertEqual(application.request("/lenient/upload", b"x" * size).json()["body_bytes"], size)
-        self.assertEqual(application.request("/lenient/sleep", b'{"seconds": 62}').status, 200)
+            with self.subTest("the rollout shows the cause and the log"):
+                output = self.failed_rollout(probe="/unhealthy")
+                self.assertIn("is not ready", output)
+                self.assertIn("the index is not loaded", output)
+            with self.subTest("an event stream survives an idle period"):
+                for response in streams:
+                    self.assertEqual(response[:2], (200, "data: first\n\ndata: second\n\n"))
+            with self.subTest("a route can exceed the default timeout"):
+                self.assertEqual(slow.result().status, 200)
+
+    def test_route_can_exceed_default_body_limit(self):
+        size = applications.LARGE_BODY_BYTES
+        self.assertEqual(stock().request("/lenient/upload", b"x" * size).json()["body_bytes"], size)
 
     def test_autoscaling_stops_at_quota(self):
         application, limit = rates(), applications.DMZ_INSTANCES_MAX
