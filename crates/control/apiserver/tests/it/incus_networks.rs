@@ -37,6 +37,8 @@ const LEGACY_ADDRESS: &str = "10.201.0.1";
 type Service = (&'static str, u16);
 
 const SERVICES: [Service; 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
+/// No rule names this port.
+const CLOSED_PORT: u16 = 7009;
 const ROUNDS: usize = 2;
 const RULES_PER_ROUND: usize = 12;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -132,17 +134,25 @@ impl Namespace {
     }
 }
 
-/// A TCP reset, or a datagram from the port of DNS, that carries `data`.
-fn stray_packet(addresses: [&str; 2], (protocol, port): Service, data: [u16; 4]) -> Vec<u8> {
-    let mut words: Vec<u16> = if protocol == "udp" {
-        vec![53, port, 16, 0]
-    } else {
-        vec![53, port, 0, 1, 0, 1, 0x5014, 0, 0, 0]
+/// A packet from the port of DNS that belongs to no connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stray {
+    Reset,
+    Datagram,
+    FragmentedDatagram,
+}
+
+/// The transport header and the payload, which ends with `data`.
+fn stray_packet(addresses: [&str; 2], (kind, port): (Stray, u16), data: [u16; 4]) -> Vec<u8> {
+    let mut words: Vec<u16> = match kind {
+        Stray::Reset => vec![53, port, 0, 1, 0, 1, 0x5014, 0, 0, 0],
+        Stray::Datagram => vec![53, port, 16, 0],
+        Stray::FragmentedDatagram => [vec![53, port, 2016, 0], vec![0; 1000]].concat(),
     };
     words.extend(data);
 
     // The checksum of RFC 9293 is a sum modulo 0xffff. It includes the addresses, the protocol's number and the length.
-    if protocol == "tcp" {
+    if kind == Stray::Reset {
         let addresses =
             addresses.map(|address| u64::from(address.parse::<Ipv4Addr>().unwrap().to_bits()));
         let sum: u64 = words
@@ -361,19 +371,20 @@ impl Testbed {
         assert_eq!(self.cloud.shell(STRANGER, &request).await, None);
     }
 
+    /// Runs a script on the first member, and returns its output.
+    fn on_host(&self, script: &str) -> String {
+        let pid = read_to_string(self.cloud.dir.join("pid")).unwrap();
+        run(Command::new("nsenter")
+            .args(["--mount", "--net", "--target", pid.trim()])
+            .args(["sh", "-c", script]))
+    }
+
     /// Incus accepts a rule while ovn-northd is paused, but no host gets it.
     async fn is_enforced_only_once_ovn_has_applied_it(&self) {
-        let pid = read_to_string(self.cloud.dir.join("pid")).unwrap();
         let northd = |command: &str| {
-            let script = format!("ovn-appctl -t /run/ovn/ovn-northd.*.ctl {command}");
-            run(Command::new("nsenter").args([
-                "--mount",
-                "--target",
-                pid.trim(),
-                "sh",
-                "-c",
-                &script,
-            ]));
+            self.on_host(&format!(
+                "ovn-appctl -t /run/ovn/ovn-northd.*.ctl {command}"
+            ));
         };
 
         northd("pause");
@@ -414,24 +425,24 @@ impl Testbed {
         &self,
         from: &str,
         to: &str,
-        service: Service,
+        stray: (Stray, u16),
         attempts: u32,
     ) -> bool {
-        let protocol = if service.0 == "udp" {
-            SockProtocol::Udp
-        } else {
+        let protocol = if stray.0 == Stray::Reset {
             SockProtocol::Tcp
+        } else {
+            SockProtocol::Udp
         };
         let receiver = self.namespaces[to].raw(protocol);
         let sender = self.namespaces[from].raw(protocol);
         let source = self.addresses[from].last().unwrap().as_str();
         let destination = self.addresses[to][0].as_str();
-        let packet = stray_packet([source, destination], service, rand::random());
+        let packet = stray_packet([source, destination], stray, rand::random());
 
         for _ in 0..attempts {
             sender.send_to(&packet, (destination, 0)).await.unwrap();
             let arrival = async {
-                let mut buffer: Vec<u8> = Vec::with_capacity(64);
+                let mut buffer: Vec<u8> = Vec::with_capacity(4096);
                 while !buffer.ends_with(&packet[packet.len() - 8..]) {
                     buffer.clear();
                     receiver.recv_buf(&mut buffer).await.unwrap();
@@ -446,11 +457,14 @@ impl Testbed {
 
     /// Incus and OVN exempt these packets from their ACLs.
     async fn drops_stray_packets(&self) {
-        assert!(
-            self.delivers_stray_packet(WEB, RIGHT, SERVICES[0], 15)
-                .await,
-            "a rule allows it"
-        );
+        let allowed = (Stray::Reset, SERVICES[0].1);
+        assert!(self.delivers_stray_packet(WEB, RIGHT, allowed, 15).await);
+
+        // Fragments of the uplink's size would not fit into a tunnel.
+        self.on_host(&format!(
+            "ip route add {} dev dujiang-up mtu 1400",
+            self.addresses[RIGHT][0]
+        ));
 
         let mut checks = Vec::new();
         for (from, to) in [
@@ -459,16 +473,39 @@ impl Testbed {
             (WEB, LEGACY),
             (LEGACY, RIGHT),
         ] {
-            for service in [("tcp", 7009), ("udp", 7009)] {
+            for kind in [Stray::Reset, Stray::Datagram, Stray::FragmentedDatagram] {
                 checks.push(async move {
                     assert!(
-                        !self.delivers_stray_packet(from, to, service, 3).await,
-                        "{from} -> {to} {service:?}"
+                        !self
+                            .delivers_stray_packet(from, to, (kind, CLOSED_PORT), 3)
+                            .await,
+                        "{from} -> {to} {kind:?}"
                     );
                 });
             }
         }
         join_all(checks).await;
+    }
+
+    /// OVN exempts the MAC address of its health checks from the ACLs. [`WEB`] keeps that address.
+    async fn drops_forged_health_checks(&self) {
+        // A new address empties the ARP cache, and must not depend on a reply to refill it.
+        let forge = async |mac: &str| {
+            let script = format!(
+                "set -- $(ip route | grep default) && set -- $(grep -w $3 /proc/net/arp) && \
+                 ip link set eth0 address {mac} && arp -s $1 $4"
+            );
+            self.cloud.shell(WEB, &script).await.unwrap();
+        };
+
+        forge("02:00:00:00:00:01").await;
+        let allowed = (Stray::Reset, SERVICES[0].1);
+        assert!(self.delivers_stray_packet(WEB, RIGHT, allowed, 15).await);
+
+        let monitor = self.on_host("ovn-nbctl get NB_Global . options:svc_monitor_mac");
+        forge(monitor.trim()).await;
+        let denied = (Stray::Reset, CLOSED_PORT);
+        assert!(!self.delivers_stray_packet(WEB, LEGACY, denied, 3).await);
     }
 
     async fn has_no_way_around_the_rules(&self) {
@@ -545,6 +582,7 @@ fn incus_flow_verdicts_match_packets() {
         testbed.balances_and_moves_addresses().await;
         testbed.drops_stray_packets().await;
         testbed.has_no_way_around_the_rules().await;
+        testbed.drops_forged_health_checks().await;
         testbed.retains_a_deleted_machine().await;
     });
 }
