@@ -1,7 +1,7 @@
 """Plays the bank's officers and channels after a loss. The load's journal is the channel's own record of its payments."""
 
 import json
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import payments
@@ -11,9 +11,7 @@ from servers import ADDRESSES
 GATEWAY = f"https://{ADDRESSES['guiyang-1a']}:8443"
 LOAD_SUBJECT = "dujiang-load"
 COUNTERPARTY = "999999999999"
-SURVIVING_PAYOUTS = """
-    SELECT concat_ws(',', account, amount_minor, currency, posting)
-    FROM public.postings WHERE kind IN ('withdrawal', 'payment_out') AND state <> 'reversed'"""
+SURVIVING_PAYOUTS = "SELECT concat_ws(',', account, amount_minor, currency, posting) FROM public.payouts WHERE route = '{route}'"
 
 
 def token(kind, subject, scopes):
@@ -42,15 +40,33 @@ def acknowledged_payments():
     return [line for line in attempts if line["key"].startswith(load) and line["key"] in acknowledged]
 
 
-def write_records():
-    """The surviving ledger stands in for the records of all other sources, which have lost nothing."""
-    lines = [line for unit in payments.UNITS for line in run("dujiang", "db", "psql", unit, "--", "-Atc", SURVIVING_PAYOUTS).splitlines()]
+def surviving_payouts(route):
+    query = SURVIVING_PAYOUTS.format(route=route)
+    return [line for unit in payments.UNITS for line in run("dujiang", "db", "psql", unit, "--", "-Atc", query).splitlines()]
+
+
+def write_records(omitted=None):
+    """Only the load has paid. The ledger stands in for the simulated clearing system, and for the cash of earlier loads."""
+    exports = {"counter": [], "atm": [], "legacy": [], "drill": surviving_payouts("cash"), "clearing": surviving_payouts("clearing")}
     for line in acknowledged_payments():
         request = line["request"]
-        lines.append(f"{request['from']},{request['amount']['minor']},{request['amount']['currency']},channel/0000/{LOAD_SUBJECT} {line['key']}")
+        exports["drill"].append(f"{request['from']},{request['amount']['minor']},{request['amount']['currency']},channel/0000/{LOAD_SUBJECT} {line['key']}")
 
-    lines.append(f"end,{datetime.now(timezone.utc).isoformat()},{len(lines)}")
+    now = datetime.now(timezone.utc)
+    period = f"{(now - timedelta(days=2)).isoformat()},{now.isoformat()}"
+    lines = []
+    for source, records in exports.items():
+        if source != omitted:
+            lines += [*records, f"end,{source},{period},{len(records)}"]
+
     Path("payouts.csv").write_text("\n".join(lines))
+
+
+def failed_verification():
+    """The output of a verification, which must fail."""
+    findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records payouts.csv 2>&1")
+    print(findings, flush=True)
+    return findings
 
 
 def repeat_payments():

@@ -239,17 +239,23 @@ def region():
 
 
 def resume_payments():
-    """The bank refuses until the lost payments are entered again. Returns their keys."""
+    """The bank refuses until the lost payments are entered again and every source has exported. Returns the payments' keys."""
     gaps.write_records()
-    findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records payouts.csv 2>&1")
-    print(findings, flush=True)
+    findings = gaps.failed_verification()
     missing = set(re.findall(r"not in the ledger: \S+ (\S+)", findings))
     assert {payments.acknowledged()[key] for key in missing} == {"unit-1"}, findings
 
     operate("dujiang-bank-tools gaps dismiss --token gu.jwt --reason premature")
-    operate("dujiang-bank-tools gaps approve --token shen.jwt --reason premature 2>&1 | grep restore.gap_unverified")
+    refused_approval = "dujiang-bank-tools gaps approve --token shen.jwt --reason premature 2>&1 | grep restore.gap_unverified"
+    operate(refused_approval)
 
+    # No ATM has ever paid, so nothing in the ledger points to that source.
     gaps.repeat_payments()
+    gaps.write_records(omitted="atm")
+    assert "no export of: atm;" in gaps.failed_verification()
+    operate(refused_approval)
+
+    gaps.write_records()
     runbooks.follow("RegionLoss", "Resume payments")
     return missing
 

@@ -8,8 +8,10 @@ pub mod general_ledger;
 pub mod messages;
 mod money;
 pub mod parties;
+mod payout_source;
 pub mod rules;
 
 pub use account_number::{AccountNumber, AccountNumberError, SERIAL_LIMIT};
 pub use error_code::BankCode;
 pub use money::{Currency, Money, MoneyError};
+pub use payout_source::PayoutSource;

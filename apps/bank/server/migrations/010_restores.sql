@@ -152,11 +152,24 @@ BEGIN
 END
 $$;
 
+-- The postings with which money leaves the bank. `is_paid` is false if the receiver does not have it, or not yet.
+CREATE VIEW payouts AS
+SELECT posting, idempotency_key, account, amount_minor, currency, created_at,
+    CASE kind WHEN 'payment_out' THEN 'clearing' WHEN 'transfer_out' THEN 'legacy' ELSE 'cash' END AS route,
+    -- A legacy number may belong to an account that has been migrated.
+    CASE kind WHEN 'transfer_out' THEN EXISTS (SELECT FROM outbox.history WHERE id = paid.posting AND outcome ->> 'outcome' = 'external')
+        ELSE state = 'completed' END AS is_paid
+FROM postings AS paid WHERE CASE
+    WHEN kind = 'transfer_out' THEN to_account !~ '^[0-9]{18}$'
+    -- Cash is refunded from suspense, or by the reversal of a deposit.
+    WHEN kind IN ('suspense_ended', 'reversal') THEN EXISTS (
+        SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry AND posting = paid.posting AND account = 'cash' AND amount_minor > 0)
+    ELSE kind IN ('withdrawal', 'payment_out') END;
+
 -- A reversal undoes a payout that a verification has found, so a verification is valid only while this number is unchanged.
 CREATE FUNCTION reversed_payouts() RETURNS bigint LANGUAGE sql STABLE AS $$
-    SELECT count(*) FROM postings AS reversal JOIN postings AS paid ON paid.posting = reversal.reverses
+    SELECT count(*) FROM postings AS reversal JOIN payouts ON payouts.posting = reversal.reverses
     WHERE reversal.reverses IS NOT NULL AND reversal.kind = 'reversal'
-        AND (paid.kind IN ('withdrawal', 'payment_out', 'suspense_ended') OR paid.to_account !~ '^[0-9]{18}$')
 $$;
 
 -- Resolves a discrepancy and lifts its block. Returns null, or an error code without having changed anything.

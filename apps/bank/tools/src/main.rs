@@ -82,7 +82,7 @@ enum Command {
 enum GapsCommand {
     /// Check the ledger, reconcile it with the external records of payouts, and report the result to the bank
     Verify {
-        /// The sources' exports of all payouts from 24 hours before the loss until now
+        /// One export of each source (counter, atm, drill, clearing, legacy), from 24 hours before the loss until now
         #[arg(long, value_name = "FILE")]
         records: PathBuf,
     },

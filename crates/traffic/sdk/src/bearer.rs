@@ -52,6 +52,12 @@ impl Claims {
     }
 }
 
+/// The prefix of the stored idempotency keys of the [caller](crate::Application::caller) with this name.
+pub fn key_scope(caller: &str) -> String {
+    let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller)[..KEY_SCOPE_BYTES]);
+    format!("{KEY_SCOPE_MARK}{id}")
+}
+
 /// See [`crate::Application::caller`].
 pub(crate) type CallerName = fn(&Claims) -> String;
 
@@ -126,8 +132,7 @@ impl Verifier {
             } = &self.entry;
             let mut claims: Claims = dujiang_pki::jwt::verify(token, &self.keys, issuer, audience)
                 .map_err(|error| invalid(error.kind()))?;
-            let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller(&claims))[..KEY_SCOPE_BYTES]);
-            claims.key_scope = format!("{KEY_SCOPE_MARK}{id}");
+            claims.key_scope = key_scope(&caller(&claims));
 
             let claims = Arc::new(claims);
             cache().insert(token, &claims);

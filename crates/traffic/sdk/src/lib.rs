@@ -48,7 +48,7 @@ mod units;
 
 pub use application::{AliasQuery, Application};
 pub use batch::{Batch, BatchPlan, Batcher, FencedConnection, conflict_key};
-pub use bearer::Claims;
+pub use bearer::{Claims, key_scope};
 pub use body::BODY_BYTES_MAX;
 pub use context::{Authenticated, InstanceContext, UnitContext};
 pub use dujiang_api::{Code, Problem};

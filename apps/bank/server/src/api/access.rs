@@ -25,7 +25,7 @@ use super::state::ApiState;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
 use crate::common::resolver::AccountResolver;
-use crate::engine::instruction::{InstructionResult, PostingInstruction};
+use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction};
 use crate::engine::lookup::Account;
 use crate::operations::batch::holds::HoldCommand;
 use crate::operations::batch::reversals::ReversalCommand;
@@ -345,6 +345,12 @@ impl Access {
         order: PostingInstruction,
         value_day: Option<Date>,
     ) -> Result<Reply, Failure> {
+        if matches!(order.kind, InstructionKind::Withdrawal { .. }) {
+            self.principal
+                .require_payout_source()
+                .map_err(Failure::Rejected)?;
+        }
+
         let order = match self.original_posting {
             Some(original) => order.repeating(original).map_err(Failure::Rejected)?,
             None => order,

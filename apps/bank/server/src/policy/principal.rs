@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::parties::MemberId;
+use dujiang_bank_domain::{AccountNumber, PayoutSource};
 use dujiang_sdk::{Claims, Code, Problem};
 
 use super::scope::Scope;
@@ -162,6 +162,27 @@ impl Principal {
         }
 
         Ok(())
+    }
+
+    /// Requires that a [`PayoutSource`] records the cash that this principal pays out. A lost payout could otherwise be repeated.
+    pub(crate) fn require_payout_source(&self) -> Result<(), Problem> {
+        let is_recorded = if self.kind == PrincipalType::Officer {
+            // RFC 9068 names the client in `client_id`, OpenID Connect in `azp`.
+            let client = self
+                .claims
+                .text("client_id")
+                .or_else(|| self.claims.text("azp"));
+            client == Some(PayoutSource::Counter.name())
+        } else {
+            PayoutSource::of_caller(&caller_name(&self.claims)).is_some()
+        };
+
+        if is_recorded {
+            return Ok(());
+        }
+        Err(denied(
+            "only a payout source may pay out cash; use the channel atm or counter of member 0000, or an officer's token whose client_id is counter",
+        ))
     }
 
     /// The ownership and member isolation rule. `owner` is `None` if the resource does not exist: staff then proceed to a 404,

@@ -21,6 +21,7 @@ use crate::policy::principal::{Mode, Principal, PrincipalType, Resource};
 use crate::policy::scope::Scope;
 
 const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
+const DEPOSIT: &str = "SELECT FROM postings WHERE posting = $1 AND kind = 'deposit'";
 const OF_LOAN: &str =
     "SELECT FROM postings WHERE posting = $1 AND kind IN ('repayment', 'loan_drawn')";
 const PRINCIPAL: &str =
@@ -90,6 +91,15 @@ impl Task {
             | Self::DiscrepancyResolution { .. } => true,
             Self::Opening(opening) => opening.interest_to.is_some(),
             Self::Reversal { posting, .. } => tx.query_opt(OF_LOAN, &[posting]).await?.is_some(),
+            _ => false,
+        })
+    }
+
+    /// True if the task pays back cash that was paid in.
+    pub(crate) async fn refunds_cash(&self, tx: &Transaction) -> Result<bool, Failure> {
+        Ok(match self {
+            Self::SuspenseRelease { to, .. } => to.is_none(),
+            Self::Reversal { posting, .. } => tx.query_opt(DEPOSIT, &[posting]).await?.is_some(),
             _ => false,
         })
     }

@@ -48,6 +48,12 @@ impl TransactionBody for SubmitTask<'_> {
             self.principal.require(scope).map_err(Failure::Rejected)?;
         }
 
+        if self.task.refunds_cash(tx).await? {
+            self.principal
+                .require_payout_source()
+                .map_err(Failure::Rejected)?;
+        }
+
         if self.principal.kind() != PrincipalType::Officer {
             self.task.authorize(tx, self.principal).await?;
             let done =

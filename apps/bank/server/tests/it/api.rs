@@ -582,7 +582,7 @@ async fn serves_health_metrics_and_openapi() {
             };
             let caller = world
                 .gateway
-                .with_token(&tokens::token(kind, "0000", "tests"));
+                .with_token(&tokens::token(kind, "0000", "counter"));
             let response = caller.call(&method.to_uppercase(), &path, None, None).await;
             assert_ne!(response.code(), "route.unknown", "{method} {path}");
 

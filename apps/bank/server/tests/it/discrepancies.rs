@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::officers::{approve, post, staff};
-use crate::support::{World, fresh_key, tokens};
+use crate::support::{World, amount, fresh_key, tokens};
 
 /// Records that a restore has discarded a cash deposit, or with a negative amount a withdrawal. Returns the ID.
 pub(crate) async fn cash_discrepancy(world: &World, account: &str, minor: i64) -> String {
@@ -74,4 +74,57 @@ async fn reports_fail_until_each_discrepancy_is_resolved_once() {
     assert_eq!(resolve(&account, &withdrawal, "dismiss").await.status, 201);
     assert_eq!(world.balance(&account).await, 700);
     assert_reports("ok").await;
+}
+
+#[tokio::test]
+async fn only_payout_sources_pay_out_cash() {
+    let world = World::new(1).await;
+    let account = world.account(0, 1_000, 0).await;
+    let post = async |token: &str, suffix: &str, body: &serde_json::Value| {
+        let path = format!("/v1/accounts/{account}/{suffix}");
+        world
+            .send(token, "POST", &path, &fresh_key(), body.clone())
+            .await
+    };
+
+    let atm = tokens::token("channel", "0000", "atm");
+    let cash = json!({"amount": amount(100), "text": "cash"});
+    let deposit = post(&atm, "deposits", &cash).await.text("posting");
+    let item = post(&atm, "suspense", &cash).await.text("posting");
+
+    let officer = json!({"principal_type": "officer", "member": "0001", "sub": "li", "scope": tokens::SCOPES, "client_id": "mobile"});
+    let others = [
+        tokens::token("channel", "0000", "till-12"),
+        tokens::token("channel", "0001", "atm"),
+        tokens::ISSUER.sign(&officer),
+    ];
+
+    let mut paid = Vec::new();
+    for (suffix, body) in [
+        ("cash-withdrawals".to_owned(), cash),
+        (format!("postings/{deposit}/reversal"), json!({})),
+        (format!("suspense/{item}/release"), json!({})),
+    ] {
+        for token in &others {
+            let denied = post(token, &suffix, &body).await;
+            assert_eq!(denied.status, 403, "{suffix}: {denied:?}");
+            assert!(
+                denied.text("detail").contains("payout source"),
+                "{denied:?}"
+            );
+        }
+        paid.push(post(&atm, &suffix, &body).await.text("posting"));
+    }
+    assert_eq!(world.balance(&account).await, 900);
+
+    let admin = world.units[0].postgres.admin().await;
+    let payouts = "SELECT array_agg(posting::text ORDER BY created_at), reversed_payouts() FROM payouts WHERE is_paid";
+    let row = admin.query_one(payouts, &[]).await.unwrap();
+    assert_eq!(row.get::<_, Vec<String>>(0), paid);
+    assert_eq!(row.get::<_, i64>(1), 0);
+
+    post(&atm, &format!("postings/{}/reversal", paid[0]), &json!({})).await;
+    let row = admin.query_one(payouts, &[]).await.unwrap();
+    assert_eq!(row.get::<_, Vec<String>>(0), paid[1..]);
+    assert_eq!(row.get::<_, i64>(1), 1);
 }

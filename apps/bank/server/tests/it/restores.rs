@@ -403,7 +403,7 @@ async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
 
     // The till and the officer know their keys.
     let scopes = "cash:write payments:write gaps:write";
-    let channel = tokens::scoped("channel", "0000", "tests", scopes);
+    let channel = tokens::scoped("channel", "0000", "counter", scopes);
     let repeated = world
         .send(&channel, "POST", &withdrawals, "cash", cash.clone())
         .await;
@@ -683,7 +683,7 @@ async fn promotion_replays_transfers_and_lets_no_money_leave() {
     }
     send(&world, "unaffected", &remote, &own, 5).await;
 
-    let till = tokens::scoped("channel", "0000", "tests", "cash:write gaps:write");
+    let till = tokens::scoped("channel", "0000", "counter", "cash:write gaps:write");
     let entered = world
         .send(&till, "POST", &withdrawals, "cash", cash.clone())
         .await;

@@ -1,5 +1,6 @@
 //! Closes the gaps that restores and promotions without proof have opened (ADR 0123).
 
+mod exports;
 mod records;
 mod rehearsal;
 mod steps;

@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::types::Json;
 use uuid::Uuid;
 
-use super::records::{self, Record};
+use super::exports::{self, Period, Record};
+use super::records;
 use crate::load::{Client, HttpRequest, RetryPolicy};
 use crate::verify::Options;
 use crate::verify::source::{Primary, UnitSource, primaries};
@@ -191,18 +192,27 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
 /// the bank. Returns the number of gaps and mismatches.
 ///
 /// # Errors
-/// If no gap is open. With all violations and differences, if any unit fails. The others can be dismissed nevertheless.
+/// If no gap is open, or an export is missing or incomplete. With all violations and differences, if any unit fails.
+/// The others can be dismissed nevertheless.
 pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
     let content = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let units = SuspendedUnit::all(environment).await?;
 
     let gaps = units.iter().flat_map(|unit| &unit.gaps);
-    let Some(opened_at) = gaps.map(|gap| gap.opened_at).max() else {
+    let earliest = gaps.clone().map(|gap| gap.restored_to).min();
+    let latest = gaps.map(|gap| gap.opened_at).max();
+    let Some((restored_to, opened_at)) = earliest.zip(latest) else {
         return Err(Failure::failed(
             "no gap is open, so the records were not examined",
         ));
     };
-    let records = records::parse(&content, opened_at)?;
+
+    let period = Period {
+        restored_to,
+        opened_at,
+        now: Timestamp::now(),
+    };
+    let records = exports::parse(&content, period)?;
 
     let digest = HEXLOWER.encode(&Sha256::digest(&content));
     let text = format!("{} records, SHA-256 {digest}", records.len());

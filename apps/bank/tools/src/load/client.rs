@@ -219,14 +219,17 @@ impl Client {
         gateway_index: usize,
         request: &R,
     ) -> Result<R::Receipt, Failure> {
-        match self.perform(key, gateway_index, request).await? {
-            Outcome::Acknowledged(receipt) => Ok(receipt),
-            outcome => Err(Failure::failed(format!(
-                "{} {} failed: {outcome:?}",
-                request.method(),
-                request.path()
-            ))),
-        }
+        let result = match self.perform(key, gateway_index, request).await? {
+            Outcome::Acknowledged(receipt) => return Ok(receipt),
+            Outcome::Rejected { code, .. } => format!("was rejected with {code}"),
+            Outcome::Unknown { reason } => format!("has an unknown outcome: {reason}"),
+        };
+
+        Err(Failure::failed(format!(
+            "{} {} {result}",
+            request.method(),
+            request.path()
+        )))
     }
 
     async fn attempt<R: HttpRequest>(

@@ -194,7 +194,7 @@ async fn production_drill_requires_approval() {
         .find(|document| document["kind"] == "Application")
         .unwrap();
     let spec: TokenSpec = serde_json::from_value(bank["spec"]["hooks"]["token"].clone()).unwrap();
-    let token_request = spec.request("drill");
+    let token_request = spec.request("dujiang-load");
     let provider = TestProvider::start().await;
     let token = text(&cluster.data().with_file_name("token"));
     fs::write(

@@ -238,6 +238,11 @@ fn is_within_reach(
     request: &ReversePosting<'_>,
     original: &Original,
 ) -> bool {
+    // The task denies this, without recording the denial under the key.
+    if original.kind == PostingKind::Deposit && request.principal.require_payout_source().is_err() {
+        return false;
+    }
+
     // The payee of a `transfer_out` is authorized when the recall arrives.
     let parties = if original.kind == PostingKind::TransferOut {
         1

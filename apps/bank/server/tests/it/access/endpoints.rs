@@ -284,7 +284,7 @@ async fn enforces_authorization_matrix() {
         ('o', "officer", "0001", "sun"),
         ('m', "channel", "0001", "sun"),
         ('O', "officer", "0000", "gu"),
-        ('M', "channel", "0000", "gu"),
+        ('M', "channel", "0000", "atm"),
     ];
     let claims =
         json!({"principal_type": "channel", "member": "0000", "sub": "a", "scope": tokens::SCOPES});

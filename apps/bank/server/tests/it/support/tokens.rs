@@ -11,12 +11,12 @@ pub(crate) const SCOPES: &str = "accounts:read accounts:open accounts:manage pay
 
 pub(crate) static ISSUER: LazyLock<TestIssuer> = LazyLock::new(TestIssuer::default);
 /// A group-wide channel: the caller unless a test names another.
-pub(crate) static DEFAULT: LazyLock<String> = LazyLock::new(|| token("channel", "0000", "tests"));
+pub(crate) static DEFAULT: LazyLock<String> = LazyLock::new(|| token("channel", "0000", "counter"));
 
 pub(crate) fn token(kind: &str, member: &str, subject: &str) -> String {
     scoped(kind, member, subject, SCOPES)
 }
 
 pub(crate) fn scoped(kind: &str, member: &str, subject: &str, scope: &str) -> String {
-    ISSUER.sign(&json!({"principal_type": kind, "member": member, "sub": subject, "scope": scope}))
+    ISSUER.sign(&json!({"principal_type": kind, "member": member, "sub": subject, "scope": scope, "client_id": "counter"}))
 }

@@ -1,0 +1,66 @@
+//! The systems through which money leaves the bank (ADR 0123).
+
+/// A system that keeps its own record of payouts. After a loss of commits, each must export that record.
+///
+/// The set is fixed, because a register could be lost together with a new source's first payout. Never remove a variant while a
+/// backup from its time can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PayoutSource {
+    /// The counter system, for all tills and officers.
+    Counter,
+    /// The switch of all ATMs and other terminals.
+    Atm,
+    /// The load generator of drills.
+    Drill,
+    /// The clearing system, for payments to other banks.
+    Clearing,
+    /// The legacy system, for transfers to it and for its withdrawals that a parallel run replays.
+    Legacy,
+}
+
+impl PayoutSource {
+    /// Every source.
+    pub const ALL: [Self; 5] = [
+        Self::Counter,
+        Self::Atm,
+        Self::Drill,
+        Self::Clearing,
+        Self::Legacy,
+    ];
+
+    /// The channels that may pay out cash, as `principal_type/member/sub`. No two share a source, so that an export cannot cover
+    /// one and omit another.
+    pub const CHANNELS: [(&'static str, Self); 4] = [
+        ("channel/0000/counter", Self::Counter),
+        ("channel/0000/atm", Self::Atm),
+        ("channel/0000/dujiang-load", Self::Drill),
+        ("channel/0000/dujiang-migration", Self::Legacy),
+    ];
+
+    /// Its name in an export.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Atm => "atm",
+            Self::Drill => "drill",
+            Self::Clearing => "clearing",
+            Self::Legacy => "legacy",
+        }
+    }
+
+    /// The source with this [`name`](Self::name).
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|source| source.name() == name)
+    }
+
+    /// The source that records the cash of the caller `principal_type/member/sub`; `None` if that caller may not pay out any.
+    pub fn of_caller(caller: &str) -> Option<Self> {
+        if caller.starts_with("officer/") {
+            return Some(Self::Counter);
+        }
+
+        Self::CHANNELS
+            .into_iter()
+            .find_map(|(channel, source)| (channel == caller).then_some(source))
+    }
+}
