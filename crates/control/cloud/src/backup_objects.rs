@@ -6,26 +6,22 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dujiang_api::error::chain;
 use dujiang_api::keys::KeyName;
 use dujiang_api::protocol::Secret;
-use dujiang_api::tolerant;
 use dujiang_apiserver::archive::{Archive, ArchiveState};
 use dujiang_backup::cipher;
 use dujiang_cluster::Cluster;
 use dujiang_iaas::backups::DiskBackup;
 use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_pki::RootKeys;
-use futures_util::TryStreamExt as _;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use serde::{Deserialize, Serialize};
-use tokio::io::{self, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
-use tokio::time::timeout;
-use tokio_util::io::StreamReader;
 
+use crate::export::{self, Export};
 use crate::incus::{self, Engines};
 use crate::zstd::{self, Verdict};
 
@@ -34,7 +30,6 @@ pub(crate) const DIRECTORY: &str = "disks";
 const CHUNK_BYTES: usize = 4 << 20;
 /// Chunks that one transfer encrypts, decrypts or moves at a time.
 const PARALLEL_CHUNKS: usize = 4;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tenants read these messages, so they name no path or endpoint of the repository.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -73,24 +68,6 @@ impl From<Error> for incus::Error {
     fn from(error: Error) -> Self {
         Self::failed(error.to_string())
     }
-}
-
-/// Incus reports a failed compressor as a closed pipe, or not at all.
-pub(crate) fn incomplete_export() -> incus::Error {
-    incus::Error::failed(
-        "the export is incomplete, because the host's volume for exports is full or it lacks zstd; ask an operator",
-    )
-}
-
-/// The next chunk of an export; empty at its end.
-async fn receive(export: &mut (impl AsyncRead + Unpin)) -> incus::Result<Vec<u8>> {
-    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    let mut part = export.take(CHUNK_BYTES as u64);
-    timeout(IDLE_TIMEOUT, part.read_to_end(&mut chunk))
-        .await
-        .map_err(|_| incus::Error::failed("the export has stalled"))?
-        .map_err(|error| incus::Error::failed(format!("cannot read the export: {error}")))?;
-    Ok(chunk)
 }
 
 fn object_name(content: &DiskBackupContent, number: u64) -> String {
@@ -187,7 +164,7 @@ impl BackupObjects {
     pub(crate) async fn write(
         &self,
         content: DiskBackupContent,
-        export: reqwest::Response,
+        export: &mut Export,
         bytes_max: u64,
     ) -> incus::Result<DiskBackupContent> {
         let mut writes = JoinSet::new();
@@ -201,16 +178,16 @@ impl BackupObjects {
     async fn write_chunks(
         &self,
         mut content: DiskBackupContent,
-        export: reqwest::Response,
+        export: &mut Export,
         bytes_max: u64,
         writes: &mut JoinSet<Result<(), Error>>,
     ) -> incus::Result<DiskBackupContent> {
-        let mut export = StreamReader::new(export.bytes_stream().map_err(io::Error::other).boxed());
         let (mut verifier, verdict) = zstd::verify(bytes_max)?;
 
-        let mut chunk = receive(&mut export).await?;
+        let mut chunk = export.read(CHUNK_BYTES).await?;
         while !chunk.is_empty() {
-            let (verified, next) = tokio::join!(verifier.write_all(&chunk), receive(&mut export));
+            let (verified, next) =
+                tokio::join!(verifier.write_all(&chunk), export.read(CHUNK_BYTES));
             if verified.is_err() {
                 break;
             }
@@ -233,7 +210,7 @@ impl BackupObjects {
             Verdict::TooLarge => Err(incus::Error::failed(
                 "the export is much larger than the disk; remove sparse files",
             )),
-            _ => Err(incomplete_export()),
+            _ => Err(export::incomplete()),
         }
     }
 
@@ -273,14 +250,8 @@ impl BackupObjects {
             return Ok(None);
         };
 
-        let versions = self.keys.versions(KeyName::PlatformSecret);
-        let secrets: Vec<Secret> = versions
-            .iter()
-            .filter_map(|version| self.keys.private(KeyName::PlatformSecret, version.number))
-            .cloned()
-            .collect();
-        let json = cipher::decrypt(&secrets, &key, &object).map_err(|_| Error::Manifest)?;
-        tolerant::from_slice(&json)
+        self.archive
+            .decode(&key, &object, |_| true)
             .map(Some)
             .map_err(|_| Error::Manifest)
     }

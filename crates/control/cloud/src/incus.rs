@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of one request. Longer work is a background operation in Incus.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const WAIT_S: u64 = 5;
-/// Timeout of the download or upload of a backup.
+/// Timeout of the upload of a backup.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Incus can quote the whole output of a program in an error.
 const MESSAGE_CHARS_MAX: usize = 1_000;

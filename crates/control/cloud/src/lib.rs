@@ -8,6 +8,7 @@ mod backup_adoption;
 mod backup_objects;
 mod client_certificate;
 mod controller;
+mod export;
 mod flow_check;
 mod handlers;
 mod incus;

@@ -21,6 +21,7 @@ use dujiang_pki::KeyStore;
 use dujiang_store::resources;
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
+use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
 use super::collection::{Collection, Record};
@@ -167,12 +168,15 @@ impl Archive {
             .transpose()
     }
 
-    fn decode(
+    /// Decrypts the JSON object at `key` with a version of the platform secret that `accepts` selects.
+    ///
+    /// Fails with [`Error::Damaged`] if none fits.
+    pub fn decode<T: DeserializeOwned>(
         &self,
         key: &str,
         object: &[u8],
         accepts: fn(&KeyVersion) -> bool,
-    ) -> Result<Vec<Record>, Error> {
+    ) -> Result<T, Error> {
         let keys = self.configuration.keys.current();
         let secrets: Vec<Secret> = keys
             .versions(KeyName::PlatformSecret)

@@ -9,12 +9,12 @@ use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::{self, Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
 use dujiang_iaas::kinds::{DiskBackupContent, ProvisionState, ProvisionStatus};
-use reqwest::Method;
 use serde_json::json;
 
 use super::context::{Context, Outcome, Progress, find_owned};
 use crate::backup_objects::{self, BackupObjects, Manifest};
-use crate::incus::{self, Engines, Error, TRANSFER_TIMEOUT};
+use crate::export::Export;
+use crate::incus::{self, Engines, Error};
 
 /// After this time, Incus deletes an export that the controller could not.
 const EXPORT_LIFETIME: Duration = Duration::from_secs(48 * 3600);
@@ -130,30 +130,12 @@ async fn take(
         "expires_at": ctx.cluster.now() + EXPORT_LIFETIME,
     });
     let content = objects.begin(source.to_string().into_bytes()).await?;
-    let copy = async {
-        let created = incus
-            .run(Method::POST, &format!("{path}/backups"), &request)
-            .await;
-        created.map_err(|error| {
-            if error.to_string().contains("closed pipe") {
-                backup_objects::incomplete_export()
-            } else {
-                error
-            }
-        })?;
+    let bytes_max = (disk.status.requested.storage_gib << 30) * EXPANSION_MAX;
+    let mut download = Export::start(&incus, &path, request);
+    let written = Box::pin(objects.write(content, &mut download, bytes_max)).await;
 
-        let download = incus.request(Method::GET, &format!("{export}/export"));
-        let response = download
-            .timeout(TRANSFER_TIMEOUT)
-            .send()
-            .await?
-            .error_for_status()?;
-
-        let bytes_max = (disk.status.requested.storage_gib << 30) * EXPANSION_MAX;
-        objects.write(content, response, bytes_max).await
-    };
-
-    let result = Box::pin(copy).await;
+    // Incus cannot cancel an export, so it must end before it is deleted.
+    let result = download.wait().await.and(written);
     if let Err(error) = incus.delete(&export).await {
         tracing::warn!(%error, export, "cannot delete an export before it expires");
     }
