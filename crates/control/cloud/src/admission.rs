@@ -4,13 +4,13 @@ use std::sync::LazyLock;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Document, Kind as _, Registry};
+use dujiang_api::{Code, Document, Kind as _, Registry};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
+use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use uuid::Uuid;
 
@@ -38,6 +38,27 @@ async fn may_have_quota(app: &App, application: Option<&Document>) -> ApiResult<
     Ok(false)
 }
 
+/// After a restore of the control store, a new resource must not get an address until those of its pool's orphans are known.
+fn require_known_addresses(app: &App, inventory: &Inventory, new: &Document) -> ApiResult<()> {
+    let has_address =
+        new.status["address"].is_string() || new.status["external_address"].is_string();
+    let pool = new.status["pool"]
+        .as_str()
+        .and_then(|name| inventory.pools.get(name));
+    let restored_at = app.cache().restored.as_ref().map(|restored| restored.at);
+
+    match pool {
+        Some(pool) if has_address && pool.status.observed_restore != restored_at => {
+            let detail = format!(
+                "pool {} has not been checked since the restore of the control store; try again later",
+                pool.name()
+            );
+            Err(ApiError::new(Code::NoCapacity, detail))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(crate) struct CloudAdmission;
 
 impl AdmissionStep for CloudAdmission {
@@ -60,7 +81,11 @@ impl AdmissionStep for CloudAdmission {
                     admission::admit(&inventory, &new, old.as_ref(), app.now(), &mut new_uid);
                 let admitted = admitted.map_err(ApiError)?;
 
+                if old.is_none() {
+                    require_known_addresses(app, &inventory, &admitted.document)?;
+                }
                 for document in &admitted.created {
+                    require_known_addresses(app, &inventory, document)?;
                     let key = app
                         .kinds
                         .find(&document.kind)

@@ -51,6 +51,7 @@ impl Error {
     fn reported(code: u64, message: &str) -> Self {
         if message.starts_with("Missing event connection")
             || message.contains("Unable to connect to:")
+            || message.contains("peer node ")
         {
             return Self::Unreachable("a member of its cluster does not respond".to_owned());
         }

@@ -1,11 +1,13 @@
-//! A client of OVN's northbound database, for what Incus cannot do. It speaks OVSDB (RFC 7047), with the address and the
+//! A client of OVN's databases, for what Incus cannot do. It speaks OVSDB (RFC 7047), with the address and the
 //! credentials that Incus uses.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use dujiang_pki::Connector;
+use ipnet::Ipv4Net;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -19,6 +21,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+const SOUTHBOUND_PORT: u16 = 6642;
 
 /// Why the state of OVN is unconfirmed.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +32,10 @@ pub(crate) enum Error {
     Behind,
     #[error("OVN has not connected the interface {0}")]
     PortDown(String),
+    #[error("cannot read the health checks from OVN's southbound database: {0}")]
+    HealthUnknown(io::Error),
+    #[error("the address {0} is in use in the engine; ask an operator")]
+    AddressInUse(Ipv4Addr),
 }
 
 impl From<Error> for incus::Error {
@@ -41,12 +48,68 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A connection to the database.
-pub(crate) struct Northbound(Box<dyn Stream>);
+/// An operation on the rows of `table` with this name.
+pub(crate) fn by_name(operation: &str, table: &str, name: &str) -> Value {
+    json!({"op": operation, "table": table, "where": [["name", "==", name]]})
+}
 
-impl Northbound {
-    /// Connects to the first server that is reachable.
-    pub(crate) async fn connect(incus: &Incus) -> io::Result<Self> {
+/// The rows in the result of a `select`.
+pub(crate) fn rows(result: &Value) -> &[Value] {
+    result["rows"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default()
+}
+
+/// The row in the result of a `select` for a part of a network's router.
+pub(crate) fn only_row(result: &Value) -> io::Result<&Value> {
+    match rows(result) {
+        [row] => Ok(row),
+        _ => Err(io::Error::other(
+            "the network's router is missing or ambiguous",
+        )),
+    }
+}
+
+/// Encodes pairs of a key and a value as a map.
+pub(crate) fn map(pairs: impl IntoIterator<Item = impl Serialize>) -> Value {
+    let pairs: Vec<_> = pairs.into_iter().collect();
+    json!(["map", pairs])
+}
+
+/// A value of an encoded map; empty if it is absent.
+pub(crate) fn map_value<'a>(map: &'a Value, key: &str) -> &'a str {
+    let mut pairs = map[1].as_array().into_iter().flatten();
+    pairs
+        .find(|pair| pair[0] == key)
+        .map_or("", |pair| text(&pair[1]))
+}
+
+/// A connection to a database.
+pub(crate) struct Database {
+    name: &'static str,
+    stream: Box<dyn Stream>,
+}
+
+impl Database {
+    /// Connects to the database of the desired state.
+    pub(crate) async fn northbound(incus: &Incus) -> io::Result<Self> {
+        Ok(Self {
+            name: "OVN_Northbound",
+            stream: Self::connect(incus, None).await?,
+        })
+    }
+
+    /// Connects to the database of the observed state. Incus does not disclose its address, so it must be on the same servers.
+    pub(crate) async fn southbound(incus: &Incus) -> io::Result<Self> {
+        Ok(Self {
+            name: "OVN_Southbound",
+            stream: Self::connect(incus, Some(SOUTHBOUND_PORT)).await?,
+        })
+    }
+
+    /// Connects to the first northbound server that is reachable, optionally on another port.
+    async fn connect(incus: &Incus, port: Option<u16>) -> io::Result<Box<dyn Stream>> {
         let server = incus.get("").await.map_err(io::Error::other)?;
         let setting =
             |name: &str| text(&server["config"][format!("network.ovn.{name}")]).to_owned();
@@ -63,6 +126,7 @@ impl Northbound {
             let Ok(address) = address.parse::<SocketAddr>() else {
                 continue;
             };
+            let address = SocketAddr::new(address.ip(), port.unwrap_or(address.port()));
 
             let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
                 .await
@@ -75,7 +139,7 @@ impl Northbound {
                 }
             };
             if method == "tcp" {
-                return Ok(Self(Box::new(stream)));
+                return Ok(Box::new(stream));
             }
 
             let connector = Connector::from_pem(
@@ -86,24 +150,34 @@ impl Northbound {
             .map_err(io::Error::other)?;
             let stream =
                 timeout(RESPONSE_TIMEOUT, connector.connect(address.ip(), stream)).await??;
-            return Ok(Self(Box::new(stream)));
+            return Ok(Box::new(stream));
         }
 
         Err(cause)
     }
 
+    /// The start of the names of a network's objects. `router` is its external address with the prefix length of the uplink.
+    pub(crate) async fn network_prefix(&mut self, router: Ipv4Net) -> io::Result<String> {
+        let query = json!({"op": "select", "table": "Logical_Router_Port", "where": [["networks", "includes", router.to_string()]]});
+        let ports = self.transact(&[query]).await?;
+        let name = text(&only_row(&ports[0])?["name"]);
+        Ok(name.trim_end_matches("-lr-lrp-ext").to_owned())
+    }
+
     /// Runs operations in one transaction, and returns their results.
     pub(crate) async fn transact(&mut self, operations: &[Value]) -> io::Result<Value> {
-        let mut params = vec![json!("OVN_Northbound")];
+        let mut params = vec![json!(self.name)];
         params.extend_from_slice(operations);
         let request = json!({"id": 0, "method": "transact", "params": params});
-        self.0.write_all(request.to_string().as_bytes()).await?;
-        self.0.flush().await?;
+        self.stream
+            .write_all(request.to_string().as_bytes())
+            .await?;
+        self.stream.flush().await?;
 
         // Messages have no framing.
         let mut buffer: Vec<u8> = Vec::with_capacity(16 << 10);
         let mut response: Value = loop {
-            let length = timeout(RESPONSE_TIMEOUT, self.0.read_buf(&mut buffer)).await??;
+            let length = timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut buffer)).await??;
             match serde_json::from_slice(&buffer) {
                 Ok(response) => break response,
                 Err(error) if error.is_eof() && length > 0 && buffer.len() < RESPONSE_BYTES_MAX => {
@@ -127,7 +201,7 @@ impl Northbound {
 /// Succeeds once every host has the current configuration, unless an interface with one of these addresses is down. Incus
 /// itself returns before that. This is `ovn-nbctl --wait=hv sync`; see `nb_cfg` in ovn-nb(5).
 pub(crate) async fn confirm(incus: &Incus, addresses: &[&str]) -> Result<(), Error> {
-    let mut database = Northbound::connect(incus).await?;
+    let mut database = Database::northbound(incus).await?;
     let increment = json!({"op": "mutate", "table": "NB_Global", "where": [], "mutations": [["nb_cfg", "+=", 1]]});
     let counters =
         json!({"op": "select", "table": "NB_Global", "where": [], "columns": ["nb_cfg", "hv_cfg"]});
@@ -153,7 +227,7 @@ pub(crate) async fn confirm(incus: &Incus, addresses: &[&str]) -> Result<(), Err
     }
 
     // A host that has left OVN does not count toward `hv_cfg`, but its ports are down.
-    for port in results[1]["rows"].as_array().into_iter().flatten() {
+    for port in rows(&results[1]) {
         if let Some(address) = text(&port["addresses"])
             .split(' ')
             .find(|address| addresses.contains(address))

@@ -80,6 +80,13 @@ impl<'a> Frontend<'a> {
             }
         }
 
+        // A lost host cannot report that its machines fail their health checks, so they are only the last resort.
+        let is_reachable =
+            |machine: &&Object<MachineSpec>| !inventory.is_host_down(&machine.status);
+        if backends.iter().any(is_reachable) {
+            backends.retain(is_reachable);
+        }
+
         backends
     }
 

@@ -351,11 +351,31 @@ impl Inventory {
     }
 
     /// What is requested of a pool. Each resource counts once, in the pool that its record names.
+    ///
+    /// The capacity excludes members that are down, so this excludes what they hold.
     pub fn allocated(&self, pool: &str) -> Allocation {
+        let has_shared_storage = self
+            .pools
+            .get(pool)
+            .is_some_and(|pool| pool.status.shared_storage);
         self.workloads()
             .filter(|(_, _, status)| status.pool == pool)
-            .map(|(_, _, status)| status.requested)
+            .map(
+                |(_, _, status)| match (self.is_host_down(status), has_shared_storage) {
+                    (false, _) => status.requested,
+                    (true, true) => Allocation::storage(status.requested.storage_gib),
+                    (true, false) => Allocation::default(),
+                },
+            )
             .sum()
+    }
+
+    /// Whether the member that holds a resource does not respond.
+    pub fn is_host_down(&self, status: &ProvisionStatus) -> bool {
+        self.pools
+            .get(&status.pool)
+            .and_then(|pool| pool.status.members.get(status.member.as_ref()?))
+            .is_some_and(|state| state.is_down())
     }
 
     /// The volumes that a machine should mount.

@@ -9,7 +9,7 @@ use crate::allocation::{Allocation, Quota};
 use crate::flow::address_of;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    MachineSpec, MachineType, NetworkSpec, PoolMemberState, PoolSpec, is_ready, network_of,
+    MachineSpec, MachineType, NetworkSpec, Orphan, PoolMemberState, PoolSpec, is_ready, network_of,
 };
 
 /// Why a pool cannot take a machine or a volume.
@@ -141,6 +141,13 @@ pub(crate) fn choose_pool<'a>(
     })
 }
 
+fn orphans(inventory: &Inventory) -> impl Iterator<Item = &Orphan> {
+    inventory
+        .pools
+        .values()
+        .flat_map(|pool| &pool.status.orphans)
+}
+
 /// The first free address of a pool's range.
 pub(crate) fn free_external_address(
     inventory: &Inventory,
@@ -149,6 +156,7 @@ pub(crate) fn free_external_address(
     let used: BTreeSet<Ipv4Addr> = inventory
         .workloads()
         .filter_map(|(.., status)| status.external_address)
+        .chain(orphans(inventory).filter_map(|orphan| orphan.external_address))
         .collect();
 
     inventory
@@ -170,9 +178,12 @@ pub(crate) fn free_address(
     network: &Object<NetworkSpec>,
 ) -> Result<String, Problem> {
     let machines = within(&inventory.machines, network.scope());
+    let orphans =
+        orphans(inventory).filter(|orphan| orphan.network.as_deref() == Some(network.id()));
     let used: BTreeSet<_> = machines
         .filter(|machine| network_of(machine) == network.id())
         .filter_map(|machine| machine.status.address.as_ref())
+        .chain(orphans.filter_map(|orphan| orphan.address.as_ref()))
         .collect();
     let mut addresses = address_of(&network.status)
         .into_iter()

@@ -365,7 +365,10 @@ impl Testbed {
             .server
             .get(&format!("/v1/machines/{}", id(SIBLING)))
             .await;
-        let request = format!("wget -q -O - http://{}/", status(&machine, "dns_name"));
+        let request = format!(
+            "nslookup {0} >/dev/null && wget -q -O - http://{0}/",
+            status(&machine, "dns_name")
+        );
 
         assert_eq!(self.cloud.shell(WEB, &request).await, Some(id(SIBLING)));
         assert_eq!(self.cloud.shell(STRANGER, &request).await, None);
@@ -411,6 +414,12 @@ impl Testbed {
                     .await
             );
         }
+
+        // Its machine has the same private address and port as one of the first load balancer's.
+        let twin = format!("loadbalancers/{}", id("emeishan/web/dev/twin"));
+        self.cloud
+            .apply(&twin, json!({"machines": ["web"], "ports": [7001]}))
+            .await;
 
         let key = format!("floatingaddresses/{}", id(LEFT));
         self.cloud.apply(&key, json!({"machine": "right"})).await;

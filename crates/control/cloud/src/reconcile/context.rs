@@ -53,11 +53,10 @@ impl Context {
 
     /// Fails if a resource's member is down. Incus would take ten seconds to say so.
     pub(super) fn require_host(&self, status: &ProvisionStatus) -> incus::Result<()> {
-        let members = &self.pool(&status.pool)?.status.members;
         match &status.member {
-            Some(member) if members.get(member).is_some_and(|state| state.is_down()) => Err(
-                Error::Unknown(format!("its host {member} does not respond")),
-            ),
+            Some(member) if self.inventory.is_host_down(status) => Err(Error::Unknown(format!(
+                "its host {member} does not respond"
+            ))),
             _ => Ok(()),
         }
     }
@@ -226,7 +225,7 @@ pub(super) async fn find_owned(
 ) -> incus::Result<Option<Value>> {
     match incus.find(path).await? {
         Some(object) if object["config"][UID_KEY] != *metadata.uid => Err(Error::failed(format!(
-            "the engine has another object named {}; remove it there",
+            "the engine has another object named {}, which may hold data; ask an operator to adopt or remove it",
             metadata.id()
         ))),
         found => Ok(found),

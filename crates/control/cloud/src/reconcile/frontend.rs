@@ -1,4 +1,4 @@
-//! Provisions a floating address as a network forward of Incus, and a load balancer as one of OVN with health checks.
+//! Provisions floating addresses and load balancers, and observes whether they can serve.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -6,14 +6,13 @@ use std::net::Ipv4Addr;
 use dujiang_api::Object;
 use dujiang_api::isolation::{EgressRule, Isolation};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_iaas::Inventory;
 use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::kinds::{FloatingAddressSpec, LoadBalancerSpec, ProvisionState, ProvisionStatus};
-use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress};
-use super::network::engine_name;
-use crate::incus::{self, Error, text};
+use super::forwarding::{self, Forwarding};
+use super::network::addresses;
+use crate::incus::{self, Error};
 
 pub(super) async fn reconcile_address(
     ctx: &Context,
@@ -52,20 +51,8 @@ async fn converge(
         };
     };
 
-    let targets = frontend.targets(&ctx.inventory);
-    let (plural, mut desired) = match (frontend.ports, targets.first()) {
-        (Some(ports), _) => (
-            "load-balancers",
-            balancer_body(&ctx.inventory, frontend, ports),
-        ),
-        (None, Some(target)) => ("forwards", json!({"config": {"target_address": target}})),
-        (None, None) => ("forwards", json!({"config": {}})),
-    };
-    let collection = format!("/networks/{}/{plural}", engine_name(&network.metadata));
-    let path = format!("{collection}/{address}");
-
     if is_purgeable {
-        incus.delete(&path).await?;
+        Box::pin(forwarding::delete(&incus, &frontend.metadata.uid)).await?;
         status.targets.clear();
         status.healthy_targets.clear();
         if may_be_open_in_sandbox(ctx, address) {
@@ -85,17 +72,32 @@ async fn converge(
     }
 
     status.healthy_targets.clear();
-    desired["listen_address"] = json!(address);
-    incus.apply(&collection, "listen_address", &desired).await?;
+    let (subnet, router) = addresses(ctx, &network.status)?;
+    let mut desired = Forwarding {
+        owner: frontend.metadata,
+        address,
+        ports: frontend.ports,
+        targets: frontend.targets(&ctx.inventory),
+    };
+    let switch_ports = Box::pin(desired.apply(&incus, subnet, router)).await?;
     status.provisioned = Some(status.requested);
-    status.targets = targets;
+    status.targets.clone_from(&desired.targets);
 
     if !ctx.inventory.is_live(frontend.metadata) {
         return Ok(Progress::Ready(ProvisionState::Deleted));
     }
-    if frontend.ports.is_some() && !status.targets.is_empty() {
-        status.healthy_targets = healthy_targets(&incus.get(&format!("{path}/state")).await?);
+
+    // Each host checks its own machines, so the last result of a lost one remains.
+    let backends = frontend.backends(&ctx.inventory);
+    if backends
+        .iter()
+        .any(|machine| ctx.inventory.is_host_down(&machine.status))
+    {
+        let reason =
+            "it forwards only to machines whose host does not respond; name another machine";
+        return Err(Error::Unknown(reason.to_owned()));
     }
+    status.healthy_targets = Box::pin(desired.healthy_targets(&incus, &switch_ports)).await?;
 
     Ok(match obstacle(frontend, status) {
         Some(reason) => Progress::Waiting(ProvisionState::Available, reason),
@@ -144,36 +146,4 @@ fn obstacle(frontend: Frontend<'_>, status: &ProvisionStatus) -> Option<String> 
             .any(|target| target.ends_with(&suffix))
     })?;
     Some(format!("no machine accepts connections on port {port}"))
-}
-
-/// It spells out the empty fields, so that it equals what Incus returns.
-fn balancer_body(inventory: &Inventory, frontend: Frontend<'_>, ports: &BTreeSet<u16>) -> Value {
-    let machines = frontend.backends(inventory);
-    let names: Vec<&str> = machines.iter().map(|machine| machine.name()).collect();
-    let backends: Vec<Value> = machines
-        .iter()
-        .map(|machine| json!({"name": machine.name(), "target_address": machine.status.address, "target_port": "", "description": ""}))
-        .collect();
-    let ports: Vec<Value> = ports
-        .iter()
-        .filter(|_| !names.is_empty())
-        .map(|port| json!({"protocol": "tcp", "listen_port": port.to_string(), "target_backend": names, "description": ""}))
-        .collect();
-
-    // In seconds. Three failed checks take a machine out.
-    let config = json!({"healthcheck": "true", "healthcheck.interval": "2", "healthcheck.timeout": "2", "healthcheck.success_count": "1"});
-    json!({"config": config, "backends": backends, "ports": ports})
-}
-
-fn healthy_targets(state: &Value) -> Vec<String> {
-    let mut targets = Vec::new();
-    for (_, backend) in state["backend_health"].as_object().into_iter().flatten() {
-        for port in backend["ports"].as_array().into_iter().flatten() {
-            if port["status"] == "online" {
-                targets.push(format!("{}:{}", text(&backend["address"]), port["port"]));
-            }
-        }
-    }
-
-    targets
 }

@@ -103,7 +103,7 @@ async fn converge(
         return waiting("waiting for its network");
     };
 
-    let (config, devices) = desired(ctx, &incus, machine, &engine_name(&network.metadata));
+    let (config, mut devices) = desired(ctx, &incus, machine, &engine_name(&network.metadata));
     let mut instance = if let Some(instance) = found {
         instance
     } else {
@@ -132,6 +132,7 @@ async fn converge(
         return Ok(progress);
     }
 
+    keep_orphaned_mounts(ctx, &incus, &instance, &mut devices).await?;
     if is_live && (differs(&instance["config"], &config) || instance["devices"] != devices) {
         for (key, value) in config.as_object().into_iter().flatten() {
             instance["config"][key] = value.clone();
@@ -142,6 +143,29 @@ async fn converge(
     }
 
     converge_power(ctx, &incus, machine, instance, status).await
+}
+
+/// Adds to `devices` the instance's mounts of volumes that a restored control store lacks. Its programs still use them.
+async fn keep_orphaned_mounts(
+    ctx: &Context,
+    incus: &Incus,
+    instance: &Value,
+    devices: &mut Value,
+) -> incus::Result<()> {
+    for (name, device) in instance["devices"].as_object().into_iter().flatten() {
+        let record = ctx.inventory.volumes.get(name);
+        let is_managed = record.is_some_and(|volume| volume.status.provisioned.is_some());
+        if is_managed || device["source"] != *name {
+            continue;
+        }
+
+        let volume = incus.find(&format!("{}/{name}", incus.volumes())).await?;
+        if volume.is_some_and(|volume| volume["config"][UID_KEY].is_string()) {
+            devices[name] = device.clone();
+        }
+    }
+
+    Ok(())
 }
 
 /// Creates the instance from its backup or image. Returns false if it has neither yet.

@@ -4,10 +4,12 @@ mod backup;
 mod context;
 mod evacuation;
 mod fencing;
+mod forwarding;
 mod frontend;
 mod machine;
 mod network;
 mod nic;
+mod orphans;
 mod perimeter;
 mod pool;
 mod restore;
@@ -121,6 +123,15 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
             format!("{:?}", inventory.allocated(pool.name())),
         )
     });
+    for (name, pool) in &inventory.pools {
+        let inputs = format!(
+            "{} {}",
+            pool.metadata.uid,
+            is_ready(&pool.status.conditions)
+        );
+        all.1
+            .push(((orphans::KEY, name.clone()), name.clone(), inputs));
+    }
     all.add(&inventory.networks, |network| {
         in_pool(&network.status, String::new())
     });
@@ -190,6 +201,7 @@ pub(crate) async fn run(
                     Some(object) => Box::pin($reconcile(ctx, object)).await,
                     None => Ok(Outcome::Settled),
                 },)*
+                orphans::KEY => Box::pin(orphans::reconcile(ctx, id)).await,
                 _ => Ok(Outcome::Settled),
             }
         };

@@ -20,6 +20,8 @@ use super::context::{Context, Outcome, Progress, UID_KEY};
 use super::perimeter;
 use crate::incus::{self, Error, Incus, differs, text};
 
+/// The router's address on the uplink, and so the NAT address. Incus would otherwise choose it.
+pub(super) const ROUTER_ADDRESS_KEY: &str = "volatile.network.ipv4.address";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The name of a network, or of a machine's ACL, in Incus, which limits the former to 15 characters.
@@ -89,15 +91,7 @@ async fn converge(
         return Ok(Progress::Purged);
     }
 
-    let uplink = ctx.pool(&status.pool)?.status.gateway;
-    let external = status
-        .external_address
-        .zip(uplink)
-        .and_then(|(address, uplink)| Ipv4Net::new(address, uplink.prefix_len()).ok());
-    let (subnet, external) = flow::address_of(status)
-        .zip(external)
-        .ok_or_else(|| Error::failed("the network has no subnet"))?;
-
+    let (subnet, external) = addresses(ctx, status)?;
     let config = config(&incus, network, subnet);
     match incus.find(&path).await? {
         Some(actual) if actual["status"] == "Created" => {
@@ -124,6 +118,22 @@ async fn converge(
     Ok(Progress::Ready(ProvisionState::Available))
 }
 
+/// A network's subnet, and its router's external address with the prefix length of the uplink.
+pub(super) fn addresses(
+    ctx: &Context,
+    status: &ProvisionStatus,
+) -> incus::Result<(Ipv4Net, Ipv4Net)> {
+    let uplink = ctx.pool(&status.pool)?.status.gateway;
+    let external = status
+        .external_address
+        .zip(uplink)
+        .and_then(|(address, uplink)| Ipv4Net::new(address, uplink.prefix_len()).ok());
+
+    flow::address_of(status)
+        .zip(external)
+        .ok_or_else(|| Error::failed("the network has no subnet"))
+}
+
 fn is_used(ctx: &Context, network: &Object<NetworkSpec>) -> bool {
     within(&ctx.inventory.machines, network.scope())
         .any(|machine| network_of(machine) == network.id())
@@ -138,8 +148,7 @@ fn config(incus: &Incus, network: &Object<NetworkSpec>, subnet: Ipv4Net) -> Valu
         "network": incus.spec.uplink,
         "ipv4.address": format!("{}/{}", flow::gateway(subnet), subnet.prefix_len()),
         "ipv4.nat": "true",
-        // The router's address on the uplink, and so the NAT address. Incus would otherwise choose it.
-        "volatile.network.ipv4.address": network.status.external_address,
+        ROUTER_ADDRESS_KEY: network.status.external_address,
         "ipv6.address": "none",
         "dns.domain": DNS_DOMAIN,
     })

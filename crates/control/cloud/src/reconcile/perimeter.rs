@@ -3,14 +3,12 @@
 //! Incus cannot express these rules. They belong to a port group of the platform's own, which has the ports of the network's
 //! router and therefore applies to its internal and its external switch.
 
-use std::io;
-
 use dujiang_iaas::acl::DHCP_PORT;
 use ipnet::Ipv4Net;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::incus::{Incus, text};
-use crate::ovn::{Error, Northbound};
+use crate::incus::Incus;
+use crate::ovn::{Database, Error, by_name, map, only_row};
 
 /// Above Incus's exemptions (200), and below the rules that allow traffic (300). Replies precede all rules.
 const PRIORITY: u16 = 201;
@@ -46,19 +44,6 @@ fn rules(prefix: &str, subnet: Ipv4Net, external: Ipv4Net) -> [(&'static str, St
     ]
 }
 
-fn by_name(operation: &str, table: &str, name: &str) -> Value {
-    json!({"op": operation, "table": table, "where": [["name", "==", name]]})
-}
-
-fn only_row(result: &Value) -> io::Result<&Value> {
-    match result["rows"].as_array().map(Vec::as_slice) {
-        Some([row]) => Ok(row),
-        _ => Err(io::Error::other(
-            "the network's router is missing or ambiguous",
-        )),
-    }
-}
-
 /// Creates or repairs the port group `name`. `external` is the router's address with the prefix length of the uplink.
 pub(super) async fn apply(
     incus: &Incus,
@@ -66,10 +51,8 @@ pub(super) async fn apply(
     subnet: Ipv4Net,
     external: Ipv4Net,
 ) -> Result<(), Error> {
-    let mut database = Northbound::connect(incus).await?;
-    let query = json!({"op": "select", "table": "Logical_Router_Port", "where": [["networks", "includes", external.to_string()]]});
-    let routers = database.transact(&[query]).await?;
-    let prefix = text(&only_row(&routers[0])?["name"]).trim_end_matches("-lr-lrp-ext");
+    let mut database = Database::northbound(incus).await?;
+    let prefix = database.network_prefix(external).await?;
 
     let queries = ["int", "ext"].map(|side| {
         by_name(
@@ -83,8 +66,8 @@ pub(super) async fn apply(
     let external_port = &only_row(&found[1])?["_uuid"];
     let ports = json!(["set", [internal_port, external_port]]);
 
-    let rules = rules(prefix, subnet, external);
-    let labels = json!(["map", [["dujiang_rules", json!(rules).to_string()]]]);
+    let rules = rules(&prefix, subnet, external);
+    let labels = map([("dujiang_rules", json!(rules).to_string())]);
     let query = json!({"op": "select", "table": "Port_Group",
         "where": [["name", "==", name], ["ports", "==", ports], ["external_ids", "==", labels]]});
     let groups = database.transact(&[query]).await?;
@@ -109,7 +92,7 @@ pub(super) async fn apply(
 
 /// Deletes the port group `name` and its rules, once the network is gone.
 pub(super) async fn delete(incus: &Incus, name: &str) -> Result<(), Error> {
-    let mut database = Northbound::connect(incus).await?;
+    let mut database = Database::northbound(incus).await?;
     database
         .transact(&[by_name("delete", "Port_Group", name)])
         .await?;

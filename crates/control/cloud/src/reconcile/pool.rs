@@ -32,6 +32,8 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
                 *status = PoolStatus {
                     members,
                     conditions: status.conditions.clone(),
+                    orphans: status.orphans.clone(),
+                    observed_restore: status.observed_restore,
                     ..observed.clone()
                 };
                 (ConditionStatus::True, "the engine is reachable".to_owned())
@@ -81,6 +83,7 @@ async fn observe(ctx: &Context, incus: &Incus, spec: &PoolSpec) -> incus::Result
         clustered: environment["server_clustered"] == true,
         virtual_machines: text(&environment["driver"]).contains("qemu"),
         disk_limits_enforced: driver != "dir",
+        shared_storage: REMOTE_DRIVERS.contains(&text(&driver)),
         ..PoolStatus::default()
     };
 
@@ -117,7 +120,7 @@ async fn observe(ctx: &Context, incus: &Incus, spec: &PoolSpec) -> incus::Result
         let resources = incus.get(&format!("/resources{target}")).await?;
         total.cpu += number(&resources["cpu"]["total"]) * u64::from(spec.cpu_overcommit);
         total.memory_mib += number(&resources["memory"]["total"]) >> 20;
-        if total.storage_gib == 0 || !REMOTE_DRIVERS.contains(&text(&driver)) {
+        if total.storage_gib == 0 || !status.shared_storage {
             total.storage_gib += number(
                 &incus.get(&format!("{storage}/resources{target}")).await?["space"]["total"],
             ) >> 30;

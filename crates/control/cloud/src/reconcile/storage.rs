@@ -167,6 +167,7 @@ async fn converge_snapshot(
     let incus = ctx.engine(&status.pool)?;
     let (plural, id) = snapshot.spec.source();
     if let Some((_, source)) = ctx.inventory.workload(plural, id) {
+        status.member.clone_from(&source.member);
         ctx.require_host(source)?;
     }
 

@@ -68,10 +68,14 @@ fn default_uplink() -> String {
 /// The status of a pool. While the engine is unreachable, it keeps the last observation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "they are independent properties of the engine"
+)]
 pub struct PoolStatus {
     /// The pool's share of its online members.
     pub capacity: Allocation,
-    /// What its machines, volumes and snapshots have requested.
+    /// What its machines, volumes and snapshots have requested, except on members that are down.
     pub allocated: Allocation,
     /// Whether Incus is a cluster.
     pub clustered: bool,
@@ -81,6 +85,9 @@ pub struct PoolStatus {
     pub virtual_machines: bool,
     /// Whether the storage driver enforces disk sizes.
     pub disk_limits_enforced: bool,
+    /// Whether all members share one storage system.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shared_storage: bool,
     /// The uplink's gateway, with the prefix length of its subnet.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -88,8 +95,35 @@ pub struct PoolStatus {
     /// The uplink's DNS servers, which every machine may query.
     #[schema(value_type = Vec<String>)]
     pub name_servers: Vec<Ipv4Addr>,
+    /// The engine's objects that have no record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub orphans: Vec<Orphan>,
+    /// The last restore of the control store that `orphans` reflects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub observed_restore: Option<Timestamp>,
     /// The `Ready` condition.
     pub conditions: Vec<Condition>,
+}
+
+/// An object that the platform has created in an engine, and that the control store lacks.
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(default)]
+pub struct Orphan {
+    /// Its type and name in the engine.
+    pub name: String,
+    /// The network of an instance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
+    /// Its address in that network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Its address on the uplink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub external_address: Option<Ipv4Addr>,
 }
 
 /// The state of a cluster member.

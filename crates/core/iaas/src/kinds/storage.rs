@@ -131,6 +131,11 @@ impl Kind for VolumeSpec {
                 "spec.attachment.path",
                 "must be a normalized absolute path, such as /srv/data",
             );
+            errors.require(
+                !matches!(path.split('/').nth(1), Some("dev" | "proc" | "sys")),
+                "spec.attachment.path",
+                "must be outside /dev, /proc and /sys",
+            );
         }
     }
 

@@ -337,6 +337,35 @@ fn moved_machine_holds_capacity_once() {
 }
 
 #[test]
+fn lost_host_holds_only_shared_storage() {
+    let mut cloud = Cloud::new();
+    cloud.put("Machine", WEB, machine("large"));
+    cloud.edit("Machine", WEB, |machine| {
+        machine.status["member"] = json!("two");
+    });
+
+    for (is_shared, storage_gib) in [(false, 0), (true, 4)] {
+        cloud.edit("Pool", "dev-test", |pool| {
+            pool.status["members"]["two"] = json!("offline");
+            pool.status["shared_storage"] = json!(is_shared);
+        });
+        let allocated = cloud.inventory.allocated("dev-test");
+        assert_eq!((allocated.cpu, allocated.storage_gib), (0, storage_gib));
+    }
+}
+
+#[test]
+fn rejects_mount_over_kernel_file_system() {
+    let mut cloud = Cloud::new();
+    cloud.put("Machine", WEB, machine("small"));
+    let volume =
+        |path: &str| json!({"size_gib": 1, "attachment": {"machine": "web", "path": path}});
+
+    cloud.assert_rejects("Volume", WEB, volume("/proc"), "must be outside");
+    cloud.put("Volume", WEB, volume("/process"));
+}
+
+#[test]
 fn recognizes_crossing_flows_and_dependents() {
     let mut cloud = Cloud::new();
     let prod = "emei/web/prod/web";

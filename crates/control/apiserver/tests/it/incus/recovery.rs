@@ -53,12 +53,30 @@ impl Cloud {
             .await
     }
 
+    /// Waits until the external address of the resource `frontend` leads from a machine back to itself.
+    async fn assert_forwards(&self, frontend: &str, machine: &str) {
+        let resource = self
+            .wait(frontend, "/status/conditions/0/status", "True")
+            .await;
+        let address = resource["status"]["external_address"].as_str().unwrap();
+        let request = format!(
+            "for i in $(seq 20); do timeout 1 wget -q -O - http://{address}/ && break; sleep 0.2; done"
+        );
+        assert_eq!(self.shell(machine, &request).await, Some(id(machine)));
+    }
+
     async fn add_repository(&self) -> PathBuf {
         let path = self.dir.join("repository");
         fs::create_dir(&path).unwrap();
         self.submit("backuprepositories/archive", &json!({"path": path}))
             .await;
         path
+    }
+
+    async fn wait_for_orphans(&self, count: usize) {
+        let has_count =
+            |pool: &Value| pool["status"]["orphans"].as_array().map_or(0, Vec::len) == count;
+        self.server.wait_for("/v1/pools/dev-test", has_count).await;
     }
 
     async fn add_s3_repository(&self) -> tokio::process::Child {
@@ -302,6 +320,7 @@ fn incus_backups_on_s3_outlive_a_full_pool_and_a_store_restore() {
             .wait_for("/v1/diskbackups", |list| list["items"][1].is_object())
             .await;
 
+        cloud.wait_for_orphans(2).await;
         cloud.machine(WEB, "small", "stopped").await;
         cloud
             .apply(&key("machines", "copy"), restored("running"))
@@ -344,6 +363,13 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
             .apply(&key("diskbackups", "root"), json!({"machine": "web"}))
             .await;
 
+        let floating = &key("floatingaddresses", "floating");
+        let balancer = &key("loadbalancers", "balancer");
+        cloud.apply(floating, json!({"machine": "web"})).await;
+        cloud
+            .apply(balancer, json!({"machines": ["web"], "ports": [80]}))
+            .await;
+
         let node2 = json!({"pool": "dev-test", "member": "node2"});
         assert_eq!(
             cloud.request("fence-member", node2.clone()).await.status(),
@@ -358,6 +384,8 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
             )
             .await;
         assert_eq!(lost["status"]["state"], "unknown");
+        cloud.wait(floating, STATE, "unknown").await;
+        cloud.wait(balancer, STATE, "unknown").await;
 
         // Until an operator says otherwise, the host may only be unreachable.
         cloud.submit(web, &original("stopped")).await;
@@ -378,6 +406,16 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
         cloud.apply(copy, restored("running")).await;
         assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "saved");
 
+        cloud.apply(floating, json!({"machine": "copy"})).await;
+        cloud
+            .apply(
+                balancer,
+                json!({"machines": ["web", "copy"], "ports": [80]}),
+            )
+            .await;
+        cloud.assert_forwards(floating, COPY).await;
+        cloud.assert_forwards(balancer, COPY).await;
+
         let restored_at = jiff::Timestamp::now();
         run(Command::new(cloud.dir.join("power")).arg("on"));
         cloud
@@ -395,6 +433,59 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
             "{instance}"
         );
         assert_eq!(cloud.submit(web, &original("running")).await.status(), 409);
+    });
+}
+
+#[test]
+#[ignore = "full: needs root to run Incus"]
+fn incus_orphans_of_a_store_restore_keep_their_data_and_addresses() {
+    with_cluster(async |mut cloud| {
+        cloud.machine(WEB, "small", "running").await;
+        let store = download_backup(&cloud.server).await;
+
+        let data = &key("volumes", "data");
+        let volume = json!({"size_gib": 1, "attachment": {"machine": "web", "path": "/data"}});
+        let floating = json!({"machine": "web"});
+        cloud.apply(data, volume.clone()).await;
+        cloud.shell(WEB, "echo kept >/data/file").await.unwrap();
+        cloud.machine(COPY, "small", "running").await;
+        cloud.shell(COPY, "echo kept >/file").await.unwrap();
+        cloud
+            .apply(&key("floatingaddresses", "lost"), floating.clone())
+            .await;
+
+        restore_from(&mut cloud.server, &store).await;
+        cloud.wait_for_orphans(3).await;
+
+        // Neither would become ready with an orphan's address.
+        cloud.machine("emei/web/dev/new", "small", "running").await;
+        cloud
+            .apply(&key("floatingaddresses", "new"), floating)
+            .await;
+        assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
+
+        let machine = json!({"flavor": "small", "image": "linux"});
+        for (resource, spec, command) in [
+            (data, volume, "storage volume set dujiang"),
+            (&key("machines", "copy"), machine, "config set"),
+        ] {
+            let created: Value = cloud.submit(resource, &spec).await.json().await.unwrap();
+            cloud.assert_fails(resource, "adopt").await;
+
+            let (_, name) = resource.split_once('/').unwrap();
+            let uid = created["metadata"]["uid"].as_str().unwrap();
+            let arguments: Vec<&str> = command
+                .split(' ')
+                .chain([name, "user.dujiang.uid", uid])
+                .collect();
+            cloud.incus(&arguments);
+            cloud
+                .wait(resource, "/status/conditions/0/status", "True")
+                .await;
+        }
+        assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
+        assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "kept");
+        cloud.wait_for_orphans(1).await;
     });
 }
 
