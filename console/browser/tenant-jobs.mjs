@@ -43,6 +43,23 @@ async function finishOperation(name) {
   await page.goBack();
 }
 
+/** On the page of a running machine. The fake engine cannot lose a host, so the responses are edited. */
+async function checkLostMachine() {
+  await page.getByText('DNS 名称').waitFor();
+  assert(await button('创建快照…').isEnabled());
+
+  const machine = await read('machines/batch', UAT);
+  machine.status.state = 'unknown';
+  Object.assign(machine.status.conditions[0], { status: 'Unknown', reason: 'its host node2 does not respond' });
+  await page.route('**/v1/machines/*', (route) => route.fulfill({ json: machine }));
+
+  await page.getByText('所在主机 node2 无响应').waitFor();
+  for (const label of ['变更规格…', '创建快照…', '立即备份…']) assert(await button(label).isDisabled(), label);
+  assert(await button('关机…').isEnabled());
+  await checkPage('tenant-lost-machine');
+  await page.unroute('**/v1/machines/*');
+}
+
 await runSteps({
   async 'signs in'() {
     await page.goto('/');
@@ -94,6 +111,7 @@ await runSteps({
     await dialog.locator('.xterm-rows').getByText('ls /').waitFor();
     await checkPage('tenant-terminal');
     await button('关闭').click();
+    await checkLostMachine();
 
     await scopeSelector.selectOption('');
     const notice = page.getByRole('listitem').filter({ hasText: 'emei/cards 的配额已用尽' });

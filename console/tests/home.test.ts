@@ -1,10 +1,10 @@
 /** Tests of each role's home page, and of the order of its notices. */
 import { expect, test } from 'vitest';
-import type { Application } from '../src/api/generated';
+import type { Application, Machine, Pool } from '../src/api/generated';
 import type { Instance } from '../src/model/application';
 import { homeOf } from '../src/model/navigation';
 import { collectNotices, rankNotices } from '../src/model/notices';
-import { applicationNotices } from '../src/model/workload-notices';
+import { applicationNotices, poolNotices, provisionNotices } from '../src/model/workload-notices';
 import { testStatus, testUnit } from './fixtures';
 
 const application = (scope: string) => ({ metadata: { scope }, spec: {}, status: {} }) as Application;
@@ -31,6 +31,23 @@ test('puts the loss of failover before unready applications, and dev/test last',
     { name: 'flapping', unit: 'unit-1' },
     { name: 'unready', application: 'shop', ready: 1, total: 2 },
     { name: 'unready', application: 'test', ready: 0, total: 2 },
+  ]);
+});
+
+test.each([
+  ['unknown', undefined, 1],
+  ['unknown', '2026-01-01T00:00:00Z', 0],
+  ['failed', '2026-01-01T00:00:00Z', 1],
+])('a machine that is %s and was deleted at %s has %i notices', (state, deleted_at, count) => {
+  expect(provisionNotices([{ kind: 'Machine', metadata: { name: 'web', deleted_at }, status: { state } } as Machine])).toHaveLength(count);
+});
+
+test('reports the lost members of a pool, but not a drained one', () => {
+  const members: Pool['status']['members'] = { a: 'online', b: 'drained', c: 'offline', d: 'fenced' };
+
+  expect(poolNotices({ metadata: { name: 'dev' }, status: { members } } as Pool)).toMatchObject([
+    { tone: 'critical', subject: { pool: 'dev', member: 'c' } },
+    { tone: 'warning', subject: { pool: 'dev', member: 'd' } },
   ]);
 });
 

@@ -19,7 +19,7 @@
   import { idOf } from '../model/scope';
   import { navigate } from '../router.svelte';
   import DiskBackupActions from './DiskBackupActions.svelte';
-  import { healthOf } from './health';
+  import { copyObstacle, healthOf } from './health';
 
   let { resource }: { resource: Resource } = $props();
 
@@ -58,7 +58,7 @@
         permission={isPermitted('resources.write', scope, `${kind}s`)}
         onclick={() => (schedule = { enabled: true, interval_hours: 24, retention: 7, ...spec.backup })}
       />
-      <ActionButton label={t().diskBackups.now} permission={isPermitted('resources.write', scope, 'diskbackups')} blocked={!status.provisioned && t().diskBackups.notCreated}>
+      <ActionButton label={t().diskBackups.now} permission={isPermitted('resources.write', scope, 'diskbackups')} blocked={copyObstacle(status)}>
         {#snippet dialog(onclose)}
           <FormDialog title={t().diskBackups.now} effects={[t().diskBackups.effects.now]} onsubmit={backUp} {onclose}>
             <NameInput parent={scope} bind:value={name} />

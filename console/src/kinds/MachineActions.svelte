@@ -11,11 +11,13 @@
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
+  import { isHostLost } from '../model/cloud';
   import type { Resource } from '../model/resource';
   import { resultPath } from '../model/routes';
   import { idOf } from '../model/scope';
   import { navigate } from '../router.svelte';
   import MachineTerminal from './MachineTerminal.svelte';
+  import { copyObstacle } from './health';
 
   let { resource }: { resource: Resource } = $props();
 
@@ -23,6 +25,7 @@
   const scope = $derived(metadata.scope ?? '');
   const writable = $derived(isPermitted('resources.write', metadata.scope, 'machines'));
   const verb = $derived(spec.power === 'stopped' ? 'start' : 'stop');
+  const hostLost = $derived(isHostLost(status) && t().cloud.hostLost);
   const catalog = new Query<Lists<'zones' | 'flavors'>>();
   const zone = $derived(catalog.value?.zones.find((zone) => zone.metadata.name === metadata.labels?.['zone']));
   // A disk cannot shrink.
@@ -41,7 +44,8 @@
   }
 </script>
 
-<ActionButton label={t().cloud[verb]} permission={writable}>
+<!-- The machine of a lost host must be stopped before its restored copy can start. -->
+<ActionButton label={t().cloud[verb]} permission={writable} blocked={verb === 'start' && hostLost}>
   {#snippet dialog(onclose)}
     <FormDialog
       title="{t().cloud[verb]} {metadata.name}"
@@ -52,7 +56,7 @@
     />
   {/snippet}
 </ActionButton>
-<ActionButton label={t().cloud.resize} permission={writable}>
+<ActionButton label={t().cloud.resize} permission={writable} blocked={hostLost}>
   {#snippet dialog(onclose)}
     <FormDialog
       title={t().cloud.resize}
@@ -72,7 +76,7 @@
 <ActionButton label={t().cloud.exec} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
   {#snippet dialog(onclose)}<CommandDialog name={idOf(metadata)} {onclose} />{/snippet}
 </ActionButton>
-<ActionButton label={t().cloud.snapshot} permission={isPermitted('resources.write', metadata.scope, 'snapshots')}>
+<ActionButton label={t().cloud.snapshot} permission={isPermitted('resources.write', metadata.scope, 'snapshots')} blocked={copyObstacle(status)}>
   {#snippet dialog(onclose)}
     <FormDialog title={t().cloud.snapshot} effects={[t().cloud.effects.snapshot]} onsubmit={takeSnapshot} {onclose}>
       <NameInput parent={scope} bind:value={snapshot} />

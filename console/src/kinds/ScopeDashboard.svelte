@@ -29,6 +29,7 @@
 
   const MAX_ROWS = 8;
   const MAX_INVOICES = 3;
+  const PROVISIONED_KINDS = ['machines', 'volumes', 'networks', 'floatingaddresses', 'loadbalancers'];
 
   const provisioned = new Query<Resource[]>();
   const invoices = new Query<Resource[]>();
@@ -47,7 +48,7 @@
     return isExceeded ? [{ tone: 'warning', subject: { name: 'budget', scope }, detail: '', scope }] : [];
   });
 
-  $effect(() => (scope ? provisioned.poll(CLOUD_POLL_MS, () => listAcrossKinds(['machines', 'volumes', 'networks'], scope)) : undefined));
+  $effect(() => (scope ? provisioned.poll(CLOUD_POLL_MS, () => listAcrossKinds(PROVISIONED_KINDS, scope)) : undefined));
   $effect(() => void invoices.load(() => listResources('invoices', scope)));
   $effect(() => (readsCosts ? pollCosts(costs, scope) : undefined));
 </script>

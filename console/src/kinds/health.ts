@@ -1,9 +1,9 @@
 /** The health of a resource, in one label. */
-import type { Condition, UnitView } from '../api/generated';
+import type { Condition, ProvisionStatus, UnitView } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { t } from '../i18n/index.svelte';
 import { INSTANCE_TONES, rolloutOf } from '../model/application';
-import { PROVISION_TONES } from '../model/cloud';
+import { PROVISION_TONES, isHostLost } from '../model/cloud';
 import { type Resource, resolvePointer } from '../model/resource';
 import { idOf } from '../model/scope';
 import { type Tone, isDegraded, unitState, unitTone } from '../model/unit';
@@ -39,6 +39,9 @@ export function observedHealth({ kind, metadata }: Resource): Health | undefined
   const view = kind === 'Unit' ? live.status.units[idOf(metadata)] : undefined;
   return view && unitHealth(view);
 }
+
+/** Why no snapshot or backup of a machine or volume can be taken now. */
+export const copyObstacle = (status: ProvisionStatus) => (isHostLost(status) ? t().cloud.hostLost : !status.provisioned && t().diskBackups.notCreated);
 
 /** A pending deletion, the observed health, the provisioning state, or else the `Ready` condition. */
 export function healthOf({ resource, health }: { resource: Resource | undefined; health?: Health | undefined }): Health | undefined {

@@ -26,6 +26,7 @@ import HostActions from './HostActions.svelte';
 import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
 import MachineActions from './MachineActions.svelte';
+import MachineOverview from './MachineOverview.svelte';
 import MigrationSetOverview from './MigrationSetOverview.svelte';
 import PipelineOverview from './PipelineOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
@@ -134,7 +135,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   environments: { Actions: EnvironmentActions, Overview: EnvironmentOverview, hasSummary: true },
   hosts: { Actions: HostActions, Overview: HostOverview },
   diskbackups: { Actions: DiskBackupActions },
-  machines: { Actions: MachineActions, Overview: DiskOverview },
+  machines: { Actions: MachineActions, Overview: MachineOverview },
   volumes: { Overview: DiskOverview },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },

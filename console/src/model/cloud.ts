@@ -1,5 +1,5 @@
 /** The state of provisioned resources, pool capacity and the flow matrix. */
-import type { Condition, Environment, FlowRule, Pool } from '../api/generated';
+import type { Condition, Environment, FlowRule, Pool, ProvisionStatus } from '../api/generated';
 import { environmentOf, pathOf, resolve } from './scope';
 import type { Tone } from './unit';
 
@@ -21,6 +21,17 @@ export const MEMBER_TONES = { online: 'ok', draining: 'warning', drained: 'warni
 export const DIMENSIONS = ['cpu', 'memory_mib', 'storage_gib'] as const;
 
 export const readyCondition = (status: { conditions?: Condition[] }) => status.conditions?.find(({ type }) => type === 'Ready');
+
+/** Whether the host of a machine or volume does not respond, or is fenced. Only the reason tells a fenced machine from a stopped one. */
+export const isHostLost = (status: ProvisionStatus) => status.state === 'unknown' || /its host is powered off/.test(readyCondition(status)?.reason ?? '');
+
+/** Why a provisioned resource is not usable, if it is not. */
+export function provisionCause(status: ProvisionStatus | undefined): string | undefined {
+  if (!status || !Object.hasOwn(PROVISION_TONES, status.state ?? '')) return undefined;
+
+  const ready = readyCondition(status);
+  return ready?.status !== 'True' || isHostLost(status) ? ready?.reason : undefined;
+}
 
 /** Otherwise its status holds only the last observation, if any. */
 export const isObserved = (pool: Pool) => readyCondition(pool.status)?.status === 'True';

@@ -20,6 +20,8 @@ export interface Notice {
     | { name: 'unready'; application: string; ready: number; total: number }
     | { name: 'rolloutFailed'; application: string }
     | { name: 'resource'; kind: string; id: string; state: 'failed' | 'unknown' }
+    | { name: 'poolMember'; pool: string; member: string; state: 'offline' | 'fenced' }
+    | { name: 'orphans'; pool: string; count: number }
     | { name: 'quota'; scope: string; dimension: string }
     | { name: 'budget'; scope: string }
     | { name: 'expiry'; scope: string; at: string }

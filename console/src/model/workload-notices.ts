@@ -1,5 +1,5 @@
 /** Derives notices from applications, cloud resources, quotas and alerts. */
-import type { Application, Environment, Project, ProvisionStatus, Tenant } from '../api/generated';
+import type { Application, Environment, Pool, Project, ProvisionStatus, Tenant } from '../api/generated';
 import type { ActiveAlert } from './alert';
 import { type Instance, rolloutOf } from './application';
 import { readyCondition } from './cloud';
@@ -32,15 +32,37 @@ export function applicationNotices(applications: Record<string, Application>, in
   });
 }
 
-/** The machines, volumes and networks that have failed, or whose host is lost. */
+/** The cloud resources that have failed, or whose host is lost. A deletion that waits for its host needs no action. */
 export function provisionNotices(resources: Resource[]): Notice[] {
   return resources.flatMap(({ kind, metadata, status }): Notice[] => {
     const { state } = (status ?? {}) as ProvisionStatus;
     if (state !== 'failed' && state !== 'unknown') return [];
+    if (state === 'unknown' && metadata.deleted_at) return [];
 
     const detail = readyCondition(status as ProvisionStatus)?.reason ?? '';
     return [{ tone: 'critical', subject: { name: 'resource', kind, id: idOf(metadata), state }, detail, scope: metadata.scope }];
   });
+}
+
+/** A pool that is not ready, its lost members, and the objects in its engine that no resource describes. */
+export function poolNotices({ kind, metadata, status }: Pool): Notice[] {
+  const pool = idOf(metadata);
+  const notices: Notice[] = [];
+
+  const ready = readyCondition(status);
+  if (ready && ready.status !== 'True') {
+    const state = ready.status === 'False' ? 'failed' : 'unknown';
+    notices.push({ tone: 'critical', subject: { name: 'resource', kind, id: pool, state }, detail: ready.reason });
+  }
+
+  for (const [member, state] of Object.entries(status.members ?? {})) {
+    if (state !== 'offline' && state !== 'fenced') continue;
+    notices.push({ tone: state === 'offline' ? 'critical' : 'warning', subject: { name: 'poolMember', pool, member, state }, detail: '' });
+  }
+
+  const count = status.orphans?.length;
+  if (count) notices.push({ tone: 'warning', subject: { name: 'orphans', pool, count }, detail: '' });
+  return notices;
 }
 
 /** Exhausted quotas, and an environment that is about to be deleted. */

@@ -1,13 +1,17 @@
 <!-- The home page of operators and administrators: what needs attention, traffic, latency, topology and recent operations. -->
 <script lang="ts">
+  import { CLOUD_POLL_MS, type Lists, listKinds } from '../api/cloud';
+  import { discovery } from '../api/discovery.svelte';
   import type { UnitView } from '../api/generated';
   import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
   import Attention from '../components/notices/Attention.svelte';
   import RecentOperations from '../components/operations/RecentOperations.svelte';
   import KeyMetrics from '../components/telemetry/KeyMetrics.svelte';
   import Topology from '../components/topology/Topology.svelte';
   import TopologyLegend from '../components/topology/TopologyLegend.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
@@ -15,6 +19,7 @@
   import { idOf } from '../model/scope';
   import { summarize } from '../model/summary';
   import { isDegraded, unitState } from '../model/unit';
+  import { poolNotices } from '../model/workload-notices';
 
   const MAX_LANES = 24;
 
@@ -28,6 +33,10 @@
   });
   const stale = $derived(live.connection === 'disconnected');
   const ready = $derived(live.instances.filter(({ state }) => state === 'ready').length);
+  const readsPools = $derived(!!discovery.find('Pool') && discovery.can('resources.read', 'pools'));
+  const cloud = new Query<Lists<'pools'>>();
+
+  $effect(() => (readsPools ? cloud.poll(CLOUD_POLL_MS, () => listKinds('pools')) : undefined));
 </script>
 
 {#if status}
@@ -38,7 +47,8 @@
     </StatusLabel>
   </h1>
   <p class="subtitle">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>
-  <Attention />
+  {#if cloud.problem && !stale}<ErrorMessage problem={cloud.problem} />{/if}
+  <Attention extra={cloud.value?.pools.flatMap(poolNotices) ?? []} />
   <KeyMetrics />
   <Topology {status} {units} />
   {#if units.length < summary.units}<p class="more"><a href="/units">{t().overview.more(summary.units - units.length)}</a></p>{/if}

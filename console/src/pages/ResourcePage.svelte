@@ -1,7 +1,7 @@
 <!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
 <script lang="ts">
   import { stringify } from 'yaml';
-  import type { KindInfo } from '../api/generated';
+  import type { KindInfo, ProvisionStatus } from '../api/generated';
   import { apiPath, get } from '../api/http';
   import { live } from '../api/live.svelte';
   import { isPermitted, setActionScope } from '../api/permissions.svelte';
@@ -20,10 +20,10 @@
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
-  import { t } from '../i18n/index.svelte';
+  import { serverText, t } from '../i18n/index.svelte';
   import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf } from '../kinds';
   import { healthOf } from '../kinds/health';
-  import { RESTORABLE } from '../model/cloud';
+  import { RESTORABLE, provisionCause } from '../model/cloud';
   import type { Resource } from '../model/resource';
   import { pathTo } from '../model/routes';
   import type { JsonSchema } from '../model/schema';
@@ -48,6 +48,7 @@
   });
   const resource = $derived(row?.resource);
   const health = $derived(row && healthOf(row));
+  const cause = $derived(provisionCause(resource?.status as ProvisionStatus | undefined));
   const tabs = $derived.by(() => {
     const contents = { overview: extension ?? Overview, configuration: resource && extension?.Configuration, details: resource, yaml: resource };
     return (Object.keys(contents) as (keyof typeof contents)[]).filter((tab) => contents[tab]);
@@ -93,6 +94,7 @@
     {/if}
   </div>
 </div>
+{#if cause}<p class="subtitle">{withNames(serverText(cause))}</p>{/if}
 <ErrorMessage problem={query.problem} />
 {#if row}
   <div class="tabs">

@@ -29,6 +29,7 @@
 
   function pathOfSubject({ subject }: Notice): string | undefined {
     if ('host' in subject) return pathTo('hosts', subject.host);
+    if ('pool' in subject) return pathTo('pools', subject.pool);
     if ('unit' in subject) return pathTo('units', subject.unit);
     if ('units' in subject) return subject.units.length === 1 ? pathTo('units', subject.units[0]!) : '/units';
     if ('application' in subject) return pathTo('applications', subject.application);

@@ -32,6 +32,7 @@ export const messages = {
     execNote: 'The command runs as root and is recorded in the audit log. Use SSH if it takes more than 15 seconds.',
     exitCode: (code: number) => `Exit code ${code}`,
     stderr: 'Standard error',
+    hostLost: 'Its host is not available',
     notRunning: 'The machine is not running',
     effects: {
       start: 'The machine starts. Its vCPUs and memory are billed again.',

@@ -58,6 +58,10 @@ function notice(subject: Notice['subject']): string {
       return `The rollout of ${subject.application} failed`;
     case 'resource':
       return subject.state === 'failed' ? `${subject.id} has failed` : `The state of ${subject.id} is unknown`;
+    case 'poolMember':
+      return `Member ${subject.member} of pool ${subject.pool} is ${subject.state}`;
+    case 'orphans':
+      return `Orphaned objects in pool ${subject.pool}: ${subject.count}`;
     case 'quota':
       return `${subject.scope} has used up a quota: ${fieldNames[subject.dimension] ?? subject.dimension}`;
     case 'budget':

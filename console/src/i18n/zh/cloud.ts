@@ -32,6 +32,7 @@ export const messages = {
     execNote: '命令以 root 身份执行，并记入审计日志。耗时超过 15 秒的命令请使用 SSH。',
     exitCode: (code: number) => `退出码 ${code}`,
     stderr: '标准错误',
+    hostLost: '所在主机不可用',
     notRunning: '云主机未运行',
     effects: {
       start: '云主机将开机，vCPU 和内存恢复计费。',
