@@ -26,7 +26,6 @@
   let { notice, href, operation, onreview }: Props = $props();
 
   const EDITED_FIELDS = { quota: 'quota', budget: 'budget', expiry: 'expires_at' };
-  const POOL_RUNBOOKS = { poolMember: 'PoolMemberDown', orphans: 'PoolHasOrphans' };
 
   const { subject, scope = '' } = $derived(notice);
   const isUpgrading = $derived(live.operations.some((other) => other.spec.type.endsWith('-platform') && !isFinished(other)));
@@ -62,8 +61,8 @@
     {/if}
   {:else if subject.name === 'alert' && runbooks.en.has(subject.labels['alertname'] ?? '')}
     <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
-  {:else if 'pool' in subject}
-    <a class="button" href={pathTo('alerts', POOL_RUNBOOKS[subject.name])}>{t().alerts.runbook}</a>
+  {:else if subject.name === 'poolMember'}
+    <a class="button" href={pathTo('alerts', 'PoolMemberDown')}>{t().alerts.runbook}</a>
   {:else if href}
     <a class="button" {href}>{t().home.investigate}</a>
   {/if}
