@@ -19,8 +19,8 @@ def token(kind, subject, scopes):
     return run("dujiang", "app-token", "bank", "--subject", subject, "--oauth-scope", scopes, *claims).strip()
 
 
-def send(bearer, method, path, key, body):
-    headers = ["-H", f"authorization: Bearer {bearer}", "-H", f"idempotency-key: {key}"]
+def send(bearer, method, path, key, body, *options):
+    headers = ["-H", f"authorization: Bearer {bearer}", "-H", f"idempotency-key: {key}", *options]
     run("curl", "-sS", "--fail-with-body", "--retry", 5, "--cacert", "ca.pem", "-X", method, *headers, "--json", json.dumps(body), GATEWAY + path)
 
 
@@ -70,9 +70,11 @@ def failed_verification():
 
 
 def repeat_payments():
-    """With the original subject and keys, so that only the lost ones are booked."""
+    """With the original subject, keys and IDs, so that only the lost ones are booked."""
     channel = token("channel", LOAD_SUBJECT, "payments:write,gaps:write")
+    receipts = {line["key"]: line["outcome"] for line in payments.events("ended") if line["outcome"]["name"] == "acknowledged"}
     for line in acknowledged_payments():
         request = line["request"]
         body = {"bank": COUNTERPARTY, "account": request["to"], "name": "Er Lang", "amount": request["amount"]}
-        send(channel, "POST", f"/v1/accounts/{request['from']}/payments", line["key"], body)
+        original = receipts[line["key"]]["posting"]
+        send(channel, "POST", f"/v1/accounts/{request['from']}/payments", line["key"], body, "-H", f"original-posting: {original}")

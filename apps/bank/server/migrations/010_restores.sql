@@ -1,7 +1,8 @@
 -- The hooks with which the platform reconciles a restored unit, and the correction of what they cannot resolve.
 --
 -- What another unit, another bank or the legacy system has acted on is booked again. Cash becomes a discrepancy, because only
--- the till can tell whether it moved. Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
+-- the till can tell whether it moved. A refund is booked again, because no block would prevent a second one.
+-- Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
 --
 -- A promotion without proof is reconciled like a restore without the replaced database, except that the other units keep serving.
 
@@ -116,7 +117,8 @@ CREATE VIEW migrated_numbers AS SELECT number, account FROM legacy_numbers
 CREATE FUNCTION default_gl(of_account text) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT coalesce(
         '0000/0000/' || CASE of_account
-            WHEN 'nostro' THEN '100302' WHEN 'in_transit' THEN '300101' WHEN 'clearing' THEN '300104' WHEN 'unreconciled' THEN '300107' END,
+            WHEN 'nostro' THEN '100302' WHEN 'in_transit' THEN '300101' WHEN 'clearing' THEN '300104' WHEN 'unreconciled' THEN '300107'
+            WHEN 'suspense' THEN '224101' END,
         (SELECT member || '/' || branch || CASE split_part(product, '.', 1)
             WHEN 'personal-current' THEN '/201101' WHEN 'company-current' THEN '/201103' END
         FROM public.accounts WHERE account = of_account))
@@ -164,7 +166,14 @@ FROM postings AS paid WHERE CASE
     -- Cash is refunded from suspense, or by the reversal of a deposit.
     WHEN kind IN ('suspense_ended', 'reversal') THEN EXISTS (
         SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry AND posting = paid.posting AND account = 'cash' AND amount_minor > 0)
-    ELSE kind IN ('withdrawal', 'payment_out') END;
+    ELSE kind IN ('withdrawal', 'payment_out') END
+UNION ALL
+-- A voucher has no account. The codes that begin with 1001 are cash at tellers and in vaults.
+SELECT posting, idempotency_key, 'members/' || cash.member, cash.minor, currency, created_at, 'cash', state = 'completed'
+FROM postings AS paid, LATERAL (
+    SELECT min(split_part(gl, '/', 1)) AS member, sum(amount_minor)::bigint AS minor FROM entries
+    WHERE entry BETWEEN first_entry AND last_entry AND posting = paid.posting AND gl LIKE '%/1001__'
+) AS cash WHERE account = 'bank' AND kind IN ('voucher', 'reversal') AND cash.minor > 0;
 
 -- A reversal undoes a payout that a verification has found, so a verification is valid only while this number is unchanged.
 CREATE FUNCTION reversed_payouts() RETURNS bigint LANGUAGE sql STABLE AS $$
@@ -326,6 +335,7 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
     WHERE outcome ->> 'outcome' = 'external' AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = recent.posting)
     UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
     UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
+    UNION ALL SELECT 'suspense_release', posting::text, to_jsonb(suspense) FROM suspense JOIN recent ON posting = ended_by
     UNION ALL SELECT 'order', id::text, to_jsonb(officer_orders) FROM officer_orders JOIN recent USING (idempotency_key)
     UNION ALL SELECT 'payment_outcomes', NULL, to_jsonb(payment_outcomes) FROM payment_outcomes WHERE received_at >= since
     UNION ALL SELECT 'payment_claims', NULL, to_jsonb(payment_claims) FROM payment_claims WHERE created_at >= since
@@ -580,7 +590,7 @@ $$;
 CREATE FUNCTION replay_posting(operation text, draft postings, sign integer, counter text, counter_gl text DEFAULT NULL)
     RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    own text := CASE draft.kind WHEN 'payment_settled' THEN 'nostro' ELSE draft.account END;
+    own text := CASE draft.kind WHEN 'payment_settled' THEN 'nostro' WHEN 'suspense_ended' THEN 'suspense' ELSE draft.account END;
 BEGIN
     draft.details := coalesce(draft.details, '{}') || jsonb_build_object('replayed_by', operation);
     -- A reversal has the value date of its original. Other postings keep theirs, while the unit catches up on business days.
@@ -690,6 +700,28 @@ BEGIN
         ELSIF replay.kind = 'payment_return' THEN
             UPDATE postings SET reason = replay.body ->> 'return_reason' WHERE posting = draft.reverses;
         END IF;
+    END LOOP;
+END
+$$;
+
+-- Books the cash refunds of the deposits and suspense items that the unit still has, which could otherwise be refunded again.
+CREATE FUNCTION replay_refunds(operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    refund record;
+    draft postings;
+BEGIN
+    FOR refund IN
+        SELECT lost.body, NULL::uuid AS item FROM discarded_postings AS lost JOIN postings AS deposit ON deposit.posting = lost.reverses
+        WHERE deposit.kind = 'deposit' AND deposit.state = 'completed'
+        UNION ALL
+        SELECT lost.body, item FROM discarded_postings AS lost
+            JOIN restore_facts AS fact ON fact.kind = 'suspense_release' AND fact.key = lost.posting::text
+            JOIN suspense ON item::text = fact.body ->> 'item'
+        WHERE lost.body ->> 'counter' = 'cash' AND ended_by IS NULL
+    LOOP
+        draft := jsonb_populate_record(NULL::postings, refund.body);
+        PERFORM replay_posting(operation, draft, -1, 'cash', refund.body ->> 'counter_gl');
+        UPDATE suspense SET ended_by = draft.posting WHERE item = refund.item;
     END LOOP;
 END
 $$;
@@ -841,6 +873,7 @@ BEGIN
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_out' AND posting = key AND posting_state(state, posting) <> 'in_transit';
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_in' AND peer_posting = key;
         PERFORM run_replays(operation, slots);
+        PERFORM replay_refunds(operation);
         PERFORM resume_deliveries();
         PERFORM record_discarded(operation);
         PERFORM keep_restrictions(operation);

@@ -52,6 +52,8 @@ pub(super) struct Access {
     uri: Uri,
     /// The ID of the lost payment that the request enters again.
     original_posting: Option<Uuid>,
+    /// Whether the request writes although a gap is open.
+    is_in_gap: bool,
 }
 
 /// The result of one instruction of a bulk request.
@@ -110,6 +112,7 @@ impl FromRequestParts<Arc<ApiState>> for Access {
             principal,
             uri: parts.uri.clone(),
             original_posting,
+            is_in_gap,
         })
     }
 }
@@ -145,6 +148,7 @@ impl Access {
             principal,
             uri: Uri::default(),
             original_posting: None,
+            is_in_gap: false,
         })
     }
 
@@ -297,6 +301,13 @@ impl Access {
         BookedPayments::find(&self.state.gaps, &self.context, orders).await
     }
 
+    fn require_original_posting(&self, orders: &[PostingInstruction]) -> Result<(), Failure> {
+        if self.is_in_gap && self.original_posting.is_none() {
+            gaps::reject_outgoing(orders).map_err(Failure::Rejected)?;
+        }
+        Ok(())
+    }
+
     /// Only tasks pass an officer's limits.
     fn deny_officer(&self) -> Result<(), Failure> {
         if self.is_officer() {
@@ -351,6 +362,7 @@ impl Access {
                 .map_err(Failure::Rejected)?;
         }
 
+        self.require_original_posting(std::slice::from_ref(&order))?;
         let order = match self.original_posting {
             Some(original) => order.repeating(original).map_err(Failure::Rejected)?,
             None => order,
@@ -389,6 +401,8 @@ impl Access {
             let detail = "Original-Posting names one payment; send each in its own request";
             return Err(Failure::rejected(Code::RequestInvalid, detail));
         }
+
+        self.require_original_posting(&orders)?;
 
         if !self.is_officer() {
             let booked = self.booked_payments(&orders).await?;

@@ -119,6 +119,17 @@ pub(super) fn suspension() -> Problem {
     Problem::new(BankCode::GapOpen, detail).with_retry_after(RETRY_AFTER_S)
 }
 
+/// Rejects outgoing payments during a gap. With another caller, key or text, a lost one would get a new ID and be paid again.
+pub(super) fn reject_outgoing(orders: &[PostingInstruction]) -> Result<(), Problem> {
+    if orders.iter().all(|order| order.posting.is_none()) {
+        return Ok(());
+    }
+
+    let detail = "no new payment leaves the bank while a gap is open; name a lost payment's ID in the header Original-Posting, \
+                  or retry later with the same key";
+    Err(Problem::new(BankCode::GapOpen, detail).with_retry_after(RETRY_AFTER_S))
+}
+
 /// Parses the header [`ORIGINAL_POSTING`].
 pub(super) fn original_posting(value: &HeaderValue) -> Result<Uuid, Problem> {
     let detail = "Original-Posting must be the ID of a payment that this bank has sent; copy it from the receiver's statement";

@@ -88,7 +88,7 @@ impl PostingInstruction {
             kind,
             InstructionKind::Payment { .. } | InstructionKind::LegacyTransfer { .. }
         );
-        let posting = may_leave_bank.then(|| outgoing_id(key, &parts));
+        let posting = may_leave_bank.then(|| outgoing_id(key, &parts, &account, amount));
 
         let key = RequestKey::new(key, &parts.map(str::as_bytes));
         let trace = Trace::current();
@@ -107,6 +107,14 @@ impl PostingInstruction {
     pub(crate) fn repeating(self, original: Uuid) -> Result<Self, Problem> {
         if self.posting.is_none() {
             let detail = "Original-Posting applies to payments to other banks and to legacy numbers; remove it";
+            return Err(Problem::new(Code::RequestInvalid, detail));
+        }
+
+        if self.posting == Some(original) {
+            return Ok(self);
+        }
+        if original != with_checksum(original, &self.subject().to_string(), self.amount) {
+            let detail = "Original-Posting is not the ID of a payment of this amount from this account; compare all three with the receiver's statement";
             return Err(Problem::new(Code::RequestInvalid, detail));
         }
 
@@ -160,7 +168,7 @@ impl PostingInstruction {
 /// does not pay again even if the unit has lost every record of the first attempt.
 ///
 /// It is marked as a name-based UUID (version 5), because version 8 of the same bytes is the ID of its fee.
-fn outgoing_id(key: &str, content: &[&str]) -> Uuid {
+fn outgoing_id(key: &str, content: &[&str], payer: &str, amount: Money) -> Uuid {
     if let Some((original, _)) = key
         .strip_prefix(REPEAT_PREFIX)
         .and_then(|rest| rest.split_once(' '))
@@ -170,7 +178,23 @@ fn outgoing_id(key: &str, content: &[&str]) -> Uuid {
     }
 
     let parts = [&[key][..], content].concat();
-    uuid::Builder::from_sha1_bytes(deterministic_id(&parts).into_bytes()).into_uuid()
+    let id = uuid::Builder::from_sha1_bytes(deterministic_id(&parts).into_bytes()).into_uuid();
+    with_checksum(id, payer, amount)
+}
+
+/// Ends an ID with a checksum of its other bits, the payer and the amount. The receiver would pay a mistyped ID again.
+fn with_checksum(id: Uuid, payer: &str, amount: Money) -> Uuid {
+    const CHECKSUM_MASK: u128 = 0xff_ffff;
+
+    let prefix = id.as_u128() & !CHECKSUM_MASK;
+    let content = format!(
+        "{prefix} {payer} {} {}",
+        amount.minor,
+        amount.currency.code()
+    );
+    let checksum = deterministic_id(&[content.as_str()]).as_u128() & CHECKSUM_MASK;
+
+    Uuid::from_u128(prefix | checksum)
 }
 
 /// Confirmation of a posting.

@@ -38,6 +38,8 @@ macro_rules! vouchers {
     };
 }
 
+const CASH_CODE_PREFIX: &str = "1001";
+
 pub(crate) const FIND: &str = vouchers!("");
 const LOCK: &str = vouchers!(" FOR NO KEY UPDATE");
 const ENTRIES: &str = "
@@ -161,6 +163,13 @@ impl VoucherRequest {
         }
 
         Ok((entries, total))
+    }
+
+    /// Whether it credits cash at tellers or in vaults.
+    pub(crate) fn credits_cash(&self) -> bool {
+        self.entries.iter().any(|entry| {
+            entry.side == VoucherSide::Credit && entry.code.starts_with(CASH_CODE_PREFIX)
+        })
     }
 
     /// Total debits, to which officer limits apply.

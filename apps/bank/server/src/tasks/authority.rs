@@ -12,7 +12,7 @@ use super::task::Task;
 use crate::common::chart::CENTRE;
 use crate::common::errors::{account_not_found, forbidden};
 use crate::common::rows::{currency_of, parse_account_number};
-use crate::operations::discrepancies::{is_gap, responsible_member};
+use crate::operations::discrepancies::{DiscrepancyResolution, is_gap, responsible_member};
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
 use crate::operations::staff::{self, LOCK_STAFF, OfficerChange};
@@ -22,6 +22,9 @@ use crate::policy::scope::Scope;
 
 const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
 const DEPOSIT: &str = "SELECT FROM postings WHERE posting = $1 AND kind = 'deposit'";
+const CASH_DEBITS: &str = "
+    SELECT FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
+    WHERE posting = $1 AND kind = 'voucher' AND gl LIKE '%/1001__' AND entries.amount_minor < 0";
 const OF_LOAN: &str =
     "SELECT FROM postings WHERE posting = $1 AND kind IN ('repayment', 'loan_drawn')";
 const PRINCIPAL: &str =
@@ -95,10 +98,14 @@ impl Task {
         })
     }
 
-    /// True if the task pays back cash that was paid in.
-    pub(crate) async fn refunds_cash(&self, tx: &Transaction) -> Result<bool, Failure> {
+    /// True if the task pays out cash other than by a withdrawal.
+    pub(crate) async fn pays_out_cash(&self, tx: &Transaction) -> Result<bool, Failure> {
         Ok(match self {
             Self::SuspenseRelease { to, .. } => to.is_none(),
+            Self::Voucher { voucher, .. } => voucher.credits_cash(),
+            Self::VoucherReversal { posting, .. } => {
+                !tx.query(CASH_DEBITS, &[posting]).await?.is_empty()
+            }
             Self::Reversal { posting, .. } => tx.query_opt(DEPOSIT, &[posting]).await?.is_some(),
             _ => false,
         })
@@ -128,6 +135,15 @@ impl Task {
             }
             Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => {
                 Resource::Member(member)
+            }
+            // A dismissal releases money that may have been paid out, and a channel has no checker.
+            Self::DiscrepancyResolution {
+                resolution: DiscrepancyResolution::Dismiss,
+                ..
+            } if principal.kind() != PrincipalType::Officer => {
+                return Err(forbidden(
+                    "dismissing a discrepancy needs an officer's order and its approval",
+                ));
             }
             // The restore may have discarded the account.
             Self::DiscrepancyResolution {

@@ -48,7 +48,7 @@ impl TransactionBody for SubmitTask<'_> {
             self.principal.require(scope).map_err(Failure::Rejected)?;
         }
 
-        if self.task.refunds_cash(tx).await? {
+        if self.task.pays_out_cash(tx).await? {
             self.principal
                 .require_payout_source()
                 .map_err(Failure::Rejected)?;

@@ -71,7 +71,10 @@ async fn reports_fail_until_each_discrepancy_is_resolved_once() {
         resolve(&account, &withdrawal, "book").await.brief(),
         (422, "account.insufficient_funds")
     );
-    assert_eq!(resolve(&account, &withdrawal, "dismiss").await.status, 201);
+    assert_eq!(resolve(&account, &withdrawal, "dismiss").await.status, 403);
+    let dismissal = json!({"resolution": "dismiss"});
+    let order = post(&world, "sun", &path(&account, &withdrawal), dismissal).await;
+    assert_eq!(approve(&world, "zhou", &order).await.status, 201);
     assert_eq!(world.balance(&account).await, 700);
     assert_reports("ok").await;
 }
@@ -127,4 +130,38 @@ async fn only_payout_sources_pay_out_cash() {
     let row = admin.query_one(payouts, &[]).await.unwrap();
     assert_eq!(row.get::<_, Vec<String>>(0), paid[1..]);
     assert_eq!(row.get::<_, i64>(1), 1);
+}
+
+#[tokio::test]
+async fn vouchers_that_credit_cash_are_payouts() {
+    let world = World::new(1).await;
+    let vouchers = "/v1/members/0001/vouchers";
+    let voucher = |debit: &str, credit: &str, minor: i64| {
+        json!({"branch": "0001", "text": "rent", "entries": [
+            {"code": debit, "side": "debit", "amount": amount(minor)}, {"code": credit, "side": "credit", "amount": amount(minor)}]})
+    };
+    let receipt = world
+        .post(vouchers, "in", voucher("100102", "660101", 5))
+        .await
+        .text("posting");
+
+    let back_office = tokens::token("channel", "0000", "back-office");
+    for (path, body) in [
+        (vouchers.to_owned(), voucher("660101", "100101", 9)),
+        (format!("{vouchers}/{receipt}/reversal"), json!({})),
+    ] {
+        assert_eq!(
+            world
+                .post_as(&back_office, &path, body.clone())
+                .await
+                .status,
+            403
+        );
+        assert_eq!(world.post(&path, &fresh_key(), body).await.status, 201);
+    }
+
+    let admin = world.units[0].postgres.admin().await;
+    let payouts = "SELECT array_agg(amount_minor ORDER BY created_at) FROM payouts WHERE account = 'members/0001'";
+    let row = admin.query_one(payouts, &[]).await.unwrap();
+    assert_eq!(row.get::<_, Vec<i64>>(0), [9, 5]);
 }

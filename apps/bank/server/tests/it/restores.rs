@@ -410,8 +410,17 @@ async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
     assert_eq!(repeated.status, 201, "{repeated:?}");
 
     let teller = tokens::scoped("officer", "0001", "li", scopes);
+    let original = approved.body["response"]["posting"].as_str().unwrap();
+    let headers = [("idempotency-key", "order"), ("original-posting", original)];
     let order = world
-        .send(&teller, "POST", &payments, "order", payment(20_000))
+        .gateway
+        .with_token(&teller)
+        .call_with(
+            "POST",
+            &payments,
+            &headers,
+            Some(payment(20_000).to_string()),
+        )
         .await;
     assert_eq!(
         approve(&world, "wang", &order).await.body["response"],
@@ -420,6 +429,25 @@ async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
 
     // The clearing statement has only the ID.
     let caller = world.gateway.with_token(&channel);
+    let mistyped = format!("00000000{}", &paid[8..]);
+    for (original, minor, code) in [
+        (None, 100, "restore.gap_open"),
+        (Some(mistyped.as_str()), 100, "request.invalid"),
+        (Some(paid.as_str()), 10, "request.invalid"),
+    ] {
+        let mut headers = vec![("idempotency-key", "statement")];
+        headers.extend(original.map(|id| ("original-posting", id)));
+        let refused = caller
+            .call_with(
+                "POST",
+                &payments,
+                &headers,
+                Some(payment(minor).to_string()),
+            )
+            .await;
+        assert_eq!(refused.code(), code);
+    }
+
     for key in ["statement", "statement-again"] {
         let headers = [
             ("idempotency-key", key),
@@ -718,4 +746,48 @@ async fn promotion_raises_a_mismatch_if_a_fast_clock_hides_lost_transfers() {
         let report = world.force_promote(time).await;
         assert_eq!(report.unresolved, if is_lost { 2 } else { 1 }, "{report}");
     }
+}
+
+#[tokio::test]
+async fn restore_lets_no_cash_be_paid_again() {
+    let mut world = World::new(1).await;
+    let account = world.account(0, 1_000, 0).await;
+    let path = |suffix: &str| format!("/v1/accounts/{account}/{suffix}");
+    let cash = json!({"amount": amount(700), "text": "cash"});
+    let deposit = world
+        .post(&path("deposits"), "deposit", cash.clone())
+        .await
+        .text("posting");
+    let item = world
+        .post(&path("suspense"), "item", cash.clone())
+        .await
+        .text("posting");
+    let time = world.back_up(0).await;
+
+    let payouts = [
+        (path(&format!("postings/{deposit}/reversal")), json!({})),
+        (path(&format!("suspense/{item}/release")), json!({})),
+        (path("cash-withdrawals"), cash),
+    ];
+    for (route, body) in &payouts {
+        assert_eq!(
+            world.post(route, &fresh_key(), body.clone()).await.status,
+            201
+        );
+    }
+    world.restore(&[0], time, Replaced::Kept).await;
+
+    let blocks = column(&world, "SELECT block::text FROM discrepancies").await;
+    assert_eq!(blocks.len(), 1);
+    let lift = path(&format!("blocks/{}/lift", blocks[0]));
+    let refused = world.post(&lift, "lift", json!({"reason": "bank"})).await;
+    assert_eq!(refused.brief(), (409, "operation.rejected"));
+
+    for (route, body) in payouts {
+        let refused = world.post(&route, &fresh_key(), body).await;
+        assert_eq!(refused.status, 409, "{route}: {refused:?}");
+    }
+    assert_eq!(world.balance(&account).await, 1_000);
+    invariants::audit(&world).await;
+    close_day_and_audit(&world).await;
 }

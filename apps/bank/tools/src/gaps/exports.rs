@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::Slot;
 use dujiang_bank_domain::{AccountNumber, PayoutSource};
 use dujiang_drill::Failure;
+use dujiang_routing::slot_of;
 use jiff::{SignedDuration, Timestamp};
 
 /// Exports begin this long before the loss. That allows for wrong clocks, and exposes an export that was filtered.
@@ -25,11 +27,22 @@ pub(super) struct Period {
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) source: PayoutSource,
-    pub(super) account: AccountNumber,
+    /// An account number, or `members/MEMBER` for a voucher.
+    pub(super) account: String,
     pub(super) amount_minor: i64,
     pub(super) currency: String,
     /// The posting's ID; or the caller's name, a space and the idempotency key.
     pub(super) reference: String,
+}
+
+/// The slot of a [`Record::account`]; `None` if that is malformed.
+pub(super) fn slot(account: &str) -> Option<Slot> {
+    if let Some(member) = account.strip_prefix("members/") {
+        return Some(slot_of(member.as_bytes()));
+    }
+
+    let number: AccountNumber = account.parse().ok()?;
+    Some(number.slot())
 }
 
 impl Record {
@@ -37,7 +50,10 @@ impl Record {
         let mut fields = line.splitn(4, ',');
         Some(Self {
             source,
-            account: fields.next()?.parse().ok()?,
+            account: fields
+                .next()
+                .filter(|account| slot(account).is_some())?
+                .to_owned(),
             amount_minor: fields.next()?.parse().ok()?,
             currency: fields.next()?.to_owned(),
             reference: fields.next()?.to_owned(),
@@ -165,8 +181,6 @@ fn parse_own_record(source: PayoutSource, index: usize, line: &str) -> Result<Re
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
-
     use super::*;
 
     fn period() -> Period {

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::protocol::scoped_key;
-use dujiang_bank_domain::{AccountNumber, PayoutSource};
+use dujiang_bank_domain::PayoutSource;
 use dujiang_drill::Failure;
 use dujiang_sdk::key_scope;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio_postgres::types::Json;
 
-use super::exports::{OVERLAP, Record};
+use super::exports::{self, OVERLAP, Record};
 use crate::verify::source::Primary;
 
 /// The payouts since `$1`, and all payouts and cash receipts of the accounts `$2`. A payout that was reversed after the loss at `$3`
-/// no longer debits its account. A cash discrepancy stands for its posting, since it blocks the amount.
+/// no longer debits its account. A cash discrepancy stands for its posting once it is booked; an open one could still be dismissed.
 const PAYOUTS: &str = "
     SELECT to_jsonb(found) FROM (
         SELECT posting AS id, idempotency_key, account, amount_minor, currency, route, created_at >= $1 AND is_paid AS needs_record
@@ -24,7 +24,7 @@ const PAYOUTS: &str = "
         FROM postings WHERE kind IN ('deposit', 'suspended')
         UNION ALL
         SELECT discrepancy, posting ->> 'idempotency_key', account, -amount_minor, currency, 'cash', false
-        FROM discrepancies WHERE kind = 'cash' AND resolution IS DISTINCT FROM 'dismiss'
+        FROM discrepancies WHERE kind = 'cash' AND resolution = 'book'
     ) AS found WHERE needs_record OR account = ANY ($2::text[])";
 
 /// A record's reference as the ledger has it. Under another caller's name, a key would not stop the source's own retry.
@@ -49,7 +49,7 @@ enum Route {
 struct Payout {
     id: String,
     idempotency_key: Option<String>,
-    account: AccountNumber,
+    account: String,
     amount_minor: i64,
     currency: String,
     route: Route,
@@ -78,19 +78,17 @@ pub(super) async fn differences(
     restored_to: Timestamp,
     records: &[Record],
 ) -> Result<Vec<String>, Failure> {
-    let owns = |account: AccountNumber| {
-        primary
-            .slots
-            .iter()
-            .any(|range| range.contains(account.slot()))
+    let owns = |account: &str| {
+        exports::slot(account)
+            .is_some_and(|slot| primary.slots.iter().any(|range| range.contains(slot)))
     };
     let records: Vec<&Record> = records
         .iter()
-        .filter(|record| owns(record.account))
+        .filter(|record| owns(&record.account))
         .collect();
     let accounts: Vec<String> = records
         .iter()
-        .map(|record| record.account.to_string())
+        .map(|record| record.account.clone())
         .collect();
     let since = restored_to - OVERLAP;
 
@@ -106,7 +104,7 @@ pub(super) async fn differences(
     }
 
     // The old unit of a split keeps postings of the other's accounts.
-    payouts.retain(|payout| owns(payout.account));
+    payouts.retain(|payout| owns(&payout.account));
     Ok(compare(&records, &payouts))
 }
 
@@ -164,6 +162,7 @@ fn compare(records: &[&Record], payouts: &[Payout]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use dujiang_api::Slot;
+    use dujiang_bank_domain::AccountNumber;
 
     use super::*;
 
@@ -205,7 +204,7 @@ mod tests {
                 id: "id".into(),
                 // printf channel/0000/atm | openssl dgst -sha256 -binary | head -c 12 | basenc --base64url
                 idempotency_key: Some("~KwsovwniGV1YelPc key".into()),
-                account: account(),
+                account: account().to_string(),
                 amount_minor: 700,
                 currency: "CNY".into(),
                 route,

@@ -147,6 +147,23 @@ impl SuspendedUnit {
         Ok(units)
     }
 
+    /// Records the result of a verification with each gap.
+    async fn report(
+        &self,
+        environment: &Environment,
+        has_passed: bool,
+        text: &str,
+    ) -> Result<(), Failure> {
+        for gap in &self.gaps {
+            let body = json!({"passed": has_passed, "reversed_payouts": gap.reversed_payouts, "text": text});
+            let call = self.post(&format!("discrepancies/{}/verification", gap.id), body);
+            call.send(environment, &environment.credentials.token())
+                .await?;
+        }
+
+        Ok(())
+    }
+
     fn post(&self, path: &str, body: Value) -> Call {
         Call::Post(format!("/v1/accounts/{}/{path}", self.account), body)
     }
@@ -195,7 +212,6 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
 /// If no gap is open, or an export is missing or incomplete. With all violations and differences, if any unit fails.
 /// The others can be dismissed nevertheless.
 pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
-    let content = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let units = SuspendedUnit::all(environment).await?;
 
     let gaps = units.iter().flat_map(|unit| &unit.gaps);
@@ -207,6 +223,13 @@ pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Fai
         ));
     };
 
+    // An earlier result must not outlast an attempt that ends with an error.
+    for unit in &units {
+        unit.report(environment, false, "a verification has begun")
+            .await?;
+    }
+
+    let content = std::fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let period = Period {
         restored_to,
         opened_at,
@@ -238,13 +261,8 @@ pub(super) async fn verify_units(
         };
 
         let has_passed = is_consistent && differences.is_empty();
-        for gap in &unit.gaps {
-            let body = json!({"passed": has_passed, "reversed_payouts": gap.reversed_payouts, "text": text});
-            let call = unit.post(&format!("discrepancies/{}/verification", gap.id), body);
-            call.send(environment, &environment.credentials.token())
-                .await?;
-            count += 1;
-        }
+        unit.report(environment, has_passed, text).await?;
+        count += unit.gaps.len();
         findings.extend(differences);
     }
 

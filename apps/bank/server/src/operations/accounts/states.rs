@@ -27,6 +27,8 @@ const INSERT_BLOCK: &str = "
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const LIFT: &str = "
     UPDATE account_blocks SET lifted_at = now(), lifted_by = $3 WHERE account = $1 AND block = $2 AND lifted_at IS NULL";
+const OF_DISCREPANCY: &str =
+    "SELECT FROM discrepancies WHERE account = $1 AND block = $2 AND resolution IS NULL";
 const SET: &str = "UPDATE accounts SET state = $2 WHERE account = $1";
 /// Activation restarts the dormancy period.
 const RESET_ACTIVITY: &str = "UPDATE deposit_state SET last_activity_on = $2 WHERE account = $1";
@@ -161,6 +163,15 @@ impl TransactionBody for LiftBlock<'_> {
             .state()
             .lift(block, self.reason)
             .map_err(|error| state_rejection(&error))?;
+
+        let discrepancy = tx
+            .query_opt(OF_DISCREPANCY, &[&self.account.to_string(), &self.block])
+            .await?;
+        if discrepancy.is_some() {
+            let detail = "the block secures a discrepancy of a restore; resolve that instead";
+            return Err(Failure::rejected(Code::Rejected, detail));
+        }
+
         tx.query(
             LIFT,
             &[&self.account.to_string(), &self.block, &self.officer],
