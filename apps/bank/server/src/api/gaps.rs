@@ -121,7 +121,7 @@ pub(super) fn suspension() -> Problem {
 
 /// Rejects outgoing payments during a gap. With another caller, key or text, a lost one would get a new ID and be paid again.
 pub(super) fn reject_outgoing(orders: &[PostingInstruction]) -> Result<(), Problem> {
-    if orders.iter().all(|order| order.posting.is_none()) {
+    if !orders.iter().any(|order| order.kind.may_leave_bank()) {
         return Ok(());
     }
 

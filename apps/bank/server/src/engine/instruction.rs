@@ -40,6 +40,11 @@ pub(crate) enum InstructionKind {
 }
 
 impl InstructionKind {
+    /// Whether another bank or the legacy system may receive it.
+    pub(crate) fn may_leave_bank(&self) -> bool {
+        matches!(self, Self::Payment { .. } | Self::LegacyTransfer { .. })
+    }
+
     /// A transfer from an account of `unit`.
     pub(crate) fn transfer(unit: &Unit, from: AccountNumber, to: AccountNumber) -> Self {
         Self::Transfer {
@@ -84,11 +89,9 @@ impl PostingInstruction {
 
         let minor = amount.minor.to_string();
         let parts = [name, &account, &to, &minor, amount.currency.code(), text];
-        let may_leave_bank = matches!(
-            kind,
-            InstructionKind::Payment { .. } | InstructionKind::LegacyTransfer { .. }
-        );
-        let posting = may_leave_bank.then(|| outgoing_id(key, &parts, &account, amount));
+        let posting = kind
+            .may_leave_bank()
+            .then(|| outgoing_id(key, &parts, &account, amount));
 
         let key = RequestKey::new(key, &parts.map(str::as_bytes));
         let trace = Trace::current();
