@@ -9,7 +9,6 @@ use std::thread;
 use dujiang_e2e::cluster::{DATA_CENTERS, Networks};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::gettid;
-use rustix::process::setpriority_process;
 use tokio::runtime::{Builder, Handle};
 use tokio_tun::Tun;
 
@@ -20,8 +19,6 @@ use crate::router::{self, Links};
 const PREFIX: [u8; 2] = [10, 77];
 /// Name of the TUN device in each namespace.
 const DEVICE: &str = "wire0";
-/// The router thread has priority over the processes that use it.
-const ROUTER_NICE: i32 = -10;
 /// iproute2 is not in every user's `PATH`.
 const IP: &str = "/usr/sbin/ip";
 /// Third octet of the client network and of each data center.
@@ -94,8 +91,11 @@ impl Lab {
                     let (devices, paths): (Vec<_>, Vec<_>) = networks.into_iter().unzip();
                     let _ = sender.send(Ok(paths));
                     // A real network does not compete with its hosts for CPU. Without priority, late packets
-                    // cause retransmissions and congestion collapse. Only root can raise it.
-                    let _ = setpriority_process(None, ROUTER_NICE);
+                    // cause retransmissions and congestion collapse. A nice value would count only within this
+                    // session (`sched(7)`, autogroups), so the priority is real-time. Only root can set it.
+                    let _ = Command::new("chrt")
+                        .args(["--rr", "--pid", "1", &gettid().to_string()])
+                        .output();
                     runtime.block_on(router::forward(devices, shared, seed, route));
                 }
                 Err(error) => drop(sender.send(Err(error))),
