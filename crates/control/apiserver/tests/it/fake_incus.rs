@@ -214,7 +214,7 @@ impl Objects {
     }
 
     fn read(&mut self, path: &str) -> Reply<Value> {
-        if ["/instances", "/cluster/members"].contains(&path) {
+        if ["/instances", "/networks", VOLUMES, "/cluster/members"].contains(&path) {
             return Ok(json!(self.list(path)));
         }
 
