@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use dujiang_api::hooks::HooksSpec;
@@ -20,6 +21,8 @@ use tempfile::TempDir;
 pub const SUBJECT: &str = "dujiang-load";
 /// The database role that can read every table.
 const SUPERUSER: &str = "dujiang";
+/// Below the 75 s after which a gateway closes an idle connection, so that no request races with that (RFC 9112, section 9.5).
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Everything a hook needs to reach its application and the application's databases.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -129,6 +132,7 @@ impl Credentials {
         }
         Ok(anonymous_http_client(&self.ca()?)
             .map_err(Failure::file("read", &self.ca_file))?
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .https_only(false))
     }
 
