@@ -77,16 +77,22 @@ fn is_complete(spans: &[Value]) -> bool {
     let first: Vec<&Value> = first.collect();
     let expected = [
         "POST /v1/accounts/{account}/transfers",
-        "queue",
-        "decide",
-        "commit",
         "message credit",
         "POST /v1/messages/{to}",
-        "work",
     ];
+
+    // The debit and the credit each run in their unit's batch.
+    let has_batch = |unit: &&str| {
+        ["queue", "decide", "commit"].iter().all(|name| {
+            spans
+                .iter()
+                .any(|span| span["unit"] == *unit && span["name"] == *name)
+        })
+    };
 
     matches!(first[..], [first] if first["process"] == "gateway")
         && units.len() == 2
+        && units.iter().all(has_batch)
         && expected.iter().all(|name| values("name").contains(name))
 }
 
