@@ -4,7 +4,7 @@ import type { Application, Machine, Pool } from '../src/api/generated';
 import type { Instance } from '../src/model/application';
 import { homeOf } from '../src/model/navigation';
 import { collectNotices, rankNotices } from '../src/model/notices';
-import { applicationNotices, poolNotices, provisionNotices } from '../src/model/workload-notices';
+import { applicationNotices, isAlreadyReported, poolNotices, provisionNotices } from '../src/model/workload-notices';
 import { testStatus, testUnit } from './fixtures';
 
 const application = (scope: string) => ({ metadata: { scope }, spec: {}, status: {} }) as Application;
@@ -45,10 +45,24 @@ test.each([
 test('reports the lost members of a pool, but not a drained one', () => {
   const members: Pool['status']['members'] = { a: 'online', b: 'drained', c: 'offline', d: 'fenced' };
 
-  expect(poolNotices({ metadata: { name: 'dev' }, status: { members } } as Pool)).toMatchObject([
+  expect(poolNotices([{ metadata: { name: 'dev' }, status: { members } } as Pool])).toMatchObject([
     { tone: 'critical', subject: { pool: 'dev', member: 'c' } },
     { tone: 'warning', subject: { pool: 'dev', member: 'd' } },
   ]);
+});
+
+test('counts an orphan once, however many pools list it', () => {
+  const pool = (name: string) => ({ metadata: { name }, status: { orphans: [{ name: 'volume/data' }] } }) as Pool;
+
+  expect(poolNotices([pool('dev'), pool('dmz')])).toMatchObject([{ subject: { name: 'orphans', count: 1 } }]);
+});
+
+test('omits the alert only of a member that has a notice', () => {
+  const members: Pool['status']['members'] = { a: 'online', b: 'offline' };
+  const notices = poolNotices([{ metadata: { name: 'dev' }, status: { members } } as Pool]);
+
+  expect(isAlreadyReported({ alertname: 'PoolMemberDown', name: 'dev', member: 'a' }, notices)).toBe(false);
+  expect(isAlreadyReported({ alertname: 'PoolMemberDown', name: 'dev', member: 'b' }, notices)).toBe(true);
 });
 
 test('ignores the instances that a rollout is starting', () => {

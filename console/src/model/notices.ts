@@ -21,7 +21,7 @@ export interface Notice {
     | { name: 'rolloutFailed'; application: string }
     | { name: 'resource'; kind: string; id: string; state: 'failed' | 'unknown' }
     | { name: 'poolMember'; pool: string; member: string; state: 'offline' | 'fenced' }
-    | { name: 'orphans'; pool: string; count: number }
+    | { name: 'orphans'; count: number }
     | { name: 'quota'; scope: string; dimension: string }
     | { name: 'budget'; scope: string }
     | { name: 'expiry'; scope: string; at: string }

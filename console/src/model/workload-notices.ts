@@ -4,6 +4,7 @@ import type { ActiveAlert } from './alert';
 import { type Instance, rolloutOf } from './application';
 import { readyCondition } from './cloud';
 import type { Notice } from './notices';
+import type { Labels } from './prometheus';
 import type { Resource } from './resource';
 import { idOf, pathOf } from './scope';
 
@@ -44,8 +45,17 @@ export function provisionNotices(resources: Resource[]): Notice[] {
   });
 }
 
-/** A pool that is not ready, its lost members, and the objects in its engine that no resource describes. */
-export function poolNotices({ kind, metadata, status }: Pool): Notice[] {
+/** The pools that are not ready, their lost members, and the objects in their engines that no resource describes. */
+export function poolNotices(pools: Pool[]): Notice[] {
+  const notices = pools.flatMap(availabilityNotices);
+
+  // Pools that share an Incus cluster list the same orphans.
+  const orphans = new Set(pools.flatMap(({ status }) => status.orphans ?? []).map(({ name }) => name));
+  if (orphans.size > 0) notices.push({ tone: 'warning', subject: { name: 'orphans', count: orphans.size }, detail: '' });
+  return notices;
+}
+
+function availabilityNotices({ kind, metadata, status }: Pool): Notice[] {
   const pool = idOf(metadata);
   const notices: Notice[] = [];
 
@@ -60,8 +70,6 @@ export function poolNotices({ kind, metadata, status }: Pool): Notice[] {
     notices.push({ tone: state === 'offline' ? 'critical' : 'warning', subject: { name: 'poolMember', pool, member, state }, detail: '' });
   }
 
-  const count = status.orphans?.length;
-  if (count) notices.push({ tone: 'warning', subject: { name: 'orphans', pool, count }, detail: '' });
   return notices;
 }
 
@@ -79,6 +87,12 @@ export function scopeNotices({ metadata, spec, status }: Tenant | Project | Envi
   if (at && Date.parse(at) - now < EXPIRY_WARNING_MS) subjects.unshift({ name: 'expiry', scope, at });
 
   return subjects.map((subject) => ({ tone: 'warning', subject, detail: '', scope }));
+}
+
+/** Whether a notice from a pool's status already says what the alert with these labels does. */
+export function isAlreadyReported({ alertname, name, member }: Labels, notices: Notice[]): boolean {
+  if (alertname !== 'PoolMemberDown') return false;
+  return notices.some(({ subject }) => subject.name === 'poolMember' && subject.pool === name && subject.member === member);
 }
 
 export function alertNotice({ rule, alert, tone }: ActiveAlert, scope: string | undefined): Notice {

@@ -48,7 +48,7 @@
   </h1>
   <p class="subtitle">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>
   {#if cloud.problem && !stale}<ErrorMessage problem={cloud.problem} />{/if}
-  <Attention extra={cloud.value?.pools.flatMap(poolNotices) ?? []} />
+  <Attention extra={poolNotices(cloud.value?.pools ?? [])} />
   <KeyMetrics />
   <Topology {status} {units} />
   {#if units.length < summary.units}<p class="more"><a href="/units">{t().overview.more(summary.units - units.length)}</a></p>{/if}

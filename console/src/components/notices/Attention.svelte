@@ -8,7 +8,7 @@
   import { type Notice, collectNotices } from '../../model/notices';
   import type { Labels } from '../../model/prometheus';
   import { overlaps } from '../../model/scope';
-  import { alertNotice, applicationNotices, scopeNotices } from '../../model/workload-notices';
+  import { alertNotice, applicationNotices, isAlreadyReported, scopeNotices } from '../../model/workload-notices';
   import NoticeList from './NoticeList.svelte';
 
   interface Props {
@@ -34,11 +34,12 @@
     return overlaps(notice.scope ?? '', scope);
   }
 
+  const otherAlerts = $derived(alerts.actionable.filter(({ alert }) => !isAlreadyReported(alert.labels, extra)));
   const notices = $derived([
     ...(live.status ? collectNotices(live.status, live.operations) : []),
     ...applicationNotices(live.applications, live.instances),
     ...extra,
-    ...alerts.actionable.map((active) => alertNotice(active, scopeOfAlert(active.alert.labels))),
+    ...otherAlerts.map((active) => alertNotice(active, scopeOfAlert(active.alert.labels))),
     ...(scope ? [...scopes.definitions.values()].flatMap((definition) => scopeNotices(definition, live.now)) : []),
   ]);
 </script>

@@ -63,6 +63,8 @@
     <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
   {:else if subject.name === 'poolMember'}
     <a class="button" href={pathTo('alerts', 'PoolMemberDown')}>{t().alerts.runbook}</a>
+  {:else if subject.name === 'orphans'}
+    <a class="button" href={pathTo('alerts', 'ReconciliationFailing')}>{t().alerts.runbook}</a>
   {:else if href}
     <a class="button" {href}>{t().home.investigate}</a>
   {/if}

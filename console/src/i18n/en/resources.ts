@@ -61,7 +61,7 @@ function notice(subject: Notice['subject']): string {
     case 'poolMember':
       return `Member ${subject.member} of pool ${subject.pool} is ${subject.state}`;
     case 'orphans':
-      return `Orphaned objects in pool ${subject.pool}: ${subject.count}`;
+      return `Orphaned objects in the pools: ${subject.count}`;
     case 'quota':
       return `${subject.scope} has used up a quota: ${fieldNames[subject.dimension] ?? subject.dimension}`;
     case 'budget':

@@ -61,7 +61,7 @@ function notice(subject: Notice['subject']): string {
     case 'poolMember':
       return `资源池 ${subject.pool} 的节点 ${subject.member} ${subject.state === 'offline' ? '已离线' : '已隔离'}`;
     case 'orphans':
-      return `资源池 ${subject.pool} 中有 ${subject.count} 个孤立对象`;
+      return `资源池中有 ${subject.count} 个孤立对象`;
     case 'quota':
       return `${subject.scope} 的配额已用尽：${fieldNames[subject.dimension] ?? subject.dimension}`;
     case 'budget':

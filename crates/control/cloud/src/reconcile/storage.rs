@@ -6,7 +6,7 @@ use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, SnapshotSpec, VolumeSpec};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::context::{Context, Outcome, Progress, UID_KEY, require_new};
 use super::{backup, restore};
@@ -87,6 +87,10 @@ async fn converge_volume(
         incus.get(&path).await?
     };
 
+    if status.provisioned.is_none() {
+        require_declared_mounts(&incus, volume, &actual).await?;
+    }
+
     if actual["config"]["size"] != size {
         incus
             .run(Method::PATCH, &path, &json!({"config": {"size": size}}))
@@ -118,14 +122,7 @@ async fn converge_volume(
         .filter(|name| !name.is_empty())
         .or(member.map(str::to_owned));
 
-    let users = actual["used_by"].as_array().into_iter().flatten();
-    let users = users.filter_map(|user| {
-        text(user)
-            .split('?')
-            .next()?
-            .strip_prefix("/1.0/instances/")
-    });
-    if users.eq(machine.map(|machine| machine.id())) {
+    if mounted_by(&actual).eq(machine.map(|machine| machine.id())) {
         return Ok(Progress::Ready(ProvisionState::Available));
     }
 
@@ -133,6 +130,38 @@ async fn converge_volume(
         ProvisionState::Available,
         "waiting for the machine's mounts to change",
     )
+}
+
+/// The instances that mount an engine's volume.
+fn mounted_by(actual: &Value) -> impl Iterator<Item = &str> {
+    let users = actual["used_by"].as_array().into_iter().flatten();
+    users.filter_map(|user| {
+        text(user)
+            .split('?')
+            .next()?
+            .strip_prefix("/1.0/instances/")
+    })
+}
+
+/// Refuses to adopt an orphan whose mount differs from the spec. Programs would go on writing to the empty mount point.
+async fn require_declared_mounts(
+    incus: &Incus,
+    volume: &Object<VolumeSpec>,
+    actual: &Value,
+) -> incus::Result<()> {
+    for machine in mounted_by(actual) {
+        let instance = incus.get(&format!("/instances/{machine}")).await?;
+        let path = text(&instance["devices"][volume.id()]["path"]);
+
+        let declared = volume.spec.attachment.as_ref();
+        if !declared.is_some_and(|mount| mount.machine == machine && mount.path == path) {
+            return Err(incus::Error::failed(format!(
+                "the volume is still mounted at {path} in {machine}; attach it there to adopt it"
+            )));
+        }
+    }
+
+    Ok(())
 }
 
 /// The engine's path of a snapshot's machine or volume.

@@ -466,7 +466,7 @@ fn incus_orphans_of_a_store_restore_keep_their_data_and_addresses() {
 
         let machine = json!({"flavor": "small", "image": "linux"});
         for (resource, spec, command) in [
-            (data, volume, "storage volume set dujiang"),
+            (data, json!({"size_gib": 1}), "storage volume set dujiang"),
             (&key("machines", "copy"), machine, "config set"),
         ] {
             let created: Value = cloud.submit(resource, &spec).await.json().await.unwrap();
@@ -479,10 +479,19 @@ fn incus_orphans_of_a_store_restore_keep_their_data_and_addresses() {
                 .chain([name, "user.dujiang.uid", uid])
                 .collect();
             cloud.incus(&arguments);
-            cloud
-                .wait(resource, "/status/conditions/0/status", "True")
-                .await;
         }
+
+        cloud.assert_fails(data, "still mounted at /data").await;
+        assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
+
+        cloud.apply(data, volume).await;
+        cloud
+            .wait(
+                &key("machines", "copy"),
+                "/status/conditions/0/status",
+                "True",
+            )
+            .await;
         assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
         assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "kept");
         cloud.wait_for_orphans(1).await;
