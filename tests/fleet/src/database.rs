@@ -240,6 +240,7 @@ impl Replica<'_> {
             Command::CheckCopy(reconciliation) => {
                 self.open(&reconciliation.copy)?;
                 self.world.check_copy(self.id, reconciliation)?;
+                return Ok(json!(0));
             }
             _ => return Err("the command is not for a copy".into()),
         }

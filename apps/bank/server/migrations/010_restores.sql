@@ -1,7 +1,7 @@
 -- The hooks with which the platform reconciles a restored unit, and the correction of what they cannot resolve.
 --
 -- What another unit, another bank or the legacy system has acted on is booked again. Cash becomes a discrepancy, because only
--- the till can tell whether it moved. A refund is booked again, because no block would prevent a second one.
+-- the till can tell whether it moved. A refund or a voucher is booked again, because no block would prevent a second one.
 -- Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
 --
 -- A promotion without proof is reconciled like a restore without the replaced database, except that the other units keep serving.
@@ -17,7 +17,7 @@ CREATE TABLE restores (
     is_complete boolean NOT NULL,
     -- The number of the next record of the business journal, if records were lost.
     journal_resumes_at bigint,
-    -- What would have prevented a restore. A promotion cannot be refused, so it raises a mismatch instead.
+    -- The cause of a mismatch: a shortfall, or what would have prevented a restore. A promotion cannot be refused.
     obstacle text,
     -- The number of replayed postings by kind.
     replayed jsonb NOT NULL DEFAULT '{}'
@@ -41,7 +41,7 @@ CREATE TABLE discrepancies (
     -- cash: a discarded posting that moved cash. Nothing is booked.
     -- gap: the replaced database was lost, so tills and the clearing statement may show more. It has no account or amount.
     -- mismatch: a gap of unknown origin. The units disagree about transfers from long before the restored time,
-    -- or a promotion has an obstacle.
+    -- or the restore has an obstacle.
     kind text COLLATE "C" NOT NULL CHECK (kind IN ('unreconciled', 'cash', 'gap', 'mismatch')),
     -- The restore may have discarded the account.
     account text COLLATE "C",
@@ -78,6 +78,16 @@ $$;
 CREATE FUNCTION has_open_gap() RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM public.discrepancies WHERE resolution IS NULL AND account IS NULL)
 $$;
+
+-- What accounts owe from open discrepancies beyond their funds, and no block therefore secures. The postings that funded those
+-- payouts are lost, so the money is available again at its origin: another account, a loan or a suspense item, in any unit.
+CREATE VIEW shortfalls AS
+SELECT account, currency, -(owed.minor + funds) AS amount_minor
+FROM (
+    SELECT account, currency, sum(amount_minor)::bigint AS minor FROM discrepancies
+    WHERE resolution IS NULL AND account IS NOT NULL GROUP BY account, currency
+) AS owed LEFT JOIN accounts USING (account, currency), greatest(balance_minor - limit_minor, 0) AS funds
+WHERE owed.minor + funds < 0;
 
 -- A discrepancy follows its account, and a gap concerns both units. The lists of discarded records stay in the old unit.
 CREATE FUNCTION split_discrepancies() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -135,15 +145,26 @@ CREATE FUNCTION entry_obstacle(of_account text, minor bigint, in_currency text) 
     END FROM (SELECT) AS one LEFT JOIN public.accounts ON account = of_account
 $$;
 
--- Books a posting of two entries on the open day. `counter_gl` is the key of an entry on `bank` or `cash`.
-CREATE FUNCTION post_pair(draft postings, debit text, credit text, counter_gl text) RETURNS void LANGUAGE plpgsql AS $$
+-- Inserts a posting on the open day, and returns it. The caller inserts its entries, which have these ascending numbers.
+CREATE FUNCTION insert_posting(draft postings, numbers bigint[]) RETURNS postings LANGUAGE plpgsql AS $$
 BEGIN
     draft.booking_day := booking_day();
     draft.value_day := least(coalesce(draft.value_day, draft.booking_day), draft.booking_day + 31);
-    draft.first_entry := nextval('entry_number');
-    draft.last_entry := nextval('entry_number');
+    draft.first_entry := numbers[1];
+    draft.last_entry := numbers[cardinality(numbers)];
     draft.created_at := clock_timestamp();
+
     INSERT INTO postings SELECT draft.*;
+    RETURN draft;
+END
+$$;
+
+-- Books a posting of two entries. `counter_gl` is the key of an entry on `bank` or `cash`.
+CREATE FUNCTION post_pair(draft postings, debit text, credit text, counter_gl text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    -- The day is locked before its entries are numbered.
+    PERFORM booking_day();
+    draft := insert_posting(draft, ARRAY(SELECT nextval('entry_number') FROM generate_series(1, 2)));
 
     INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
     SELECT entry, draft.posting, draft.booking_day, name, minor, draft.currency,
@@ -333,6 +354,10 @@ CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
         'to_account', NULL, 'idempotency_key', NULL, 'peer_posting', posting, 'counter_gl', '0000/0000/300105')
     FROM recent JOIN outbox.deliveries ON id = posting, CAST(md5(posting::text) AS uuid) AS arrival
     WHERE outcome ->> 'outcome' = 'external' AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = recent.posting)
+    UNION ALL
+    SELECT 'cash_voucher', recent.posting::text, jsonb_agg(leg ORDER BY entry) FROM recent, entries_between(first_entry, last_entry) AS leg
+    WHERE recent.account = 'bank' AND recent.kind IN ('voucher', 'reversal') AND leg.posting = recent.posting
+    GROUP BY recent.posting HAVING bool_or(gl LIKE '%/1001__')
     UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
     UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
     UNION ALL SELECT 'suspense_release', posting::text, to_jsonb(suspense) FROM suspense JOIN recent ON posting = ended_by
@@ -365,6 +390,9 @@ BEGIN
     IF request ->> 'stage' = 'check' THEN
         RETURN QUERY SELECT * FROM transit_sums(request, true);
         RETURN QUERY SELECT 'legacy_number', number, to_jsonb(account) FROM legacy_numbers WHERE account_slot(account) <@ slots;
+        -- Any payout that a gap hides may be one.
+        RETURN QUERY SELECT 'shortfall', NULL, NULL::jsonb
+        WHERE EXISTS (SELECT FROM shortfalls) OR EXISTS (SELECT FROM restores WHERE restore = request ->> 'operation' AND NOT is_complete);
         RETURN;
     END IF;
 
@@ -586,11 +614,8 @@ BEGIN
 END
 $$;
 
--- Books a posting between its account and an internal one. `sign` is 1 if that credits the account, and otherwise -1.
-CREATE FUNCTION replay_posting(operation text, draft postings, sign integer, counter text, counter_gl text DEFAULT NULL)
-    RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    own text := CASE draft.kind WHEN 'payment_settled' THEN 'nostro' WHEN 'suspense_ended' THEN 'suspense' ELSE draft.account END;
+-- A discarded posting, as it is booked again.
+CREATE FUNCTION as_replayed(operation text, draft postings) RETURNS postings LANGUAGE plpgsql AS $$
 BEGIN
     draft.details := coalesce(draft.details, '{}') || jsonb_build_object('replayed_by', operation);
     -- A reversal has the value date of its original. Other postings keep theirs, while the unit catches up on business days.
@@ -601,6 +626,18 @@ BEGIN
     IF EXISTS (SELECT FROM postings WHERE key_digest(idempotency_key) = key_digest(draft.idempotency_key)) THEN
         draft.idempotency_key := 'replayed/' || draft.posting;
     END IF;
+
+    RETURN draft;
+END
+$$;
+
+-- Books a posting between its account and an internal one. `sign` is 1 if that credits the account, and otherwise -1.
+CREATE FUNCTION replay_posting(operation text, draft postings, sign integer, counter text, counter_gl text DEFAULT NULL)
+    RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own text := CASE draft.kind WHEN 'payment_settled' THEN 'nostro' WHEN 'suspense_ended' THEN 'suspense' ELSE draft.account END;
+BEGIN
+    draft := as_replayed(operation, draft);
 
     IF account_slot(own) IS NOT NULL AND entry_obstacle(own, sign * draft.amount_minor, draft.currency) IS NOT NULL THEN
         own := 'unreconciled';
@@ -722,6 +759,32 @@ BEGIN
         draft := jsonb_populate_record(NULL::postings, refund.body);
         PERFORM replay_posting(operation, draft, -1, 'cash', refund.body ->> 'counter_gl');
         UPDATE suspense SET ended_by = draft.posting WHERE item = refund.item;
+    END LOOP;
+END
+$$;
+
+-- Books the vouchers that moved cash, and their reversals.
+CREATE FUNCTION replay_cash_vouchers(operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    voucher record;
+    draft postings;
+    numbers bigint[];
+BEGIN
+    FOR voucher IN
+        SELECT lost.body, fact.body AS legs FROM discarded_postings AS lost
+            JOIN restore_facts AS fact ON fact.kind = 'cash_voucher' AND fact.key = lost.posting::text
+        ORDER BY first_entry
+    LOOP
+        draft := jsonb_populate_record(NULL::postings, voucher.body || '{"state": "completed"}');
+        CONTINUE WHEN EXISTS (SELECT FROM postings WHERE reverses = draft.reverses);
+
+        numbers := ARRAY(SELECT nextval('entry_number') FROM jsonb_array_elements(voucher.legs));
+        draft := insert_posting(as_replayed(operation, draft), numbers);
+        INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, value_day, gl)
+        SELECT numbers[ordinality], posting, draft.booking_day, account, amount_minor, currency, draft.value_day, gl
+        FROM jsonb_populate_recordset(NULL::entries, voucher.legs) WITH ORDINALITY;
+
+        UPDATE postings SET state = 'reversed' WHERE posting = draft.reverses;
     END LOOP;
 END
 $$;
@@ -852,6 +915,19 @@ BEGIN
 END
 $$;
 
+-- Suspends the unit if it may hold money again that has left the bank. This needs the results of all restored units.
+CREATE FUNCTION suspend_for_shortfalls(operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    may_have_funded_peer CONSTANT boolean := EXISTS (SELECT FROM restore_facts WHERE kind = 'shortfall' AND role = 'restored')
+        AND EXISTS (SELECT FROM discarded_records WHERE restore = operation AND kind = 'posting');
+BEGIN
+    IF NOT has_open_gap() AND (may_have_funded_peer OR EXISTS (SELECT FROM shortfalls)) THEN
+        UPDATE restores SET obstacle = 'discarded postings may have funded money that has left the bank' WHERE restore = operation;
+        INSERT INTO discrepancies (discrepancy, restore, kind) VALUES (gen_random_uuid(), operation, 'mismatch');
+    END IF;
+END
+$$;
+
 CREATE FUNCTION reconcile_restore(request jsonb) RETURNS TABLE (outcome text, kind text, count bigint) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
@@ -860,6 +936,11 @@ DECLARE
     is_promotion CONSTANT boolean := request ->> 'purpose' = 'promotion';
     last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
 BEGIN
+    IF request ->> 'stage' = 'check' THEN
+        PERFORM suspend_for_shortfalls(operation) WHERE request ->> 'purpose' = 'in-place';
+        RETURN;
+    END IF;
+
     -- On a discarded branch, `to` is the time of the fork. The platform's probe has that of the last commit.
     INSERT INTO restores (restore, restored_to, is_complete)
     VALUES (operation, greatest((request ->> 'to')::timestamptz, (SELECT written_at FROM dujiang.probe WHERE NOT is_promotion)),
@@ -867,6 +948,9 @@ BEGIN
     ON CONFLICT DO NOTHING;
 
     IF FOUND THEN
+        -- A discarded verification may have failed.
+        UPDATE discrepancies SET verified_reversals = NULL WHERE resolution IS NULL AND account IS NULL;
+
         PERFORM require_reconcilable(request);
         PERFORM merge_shared_data();
         PERFORM plan_replays(slots, (request ->> 'live_slots')::int4multirange);
@@ -874,6 +958,7 @@ BEGIN
         DELETE FROM replays USING postings WHERE replays.kind = 'transfer_in' AND peer_posting = key;
         PERFORM run_replays(operation, slots);
         PERFORM replay_refunds(operation);
+        PERFORM replay_cash_vouchers(operation);
         PERFORM resume_deliveries();
         PERFORM record_discarded(operation);
         PERFORM keep_restrictions(operation);

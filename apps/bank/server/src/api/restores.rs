@@ -59,7 +59,7 @@ pub(super) struct RestoreSummary {
     pub(super) restored_to: Timestamp,
     /// False if the replaced database was not read, so that more may have been discarded.
     pub(super) is_complete: bool,
-    /// The cause of a `mismatch` after a promotion without proof.
+    /// The cause of a `mismatch`, unless the units disagree about old transfers.
     pub(super) obstacle: Option<String>,
     /// The number of postings that were booked again.
     pub(super) replayed: i64,
@@ -105,7 +105,7 @@ impl RestoreItem {
 pub(super) struct ResolutionRequest {
     /// What becomes of it.
     resolution: DiscrepancyResolution,
-    /// With `book`, another account in this unit to post to. It also requires the scope `payments:write`.
+    /// With `book`, another account in this unit to post to. It requires an officer with the scope `payments:write`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     to: Option<String>,
     /// The reason, for the business journal; at most 140 characters.

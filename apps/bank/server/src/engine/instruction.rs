@@ -45,6 +45,17 @@ impl InstructionKind {
         matches!(self, Self::Payment { .. } | Self::LegacyTransfer { .. })
     }
 
+    /// The name of the kind, its own account, and the payee, which is empty for cash.
+    fn parts(&self) -> (&'static str, String, String) {
+        match self {
+            Self::Deposit { to } => ("deposit", to.to_string(), String::new()),
+            Self::Withdrawal { from } => ("withdrawal", from.to_string(), String::new()),
+            Self::Transfer { from, to, .. } => ("transfer", from.to_string(), to.to_string()),
+            Self::LegacyTransfer { from, to } => ("transfer", from.to_string(), to.clone()),
+            Self::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
+        }
+    }
+
     /// A transfer from an account of `unit`.
     pub(crate) fn transfer(unit: &Unit, from: AccountNumber, to: AccountNumber) -> Self {
         Self::Transfer {
@@ -75,23 +86,13 @@ pub(crate) struct PostingInstruction {
 
 impl PostingInstruction {
     pub(crate) fn new(key: &str, kind: InstructionKind, amount: Money, text: &str) -> Self {
-        let (name, account, to) = match &kind {
-            InstructionKind::Deposit { to } => ("deposit", to.to_string(), String::new()),
-            InstructionKind::Withdrawal { from } => ("withdrawal", from.to_string(), String::new()),
-            InstructionKind::Transfer { from, to, .. } => {
-                ("transfer", from.to_string(), to.to_string())
-            }
-            InstructionKind::LegacyTransfer { from, to } => {
-                ("transfer", from.to_string(), to.clone())
-            }
-            InstructionKind::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
-        };
+        let (name, account, to) = kind.parts();
 
         let minor = amount.minor.to_string();
         let parts = [name, &account, &to, &minor, amount.currency.code(), text];
         let posting = kind
             .may_leave_bank()
-            .then(|| outgoing_id(key, &parts, &account, amount));
+            .then(|| outgoing_id(key, &parts, &kind, amount));
 
         let key = RequestKey::new(key, &parts.map(str::as_bytes));
         let trace = Trace::current();
@@ -116,8 +117,8 @@ impl PostingInstruction {
         if self.posting == Some(original) {
             return Ok(self);
         }
-        if original != with_checksum(original, &self.subject().to_string(), self.amount) {
-            let detail = "Original-Posting is not the ID of a payment of this amount from this account; compare all three with the receiver's statement";
+        if original != with_checksum(original, &self.kind, self.amount) {
+            let detail = "Original-Posting is not the ID of a payment of this amount between these accounts; compare them with the receiver's statement";
             return Err(Problem::new(Code::RequestInvalid, detail));
         }
 
@@ -171,7 +172,7 @@ impl PostingInstruction {
 /// does not pay again even if the unit has lost every record of the first attempt.
 ///
 /// It is marked as a name-based UUID (version 5), because version 8 of the same bytes is the ID of its fee.
-fn outgoing_id(key: &str, content: &[&str], payer: &str, amount: Money) -> Uuid {
+fn outgoing_id(key: &str, content: &[&str], kind: &InstructionKind, amount: Money) -> Uuid {
     if let Some((original, _)) = key
         .strip_prefix(REPEAT_PREFIX)
         .and_then(|rest| rest.split_once(' '))
@@ -182,16 +183,17 @@ fn outgoing_id(key: &str, content: &[&str], payer: &str, amount: Money) -> Uuid 
 
     let parts = [&[key][..], content].concat();
     let id = uuid::Builder::from_sha1_bytes(deterministic_id(&parts).into_bytes()).into_uuid();
-    with_checksum(id, payer, amount)
+    with_checksum(id, kind, amount)
 }
 
-/// Ends an ID with a checksum of its other bits, the payer and the amount. The receiver would pay a mistyped ID again.
-fn with_checksum(id: Uuid, payer: &str, amount: Money) -> Uuid {
+/// Ends an ID with a checksum of its other bits, both parties and the amount. The receiver would pay a mistyped ID again.
+fn with_checksum(id: Uuid, kind: &InstructionKind, amount: Money) -> Uuid {
     const CHECKSUM_MASK: u128 = 0xff_ffff;
 
+    let (_, payer, payee) = kind.parts();
     let prefix = id.as_u128() & !CHECKSUM_MASK;
     let content = format!(
-        "{prefix} {payer} {} {}",
+        "{prefix} {payer} {payee} {} {}",
         amount.minor,
         amount.currency.code()
     );

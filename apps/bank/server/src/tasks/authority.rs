@@ -136,13 +136,16 @@ impl Task {
             Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => {
                 Resource::Member(member)
             }
-            // A dismissal releases money that may have been paid out, and a channel has no checker.
+            // Either releases money that may have been paid out, and a channel has no checker.
             Self::DiscrepancyResolution {
                 resolution: DiscrepancyResolution::Dismiss,
                 ..
-            } if principal.kind() != PrincipalType::Officer => {
+            }
+            | Self::DiscrepancyResolution { to: Some(_), .. }
+                if principal.kind() != PrincipalType::Officer =>
+            {
                 return Err(forbidden(
-                    "dismissing a discrepancy needs an officer's order and its approval",
+                    "dismissing a discrepancy, or booking it to another account, needs an officer's order and its approval",
                 ));
             }
             // The restore may have discarded the account.

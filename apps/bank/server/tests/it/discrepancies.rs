@@ -19,6 +19,11 @@ pub(crate) async fn cash_discrepancy(world: &World, account: &str, minor: i64) -
         .get(0)
 }
 
+pub(crate) fn voucher(debit: &str, credit: &str, minor: i64) -> serde_json::Value {
+    json!({"branch": "0001", "text": "rent", "entries": [
+        {"code": debit, "side": "debit", "amount": amount(minor)}, {"code": credit, "side": "credit", "amount": amount(minor)}]})
+}
+
 #[tokio::test]
 async fn reports_fail_until_each_discrepancy_is_resolved_once() {
     let world = World::new(1).await;
@@ -72,6 +77,15 @@ async fn reports_fail_until_each_discrepancy_is_resolved_once() {
         (422, "account.insufficient_funds")
     );
     assert_eq!(resolve(&account, &withdrawal, "dismiss").await.status, 403);
+    let elsewhere = json!({"resolution": "book", "to": other});
+    assert_eq!(
+        world
+            .post(&path(&account, &withdrawal), "elsewhere", elsewhere)
+            .await
+            .status,
+        403
+    );
+
     let dismissal = json!({"resolution": "dismiss"});
     let order = post(&world, "sun", &path(&account, &withdrawal), dismissal).await;
     assert_eq!(approve(&world, "zhou", &order).await.status, 201);
@@ -136,10 +150,6 @@ async fn only_payout_sources_pay_out_cash() {
 async fn vouchers_that_credit_cash_are_payouts() {
     let world = World::new(1).await;
     let vouchers = "/v1/members/0001/vouchers";
-    let voucher = |debit: &str, credit: &str, minor: i64| {
-        json!({"branch": "0001", "text": "rent", "entries": [
-            {"code": debit, "side": "debit", "amount": amount(minor)}, {"code": credit, "side": "credit", "amount": amount(minor)}]})
-    };
     let receipt = world
         .post(vouchers, "in", voucher("100102", "660101", 5))
         .await

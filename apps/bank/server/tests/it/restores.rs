@@ -4,6 +4,7 @@ use jiff::civil::date;
 use serde_json::json;
 
 use crate::clearing::pay;
+use crate::discrepancies::voucher;
 use crate::end_of_day::{await_closed, cut_off};
 use crate::officers::{self, approve, staff};
 use crate::support::gateway::Faults;
@@ -430,20 +431,18 @@ async fn gap_suspends_writes_until_lost_payments_are_entered_again() {
     // The clearing statement has only the ID.
     let caller = world.gateway.with_token(&channel);
     let mistyped = format!("00000000{}", &paid[8..]);
-    for (original, minor, code) in [
-        (None, 100, "restore.gap_open"),
-        (Some(mistyped.as_str()), 100, "request.invalid"),
-        (Some(paid.as_str()), 10, "request.invalid"),
+    let mut misdirected = payment(100);
+    misdirected["account"] = json!("9999-0");
+    for (original, body, code) in [
+        (Some(paid.as_str()), misdirected, "request.invalid"),
+        (None, payment(100), "restore.gap_open"),
+        (Some(mistyped.as_str()), payment(100), "request.invalid"),
+        (Some(paid.as_str()), payment(10), "request.invalid"),
     ] {
         let mut headers = vec![("idempotency-key", "statement")];
         headers.extend(original.map(|id| ("original-posting", id)));
         let refused = caller
-            .call_with(
-                "POST",
-                &payments,
-                &headers,
-                Some(payment(minor).to_string()),
-            )
+            .call_with("POST", &payments, &headers, Some(body.to_string()))
             .await;
         assert_eq!(refused.code(), code);
     }
@@ -790,4 +789,111 @@ async fn restore_lets_no_cash_be_paid_again() {
     assert_eq!(world.balance(&account).await, 1_000);
     invariants::audit(&world).await;
     close_day_and_audit(&world).await;
+}
+
+#[tokio::test]
+async fn restore_suspends_the_units_that_funded_a_payout() {
+    let mut world = World::new(2).await;
+    let empty = world.account(0, 0, 0).await;
+    let neighbour = world.account(0, 100, 0).await;
+    let remote = world.account(1, 200, 0).await;
+    let time = world.back_up(0).await;
+    world.back_up(1).await;
+
+    let withdraw = async |world: &World, account: &str, minor: i64| {
+        let path = format!("/v1/accounts/{account}/cash-withdrawals");
+        world
+            .post_once(&path, &fresh_key(), json!({"amount": amount(minor)}))
+            .await
+    };
+    let origins = [(&neighbour, 100), (&remote, 200)];
+    for (origin, minor) in origins {
+        send(&world, &fresh_key(), origin, &empty, minor).await;
+    }
+    assert_eq!(withdraw(&world, &empty, 300).await.status, 201);
+
+    let shortfalls = "SELECT amount_minor::text FROM shortfalls";
+    for _ in 0..2 {
+        let reports = world.restore(&[0, 1], time, Replaced::Kept).await;
+        assert_eq!((reports[0].unresolved, reports[1].unresolved), (2, 1));
+        assert_eq!(column(&world, shortfalls).await, ["300"]);
+        for (origin, minor) in origins {
+            assert_eq!(
+                withdraw(&world, origin, minor).await.code(),
+                "restore.gap_open"
+            );
+        }
+    }
+
+    let back_office = tokens::scoped(
+        "channel",
+        "0000",
+        "back-office",
+        "payments:write gaps:write",
+    );
+    for (origin, minor) in origins {
+        let path = format!("/v1/accounts/{origin}/transfers");
+        let repeated = world
+            .post_as(
+                &back_office,
+                &path,
+                json!({"to": empty, "amount": amount(minor)}),
+            )
+            .await;
+        world
+            .await_state(origin, &repeated.text("posting"), "completed")
+            .await;
+    }
+    assert!(column(&world, shortfalls).await.is_empty());
+
+    world.dismiss_gap(&empty).await;
+    assert_eq!(withdraw(&world, &empty, 1).await.code(), "account.blocked");
+}
+
+#[tokio::test]
+async fn restore_replays_cash_vouchers() {
+    let mut world = World::new(1).await;
+    let vouchers = "/v1/members/0001/vouchers";
+    let receipt = world
+        .post(vouchers, "receipt", voucher("100101", "660101", 5))
+        .await;
+    let time = world.back_up(0).await;
+
+    let rent = voucher("660101", "100101", 70);
+    let paid = world.post(vouchers, "rent", rent.clone()).await;
+    let mistake = world
+        .post(vouchers, "mistake", voucher("660101", "100102", 900))
+        .await;
+    let reversals = [receipt, mistake]
+        .map(|original| format!("{vouchers}/{}/reversal", original.text("posting")));
+    for path in &reversals {
+        assert_eq!(world.post(path, &fresh_key(), json!({})).await.status, 201);
+    }
+
+    let ledger = "SELECT concat_ws(' ', posting, state, gl, entries.amount_minor) FROM entries JOIN postings USING (posting) ORDER BY entry";
+    let before = column(&world, ledger).await;
+    world.restore(&[0], time, Replaced::Kept).await;
+
+    assert_eq!(world.post(vouchers, "rent", rent).await.body, paid.body);
+    for path in &reversals {
+        assert_eq!(world.post(path, &fresh_key(), json!({})).await.status, 409);
+    }
+    assert_eq!(column(&world, ledger).await, before);
+    close_day_and_audit(&world).await;
+}
+
+#[tokio::test]
+async fn restore_withdraws_a_passed_verification() {
+    let mut world = World::new(1).await;
+    let verified_gap = "
+        INSERT INTO restores (restore, restored_to, is_complete) VALUES ('earlier', now(), false);
+        INSERT INTO discrepancies (discrepancy, restore, kind, verified_reversals) VALUES (gen_random_uuid(), 'earlier', 'gap', 0)";
+    execute(&world, 0, verified_gap).await;
+    let time = world.back_up(0).await;
+
+    world.restore(&[0], time, Replaced::Kept).await;
+
+    let dismiss =
+        "SELECT resolve_discrepancy(discrepancy, 'dismiss', NULL, 'li') FROM discrepancies";
+    assert_eq!(column(&world, dismiss).await, ["restore.gap_unverified"]);
 }

@@ -37,6 +37,10 @@ const OPEN_GAPS: &str = "
         SELECT coalesce(jsonb_object_agg(task ->> 'text', id ORDER BY id), '{}') FROM officer_orders
         WHERE state = 'pending' AND expires_at > now() AND task ->> 'discrepancy' = discrepancy::text AND task ->> 'resolution' = 'dismiss'
     ))), '[]') FROM discrepancies JOIN restores USING (restore) WHERE account IS NULL AND resolution IS NULL";
+const SHORTFALLS: &str = "
+    SELECT ARRAY(
+        SELECT format('not funded: %s %s that %s has paid out; repeat the postings that funded it', amount_minor, currency, account)
+        FROM shortfalls ORDER BY account)";
 
 /// A write to the bank, as its path and body.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -210,7 +214,6 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
 ///
 /// # Errors
 /// If no gap is open, or an export is missing or incomplete. With all violations and differences, if any unit fails.
-/// The others can be dismissed nevertheless.
 pub async fn verify(environment: &Environment, path: &Path) -> Result<usize, Failure> {
     let units = SuspendedUnit::all(environment).await?;
 
@@ -250,24 +253,26 @@ pub(super) async fn verify_units(
     text: &str,
 ) -> Result<usize, Failure> {
     let mut findings = ledger_violations(environment).await?;
-    let is_consistent = findings.is_empty();
 
-    let mut count = 0;
     for unit in units {
         let earliest = unit.gaps.iter().map(|gap| gap.restored_to).min();
-        let differences = match records.zip(earliest) {
-            Some((records, since)) => records::differences(&unit.primary, since, records).await?,
-            None => Vec::new(),
-        };
+        if let Some((records, since)) = records.zip(earliest) {
+            findings.extend(records::differences(&unit.primary, since, records).await?);
+            findings.extend(
+                unit.primary
+                    .value::<Vec<String>>("the shortfalls", SHORTFALLS, &[])
+                    .await?,
+            );
+        }
+    }
 
-        let has_passed = is_consistent && differences.is_empty();
-        unit.report(environment, has_passed, text).await?;
-        count += unit.gaps.len();
-        findings.extend(differences);
+    // A lost transfer from one unit may have funded the payout that another lacks, so none passes alone.
+    for unit in units {
+        unit.report(environment, findings.is_empty(), text).await?;
     }
 
     if findings.is_empty() {
-        return Ok(count);
+        return Ok(units.iter().map(|unit| unit.gaps.len()).sum());
     }
     Err(Failure::failed(format!(
         "the verification has failed; correct the following, and repeat it:\n{}",

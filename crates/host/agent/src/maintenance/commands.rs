@@ -88,10 +88,12 @@ impl Maintenance {
             Command::CheckCopy(request) => {
                 let server = Box::pin(self.open_writable(&request.copy)).await?;
                 let hooks = self.hooks()?;
-                Box::pin(server.replica().check_restored(&request, &hooks)).await?;
+                let unresolved =
+                    Box::pin(server.replica().check_restored(&request, &hooks)).await?;
 
                 // An activation stops the server at once, and the hooks may have committed asynchronously.
-                json!(server.replica().checkpoint().await?)
+                server.replica().checkpoint().await?;
+                json!(unresolved)
             }
             Command::MarkVerified { backup } => {
                 json!(self.archiver().await?.mark_verified(&backup).await?)

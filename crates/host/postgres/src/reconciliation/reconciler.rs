@@ -137,19 +137,34 @@ impl Reconciler<'_> {
         Ok(self.report(&rows))
     }
 
-    /// Fails if the application's check returns rows. The error omits them, because users who may not read the data see it.
-    pub async fn check(&self) -> Result<(), PostgresError> {
-        let Some(ReconcileHooks { check, .. }) = self.hooks else {
-            return Ok(());
+    /// Lets the application act on the results of the other units, and checks the copy. Returns the number of unresolved discrepancies.
+    ///
+    /// # Errors
+    /// If the application's check returns rows. The error omits them, because users who may not read the data see it.
+    pub async fn check(&self) -> Result<u64, PostgresError> {
+        let Some(ReconcileHooks {
+            apply,
+            check,
+            unresolved,
+            ..
+        }) = self.hooks
+        else {
+            return Ok(0);
         };
 
         self.configure(self.copy, Stage::Check, None).await?;
         run(self.copy, "index the facts", INDEX_FACTS).await?;
 
+        let call = format!(
+            "SELECT count(*) FROM {apply}({REQUEST}); SELECT {unresolved}()::bigint LIMIT 1"
+        );
+        let rows = run(self.copy, "run the application's apply hook", &call).await?;
+        let discrepancies: Option<u64> = rows.get(1).and_then(|row| field(row, 0));
+
         let call = format!("BEGIN READ ONLY; SELECT count(*) FROM {check}({REQUEST}); ROLLBACK");
         let rows = run(self.copy, "run the application's check hook", &call).await?;
         match rows.first().and_then(|row| field::<u64>(row, 0)) {
-            Some(0) => Ok(()),
+            Some(0) => Ok(discrepancies.unwrap_or_default()),
             count => Err(PostgresError::State(format!(
                 "the units disagree: {check} returned {} rows; restore all units, or to another time",
                 count.unwrap_or_default()

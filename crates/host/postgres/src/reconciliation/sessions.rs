@@ -41,7 +41,7 @@ impl Replica {
             .map_err(|_| PostgresError::Timeout("reconcile the copy"))?
     }
 
-    /// Runs the application's checks on this writable copy, once all copies are reconciled.
+    /// Runs the application's checks on this writable copy, once all copies are reconciled. Returns the number of unresolved discrepancies.
     ///
     /// # Errors
     /// If `restore_check` or the `check` hook returns a row.
@@ -49,13 +49,13 @@ impl Replica {
         &self,
         reconciliation: &Reconciliation,
         hooks: &HooksSpec,
-    ) -> Result<(), PostgresError> {
+    ) -> Result<u64, PostgresError> {
         if let Some(query) = &hooks.restore_check {
             self.run_check(query).await?;
         }
 
         if hooks.reconcile.is_none() {
-            return Ok(());
+            return Ok(0);
         }
 
         let copy = self.maintenance_session().await?;

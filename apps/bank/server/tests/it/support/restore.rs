@@ -179,8 +179,10 @@ impl World {
             reports.push(report);
         }
 
-        for (unit, plan) in restored.iter().zip(&plans) {
-            run(&self.units[*unit], plan, Stage::Check).await?;
+        for ((unit, plan), report) in restored.iter().zip(&plans).zip(&mut reports) {
+            report.unresolved = run(&self.units[*unit], plan, Stage::Check)
+                .await?
+                .unresolved;
         }
 
         for unit in &mut self.units {
@@ -243,7 +245,7 @@ enum Stage {
     Check,
 }
 
-/// Runs one stage on a restored unit. The report of a check is empty.
+/// Runs one stage on a restored unit. The report of a check has only the number of discrepancies.
 async fn run(
     unit: &TestUnit,
     reconciliation: &Reconciliation,
@@ -275,7 +277,10 @@ async fn run(
         Stage::Check => reconciler
             .check()
             .await
-            .map(|()| ReconciliationReport::default()),
+            .map(|unresolved| ReconciliationReport {
+                unresolved,
+                ..ReconciliationReport::default()
+            }),
     }
 }
 

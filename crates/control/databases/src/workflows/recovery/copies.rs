@@ -285,8 +285,11 @@ impl Attempt<'_> {
     /// Runs the application's checks on each copy.
     pub(crate) async fn check(&mut self) -> ApiResult<Progress> {
         let jobs = self.reconciliation_jobs(Command::CheckCopy)?;
-        if self.run_jobs(&jobs).await?.is_none() {
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
             return Ok(Progress::Waiting);
+        };
+        for (restored, outcome) in self.recovery.units.values_mut().zip(outcomes) {
+            restored.report.unresolved = decode(outcome)?;
         }
 
         let cache = self.ctx.app.cache();
