@@ -17,9 +17,9 @@ use crate::incus::{self, Incus, text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Shorter than the five seconds after which the server would expect a reply to its keepalive.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const SOUTHBOUND_PORT: u16 = 6642;
 
@@ -32,8 +32,8 @@ pub(crate) enum Error {
     Behind,
     #[error("OVN has not connected the interface {0}")]
     PortDown(String),
-    #[error("cannot read the health checks from OVN's southbound database: {0}")]
-    HealthUnknown(io::Error),
+    #[error("cannot query OVN's southbound database: {0}")]
+    Southbound(io::Error),
     #[error("the address {0} is in use in the engine; ask an operator")]
     AddressInUse(Ipv4Addr),
 }
@@ -51,6 +51,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// An operation on the rows of `table` with this name.
 pub(crate) fn by_name(operation: &str, table: &str, name: &str) -> Value {
     json!({"op": operation, "table": table, "where": [["name", "==", name]]})
+}
+
+/// The operation that asks every host to acknowledge the current configuration.
+pub(crate) fn increment_nb_cfg() -> Value {
+    json!({"op": "mutate", "table": "NB_Global", "where": [], "mutations": [["nb_cfg", "+=", 1]]})
 }
 
 /// The rows in the result of a `select`.
@@ -202,14 +207,15 @@ impl Database {
 /// itself returns before that. This is `ovn-nbctl --wait=hv sync`; see `nb_cfg` in ovn-nb(5).
 pub(crate) async fn confirm(incus: &Incus, addresses: &[&str]) -> Result<(), Error> {
     let mut database = Database::northbound(incus).await?;
-    let increment = json!({"op": "mutate", "table": "NB_Global", "where": [], "mutations": [["nb_cfg", "+=", 1]]});
     let counters =
         json!({"op": "select", "table": "NB_Global", "where": [], "columns": ["nb_cfg", "hv_cfg"]});
     let down_ports = json!({"op": "select", "table": "Logical_Switch_Port", "columns": ["addresses"],
         "where": [["type", "==", ""], ["up", "!=", true], ["enabled", "!=", false]]});
 
     let deadline = Instant::now() + SYNC_TIMEOUT;
-    let mut results = database.transact(&[counters.clone(), increment]).await?;
+    let mut results = database
+        .transact(&[counters.clone(), increment_nb_cfg()])
+        .await?;
     let before = results[0]["rows"][0]["nb_cfg"]
         .as_i64()
         .ok_or(Error::Behind)?;

@@ -92,21 +92,34 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
     assert_eq!(upload.body(image).send().await.unwrap().status(), 204);
 }
 
-/// Starts a northbound database that accepts every change and finds one empty row for every query, so it confirms no flow.
+/// Starts OVN's databases, which accept every change and find the same row for every query: a gateway that confirms no flow.
 async fn start_ovn() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // The southbound port is fixed, so each server needs its own address.
+    let listener = (1..u16::MAX)
+        .map(u16::to_be_bytes)
+        .find_map(|[high, low]| {
+            std::net::TcpListener::bind(SocketAddr::from(([127, 66, high, low], 6642))).ok()
+        })
+        .expect("port 6642 is in use on every address");
+    listener.set_nonblocking(true).unwrap();
+    let listener = TcpListener::from_std(listener).unwrap();
     let address = listener.local_addr().unwrap();
-    let response = json!({"id": 0, "result": [{"rows": [{}]}, {"rows": [{}]}]}).to_string();
+
+    let found = json!({"rows": [{"_uuid": "gateway", "chassis": "gateway"}]});
+    let response = json!({"id": 0, "result": [found, found]}).to_string();
 
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let mut request: Vec<u8> = Vec::new();
-            while matches!(client.read_buf(&mut request).await, Ok(1..)) {
-                if serde_json::from_slice::<Value>(&request).is_ok() {
-                    request.clear();
-                    let _ = client.write_all(response.as_bytes()).await;
+            let response = response.clone();
+            tokio::spawn(async move {
+                let mut request: Vec<u8> = Vec::new();
+                while matches!(client.read_buf(&mut request).await, Ok(1..)) {
+                    if serde_json::from_slice::<Value>(&request).is_ok() {
+                        request.clear();
+                        let _ = client.write_all(response.as_bytes()).await;
+                    }
                 }
-            }
+            });
         }
     });
     address

@@ -191,11 +191,11 @@ impl Forwarding<'_> {
         }
         let mut database = Database::southbound(incus)
             .await
-            .map_err(Error::HealthUnknown)?;
+            .map_err(Error::Southbound)?;
         let results = database
             .transact(&queries)
             .await
-            .map_err(Error::HealthUnknown)?;
+            .map_err(Error::Southbound)?;
 
         let monitors = results.as_array().into_iter().flatten().flat_map(rows);
         let online: BTreeSet<String> = monitors

@@ -7,7 +7,9 @@ use dujiang_api::Object;
 use dujiang_api::isolation::{EgressRule, Isolation};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::frontend::Frontend;
-use dujiang_iaas::kinds::{FloatingAddressSpec, LoadBalancerSpec, ProvisionState, ProvisionStatus};
+use dujiang_iaas::kinds::{
+    FloatingAddressSpec, LoadBalancerSpec, ProvisionState, ProvisionStatus, is_ready,
+};
 
 use super::context::{Context, Outcome, Progress};
 use super::forwarding::{self, Forwarding};
@@ -65,10 +67,7 @@ async fn converge(
         return Ok(Progress::Purged);
     }
     if network.status.provisioned.is_none() {
-        return Ok(Progress::Waiting(
-            ProvisionState::Pending,
-            "waiting for its network".to_owned(),
-        ));
+        return Ok(waiting_for_network());
     }
 
     status.healthy_targets.clear();
@@ -97,12 +96,23 @@ async fn converge(
             "it forwards only to machines whose host does not respond; name another machine";
         return Err(Error::Unknown(reason.to_owned()));
     }
+    if !is_ready(&network.status.conditions) {
+        return Ok(waiting_for_network());
+    }
+
     status.healthy_targets = Box::pin(desired.healthy_targets(&incus, &switch_ports)).await?;
 
     Ok(match obstacle(frontend, status) {
         Some(reason) => Progress::Waiting(ProvisionState::Available, reason),
         None => Progress::Ready(ProvisionState::Available),
     })
+}
+
+fn waiting_for_network() -> Progress {
+    Progress::Waiting(
+        ProvisionState::Pending,
+        "waiting for its network".to_owned(),
+    )
 }
 
 /// A machine cannot tell the applications of a host apart, so an outdated sandbox would reach the address's next owner.

@@ -1,6 +1,7 @@
 //! Lists the objects to reconcile with their inputs, and dispatches to the reconciler of each kind.
 
 mod backup;
+mod chassis;
 mod context;
 mod evacuation;
 mod fencing;
@@ -28,8 +29,8 @@ use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
     DiskBackupSpec, EnvironmentSpec, ExternalSystemSpec, FloatingAddressSpec, ImageSpec,
-    LoadBalancerSpec, MachineSpec, NetworkSpec, PoolSpec, ProjectSpec, ProvisionStatus,
-    SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
+    LoadBalancerSpec, MachineSpec, NetworkSpec, PoolMemberState, PoolSpec, ProjectSpec,
+    ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
 };
 
 use self::context::Context;
@@ -118,9 +119,13 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
     let used = |scope: &Scope| (String::new(), format!("{:?}", inventory.used(scope)));
     let mut all = Objects(inventory, Vec::new());
     all.add(&inventory.pools, |pool| {
+        let members = pool.status.members.values();
+        let fenced = members
+            .filter(|state| **state == PoolMemberState::Fenced)
+            .count();
         (
             pool.name().to_owned(),
-            format!("{:?}", inventory.allocated(pool.name())),
+            format!("{:?} {fenced}", inventory.allocated(pool.name())),
         )
     });
     for (name, pool) in &inventory.pools {
@@ -151,8 +156,18 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
         );
         with_backups(inventory, Disk::of_machine(machine), inputs)
     });
-    let forwards =
-        |frontend: Frontend<'_>| in_pool(frontend.status, frontend.targets(inventory).join(" "));
+    let forwards = |frontend: Frontend<'_>| {
+        let network = frontend
+            .status
+            .network
+            .as_ref()
+            .and_then(|id| inventory.networks.get(id));
+        let is_connected = network.is_some_and(|network| is_ready(&network.status.conditions));
+        in_pool(
+            frontend.status,
+            format!("{is_connected} {:?}", frontend.targets(inventory)),
+        )
+    };
     all.add(&inventory.floating_addresses, |address| {
         forwards(address.into())
     });

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::context::{Context, Outcome, Progress, UID_KEY};
-use super::perimeter;
+use super::{chassis, perimeter};
 use crate::incus::{self, Error, Incus, differs, text};
 
 /// The router's address on the uplink, and so the NAT address. Incus would otherwise choose it.
@@ -115,6 +115,18 @@ async fn converge(
     // Machines wait for `provisioned`, so none starts without these rules.
     Box::pin(perimeter::apply(&incus, &name, subnet, external)).await?;
     status.provisioned = Some(status.requested);
+
+    let pool = &ctx.pool(&status.pool)?.status;
+    if ctx.inventory.is_live(&network.metadata)
+        && !Box::pin(chassis::has_live_gateway(&incus, pool, external)).await?
+    {
+        let reason = "no responding host is its gateway to other networks; if a host is lost, an operator must fence it";
+        return Ok(Progress::Waiting(
+            ProvisionState::Pending,
+            reason.to_owned(),
+        ));
+    }
+
     Ok(Progress::Ready(ProvisionState::Available))
 }
 

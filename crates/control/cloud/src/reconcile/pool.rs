@@ -6,6 +6,7 @@ use dujiang_iaas::Allocation;
 use dujiang_iaas::kinds::{ImageSpec, PoolMemberState, PoolSpec, PoolStatus, set_ready};
 use serde_json::Value;
 
+use super::chassis;
 use super::context::{Context, Outcome};
 use super::evacuation::has_volumes_to_move;
 use super::network::observe_uplink;
@@ -15,7 +16,14 @@ use crate::incus::{self, Error, Incus, target, text};
 const REMOTE_DRIVERS: [&str; 3] = ["ceph", "lvmcluster", "linstor"];
 
 pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResult<Outcome> {
-    let observed = observe(ctx, &ctx.engine(pool.name())?, &pool.spec).await;
+    let incus = ctx.engine(pool.name())?;
+
+    // Members must be observed even without OVN, whose failures the networks report.
+    if let Err(error) = Box::pin(chassis::maintain(&incus, &pool.status)).await {
+        tracing::warn!(pool = pool.name(), %error, "cannot maintain the OVN chassis");
+    }
+
+    let observed = observe(ctx, &incus, &pool.spec).await;
     let change = |stored: &mut Object<PoolSpec>| {
         let status = &mut stored.status;
         let (ready, reason) = match &observed {

@@ -1,5 +1,6 @@
 //! Backups, restores, a lost host and terminals on a real Incus cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -17,6 +18,10 @@ use crate::tenants::id;
 
 const S3_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/s3-server");
 const COPY: &str = "emei/web/dev/copy";
+const SURVIVOR: &str = "emei/web/dev/survivor";
+const CLIENT: &str = "emei/web/uat/client";
+const READY: &str = "/status/conditions/0/status";
+const REASON: &str = "/status/conditions/0/reason";
 const STATE: &str = "/status/state";
 const FINGERPRINT: &str = "cat /file /data/file | md5sum; stat -c %u:%g /file /data/file";
 
@@ -53,16 +58,75 @@ impl Cloud {
             .await
     }
 
-    /// Waits until the external address of the resource `frontend` leads from a machine back to itself.
-    async fn assert_forwards(&self, frontend: &str, machine: &str) {
-        let resource = self
-            .wait(frontend, "/status/conditions/0/status", "True")
-            .await;
-        let address = resource["status"]["external_address"].as_str().unwrap();
+    /// Waits until the external address of each frontend is ready, and leads from another network to `machine`.
+    async fn assert_forwards(&self, frontends: [&str; 2], machine: &str) {
+        for frontend in frontends {
+            let resource = self.wait(frontend, READY, "True").await;
+            assert_eq!(self.fetch(&resource, 20).await, Some(id(machine)));
+        }
+    }
+
+    /// The name of the machine that answers [`CLIENT`] at the external address of a resource.
+    async fn fetch(&self, frontend: &Value, attempts: u32) -> Option<String> {
+        let address = frontend["status"]["external_address"].as_str().unwrap();
         let request = format!(
-            "for i in $(seq 20); do timeout 1 wget -q -O - http://{address}/ && break; sleep 0.2; done"
+            "for i in $(seq {attempts}); do timeout 1 wget -q -O - http://{address}/ && exit; sleep 0.2; done; false"
         );
-        assert_eq!(self.shell(machine, &request).await, Some(id(machine)));
+        self.shell(CLIENT, &request).await
+    }
+
+    /// Points a floating address and a load balancer at a machine. The latter also keeps `web`.
+    async fn forward_to(&self, [floating, balancer]: [&str; 2], machine: &str) {
+        let machines = BTreeSet::from(["web", machine]);
+        self.submit(floating, &json!({"machine": machine})).await;
+        self.submit(balancer, &json!({"machines": machines, "ports": [80]}))
+            .await;
+    }
+
+    /// Starts [`CLIENT`] and [`SURVIVOR`] on the first of two members. Later machines go to the second.
+    async fn prepare_host_loss(&self) {
+        run(&mut Command::new(self.dir.join("join")));
+        self.incus(&["config", "set", "cluster.offline_threshold=11"]);
+        self.incus(&["cluster", "set", "node2", "scheduler.instance=manual"]);
+        self.wait("pools/dev-test", "/status/members/node2", "online")
+            .await;
+
+        self.server
+            .put(
+                "/v1/environments/uat?scope=emei/web",
+                &json!({"spec": {"zone": "dev-test"}}),
+            )
+            .await;
+        self.booted(CLIENT).await;
+        self.booted(SURVIVOR).await;
+        let rule =
+            json!({"from": "emei/web/uat", "to": "emei/web/dev", "ports": [80], "reason": "test"});
+        self.server
+            .put(
+                "/v1/flowrules/client?scope=emei/web/dev",
+                &json!({"spec": rule}),
+            )
+            .await;
+
+        self.incus(&["cluster", "set", "node2", "scheduler.instance=all"]);
+        self.incus(&["cluster", "set", "node1", "scheduler.instance=manual"]);
+    }
+
+    /// Asserts that no packet reaches the frontends, and that they, the networks and the flow check say so.
+    async fn assert_has_no_gateway(&self, frontends: [&str; 2]) {
+        for environment in ["dev", "uat"] {
+            let path = format!("/v1/networks/default?scope=emei/web/{environment}");
+            self.server
+                .wait_for(&path, |network| reason(network).contains("gateway"))
+                .await;
+        }
+        for frontend in frontends {
+            let resource = self.wait(frontend, REASON, "waiting for its network").await;
+            assert_eq!(self.fetch(&resource, 1).await, None);
+        }
+
+        let check = format!("/v1/flows/check?from={CLIENT}&to={SURVIVOR}&protocol=tcp&port=80");
+        assert_eq!(self.server.get(&check).await["enforced"], false);
     }
 
     async fn add_repository(&self) -> PathBuf {
@@ -347,12 +411,7 @@ fn incus_backups_on_s3_outlive_a_full_pool_and_a_store_restore() {
 fn incus_machine_of_a_lost_host_never_runs_twice() {
     with_cluster(async |cloud| {
         cloud.add_repository().await;
-        run(&mut Command::new(cloud.dir.join("join")));
-        cloud.incus(&["config", "set", "cluster.offline_threshold=11"]);
-        cloud.incus(&["cluster", "set", "node1", "scheduler.instance=manual"]);
-        cloud
-            .wait("pools/dev-test", "/status/members/node2", "online")
-            .await;
+        cloud.prepare_host_loss().await;
 
         let web = &key("machines", "web");
         let copy = &key("machines", "copy");
@@ -365,10 +424,9 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
 
         let floating = &key("floatingaddresses", "floating");
         let balancer = &key("loadbalancers", "balancer");
-        cloud.apply(floating, json!({"machine": "web"})).await;
-        cloud
-            .apply(balancer, json!({"machines": ["web"], "ports": [80]}))
-            .await;
+        let frontends = [floating.as_str(), balancer.as_str()];
+        cloud.forward_to(frontends, "web").await;
+        cloud.assert_forwards(frontends, WEB).await;
 
         let node2 = json!({"pool": "dev-test", "member": "node2"});
         assert_eq!(
@@ -377,15 +435,14 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
         );
         run(Command::new(cloud.dir.join("power")).arg("off"));
         let lost = cloud
-            .wait(
-                web,
-                "/status/conditions/0/reason",
-                "its host node2 does not respond",
-            )
+            .wait(web, REASON, "its host node2 does not respond")
             .await;
         assert_eq!(lost["status"]["state"], "unknown");
         cloud.wait(floating, STATE, "unknown").await;
         cloud.wait(balancer, STATE, "unknown").await;
+
+        cloud.forward_to(frontends, "survivor").await;
+        cloud.assert_has_no_gateway(frontends).await;
 
         // Until an operator says otherwise, the host may only be unreachable.
         cloud.submit(web, &original("stopped")).await;
@@ -403,28 +460,16 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
             .finish(cloud.request("fence-member", node2).await)
             .await;
         cloud.wait(web, STATE, "stopped").await;
+        cloud.assert_forwards(frontends, SURVIVOR).await;
         cloud.apply(copy, restored("running")).await;
         assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "saved");
 
-        cloud.apply(floating, json!({"machine": "copy"})).await;
-        cloud
-            .apply(
-                balancer,
-                json!({"machines": ["web", "copy"], "ports": [80]}),
-            )
-            .await;
-        cloud.assert_forwards(floating, COPY).await;
-        cloud.assert_forwards(balancer, COPY).await;
+        cloud.forward_to(frontends, "copy").await;
+        cloud.assert_forwards(frontends, COPY).await;
 
         let restored_at = jiff::Timestamp::now();
         run(Command::new(cloud.dir.join("power")).arg("on"));
-        cloud
-            .wait(
-                web,
-                "/status/conditions/0/reason",
-                "the engine matches the spec",
-            )
-            .await;
+        cloud.wait(web, REASON, "the engine matches the spec").await;
         let instance = cloud.query(&format!("/1.0/instances/{}", id(WEB)));
         let started_at: jiff::Timestamp =
             instance["last_used_at"].as_str().unwrap().parse().unwrap();
@@ -433,6 +478,7 @@ fn incus_machine_of_a_lost_host_never_runs_twice() {
             "{instance}"
         );
         assert_eq!(cloud.submit(web, &original("running")).await.status(), 409);
+        cloud.assert_forwards(frontends, COPY).await;
     });
 }
 
@@ -485,13 +531,7 @@ fn incus_orphans_of_a_store_restore_keep_their_data_and_addresses() {
         assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
 
         cloud.apply(data, volume).await;
-        cloud
-            .wait(
-                &key("machines", "copy"),
-                "/status/conditions/0/status",
-                "True",
-            )
-            .await;
+        cloud.wait(&key("machines", "copy"), READY, "True").await;
         assert_eq!(cloud.shell(WEB, "cat /data/file").await.unwrap(), "kept");
         assert_eq!(cloud.shell(COPY, "cat /file").await.unwrap(), "kept");
         cloud.wait_for_orphans(1).await;
