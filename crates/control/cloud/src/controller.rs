@@ -51,7 +51,7 @@ struct Plan {
     duration: Duration,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 struct Dependencies {
     /// The pool whose engine the object uses; empty for none.
     pool: String,
@@ -139,6 +139,7 @@ impl Controller for Cloud {
             return self.plan(cluster).await;
         };
 
+        let planned = lock(&self.plan).objects.get(key).cloned();
         let outcome = reconcile::run(self.cluster.clone(), self.inventory(), plural, id).await?;
         let cache = cluster.cache();
         let Some(document) = cache.document(plural, id) else {
@@ -149,6 +150,10 @@ impl Controller for Cloud {
             Outcome::Settled if DERIVED_KINDS.contains(&plural) => Ok(Action::Done),
             Outcome::Settled => Ok(Action::RequeueAfter(self.resync_interval)),
             Outcome::Waiting => Ok(Action::RequeueAfter(WAITING_INTERVAL)),
+            // The queue ignores events during a repeated failure, so a change such as a fence would wait for the backoff.
+            Outcome::Failed if lock(&self.plan).objects.get(key) != planned.as_ref() => {
+                Ok(Action::RequeueAfter(Duration::ZERO))
+            }
             Outcome::Failed => {
                 let reason = document.status["conditions"][0]["reason"].as_str();
                 Err(ApiError::new(
