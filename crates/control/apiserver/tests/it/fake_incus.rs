@@ -62,7 +62,7 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
         "fingerprint": HEXLOWER.encode(&Sha256::digest(&certificate)),
         "storage_pool": "dujiang",
     });
-    let objects = Objects::new(start_ovn().await);
+    let objects = Objects::new(start_ovn());
     let router = Router::new()
         .fallback(respond)
         .with_state(Arc::new(Mutex::new(objects)));
@@ -93,7 +93,7 @@ pub(crate) async fn add_pool(server: &TestServer, zone: &str) {
 }
 
 /// Starts OVN's databases, which accept every change and find the same row for every query: a gateway that confirms no flow.
-async fn start_ovn() -> SocketAddr {
+fn start_ovn() -> SocketAddr {
     // The southbound port is fixed, so each server needs its own address.
     let listener = (1..u16::MAX)
         .map(u16::to_be_bytes)
