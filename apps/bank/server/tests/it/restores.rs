@@ -885,6 +885,7 @@ async fn restore_replays_cash_vouchers() {
 #[tokio::test]
 async fn restore_withdraws_a_passed_verification() {
     let mut world = World::new(1).await;
+    world.account(0, 0, 0).await;
     let verified_gap = "
         INSERT INTO restores (restore, restored_to, is_complete) VALUES ('earlier', now(), false);
         INSERT INTO discrepancies (discrepancy, restore, kind, verified_reversals) VALUES (gen_random_uuid(), 'earlier', 'gap', 0)";
