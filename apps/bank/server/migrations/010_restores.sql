@@ -79,6 +79,16 @@ CREATE FUNCTION has_open_gap() RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM public.discrepancies WHERE resolution IS NULL AND account IS NULL)
 $$;
 
+-- The part of a balance on which no merchant or authority has a claim. An overdraft limit secures nothing.
+CREATE FUNCTION unencumbered_balance(of_account text, balance bigint) RETURNS bigint LANGUAGE sql STABLE AS $$
+    SELECT greatest(balance - coalesce(sum(minor), 0), 0)::bigint FROM (
+        SELECT amount_minor AS minor FROM public.holds WHERE account = of_account AND state = 'open'
+        UNION ALL
+        SELECT coalesce(amount_minor, greatest(balance, 0)) FROM public.account_blocks, public.business_day
+        WHERE account = of_account AND reason = 'authority' AND scope <> 'credits' AND lifted_at IS NULL AND coalesce(until_day >= day, true)
+    ) AS claims
+$$;
+
 -- What accounts owe from open discrepancies beyond their funds, and no block therefore secures. The postings that funded those
 -- payouts are lost, so the money is available again at its origin: another account, a loan or a suspense item, in any unit.
 CREATE VIEW shortfalls AS
@@ -86,7 +96,7 @@ SELECT account, currency, -(owed.minor + funds) AS amount_minor
 FROM (
     SELECT account, currency, sum(amount_minor)::bigint AS minor FROM discrepancies
     WHERE resolution IS NULL AND account IS NOT NULL GROUP BY account, currency
-) AS owed LEFT JOIN accounts USING (account, currency), greatest(balance_minor - limit_minor, 0) AS funds
+) AS owed LEFT JOIN accounts USING (account, currency), unencumbered_balance(account, balance_minor) AS funds
 WHERE owed.minor + funds < 0;
 
 -- A discrepancy follows its account, and a gap concerns both units. The lists of discarded records stay in the old unit.

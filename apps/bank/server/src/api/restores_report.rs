@@ -42,8 +42,10 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
         restores.rows.extend(restore_rows(name, unit));
 
         for restore in &unit.restores {
-            if let Some(obstacle) = &restore.obstacle {
-                notes.push(format!("{}: {obstacle}", restore.restore).into());
+            if let Some(obstacle) = &restore.obstacle
+                && unit.open_discrepancies > 0
+            {
+                notes.push(format!("{name}, {}: {obstacle}", restore.restore).into());
             }
         }
 

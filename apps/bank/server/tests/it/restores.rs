@@ -4,7 +4,7 @@ use jiff::civil::date;
 use serde_json::json;
 
 use crate::clearing::pay;
-use crate::discrepancies::voucher;
+use crate::discrepancies::{cash_discrepancy, voucher};
 use crate::end_of_day::{await_closed, cut_off};
 use crate::officers::{self, approve, staff};
 use crate::support::gateway::Faults;
@@ -848,6 +848,25 @@ async fn restore_suspends_the_units_that_funded_a_payout() {
 
     world.dismiss_gap(&empty).await;
     assert_eq!(withdraw(&world, &empty, 1).await.code(), "account.blocked");
+}
+
+#[tokio::test]
+async fn overdrafts_and_encumbered_funds_secure_no_payout() {
+    let world = World::new(1).await;
+    let account = world.account(0, 1_000, 5_000).await;
+    cash_discrepancy(&world, &account, -1_000).await;
+    let shortfalls = "SELECT amount_minor::text FROM shortfalls";
+    assert!(column(&world, shortfalls).await.is_empty());
+
+    let hold = json!({"amount": amount(50), "seconds": 3_600});
+    let freeze =
+        json!({"scope": "debits", "reason": "authority", "note": "order", "until": "2026-03-01"});
+    for (route, claim, expected) in [("holds", hold, "50"), ("blocks", freeze, "1000")] {
+        world
+            .post(&format!("/v1/accounts/{account}/{route}"), route, claim)
+            .await;
+        assert_eq!(column(&world, shortfalls).await, [expected]);
+    }
 }
 
 #[tokio::test]

@@ -141,14 +141,14 @@ fn compare(records: &[&Record], payouts: &[Payout]) -> Vec<String> {
             Some(_) => "in another source's export",
         };
         differences.push(format!(
-            "{difference}: {} ({} {} from {})",
+            "{difference}: {} ({} minor units of {} from {})",
             record.reference, record.amount_minor, record.currency, record.account
         ));
     }
 
     differences.extend(unlisted.values().map(|payout| {
         format!(
-            "not in the records of {}: {} ({} {} from {})",
+            "not in the records of {}: {} ({} minor units of {} from {})",
             payout.source().name(),
             payout.id,
             payout.amount_minor,

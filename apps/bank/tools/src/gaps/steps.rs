@@ -39,7 +39,7 @@ const OPEN_GAPS: &str = "
     ))), '[]') FROM discrepancies JOIN restores USING (restore) WHERE account IS NULL AND resolution IS NULL";
 const SHORTFALLS: &str = "
     SELECT ARRAY(
-        SELECT format('not funded: %s %s that %s has paid out; repeat the postings that funded it', amount_minor, currency, account)
+        SELECT format('not funded: %s minor units of %s that %s has paid out; repeat the postings that funded it', amount_minor, currency, account)
         FROM shortfalls ORDER BY account)";
 
 /// A write to the bank, as its path and body.
