@@ -1,6 +1,6 @@
 //! Decides on one connection, and finds out whether the engines, sandboxes and gateways on its path have the current rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_api::Object;
@@ -11,13 +11,15 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_iaas::application_flows::{self, application_at, compile};
 use dujiang_iaas::flow::{self, FlowVerdict};
-use dujiang_iaas::kinds::{Endpoint, MachineSpec, Protocol};
+use dujiang_iaas::kinds::{Endpoint, MachineSpec, Protocol, network_of};
 use dujiang_iaas::{Inventory, machine_flows};
+use ipnet::Ipv4Net;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::incus::Incus;
 use crate::ovn;
+use crate::reconcile::has_live_gateway;
 
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(6);
 const PROXY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ pub(crate) async fn check(
         }
 
         if verdict.enforced
-            && let Some(cause) = unconfirmed(cluster, &machines).await?
+            && let Some(cause) = unconfirmed(cluster, inventory, &machines).await?
         {
             verdict.enforced = false;
             verdict.reason = format!("{}; {cause}", verdict.reason);
@@ -69,6 +71,7 @@ pub(crate) async fn check(
 /// Why OVN may not yet treat the packets of these machines as Incus has configured.
 async fn unconfirmed(
     cluster: &Cluster,
+    inventory: &Inventory,
     machines: &[&Object<MachineSpec>],
 ) -> ApiResult<Option<ovn::Error>> {
     let mut by_pool: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -79,7 +82,11 @@ async fn unconfirmed(
 
     for (pool, addresses) in by_pool {
         let incus = Incus::of_pool(cluster, pool).await?;
-        match timeout(ENGINE_TIMEOUT, Box::pin(ovn::confirm(&incus, &addresses))).await {
+        let confirmation = async {
+            ovn::confirm(&incus, &addresses).await?;
+            confirm_gateways(&incus, inventory, pool, machines).await
+        };
+        match timeout(ENGINE_TIMEOUT, Box::pin(confirmation)).await {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => return Ok(Some(cause)),
             Err(elapsed) => return Ok(Some(ovn::Error::Unreachable(elapsed.into()))),
@@ -87,6 +94,37 @@ async fn unconfirmed(
     }
 
     Ok(None)
+}
+
+/// Fails if the network of a machine in `pool` has lost its gateway since its status was written.
+async fn confirm_gateways(
+    incus: &Incus,
+    inventory: &Inventory,
+    pool: &str,
+    machines: &[&Object<MachineSpec>],
+) -> Result<(), ovn::Error> {
+    let Some(pool) = inventory.pools.get(pool) else {
+        return Ok(());
+    };
+
+    let mut routers = BTreeSet::new();
+    for machine in machines {
+        if machine.status.pool == pool.name()
+            && let Some(network) = inventory.networks.get(&network_of(machine))
+            && let Some((address, uplink)) =
+                network.status.external_address.zip(pool.status.gateway)
+            && let Ok(router) = Ipv4Net::new(address, uplink.prefix_len())
+        {
+            routers.insert(router);
+        }
+    }
+
+    for router in routers {
+        if !has_live_gateway(incus, &pool.status, router).await? {
+            return Err(ovn::Error::NoGateway(router.addr()));
+        }
+    }
+    Ok(())
 }
 
 /// Whether each of an application's database proxies was reported to accept exactly the current clients.

@@ -32,6 +32,8 @@ pub(crate) enum Error {
     Behind,
     #[error("OVN has not connected the interface {0}")]
     PortDown(String),
+    #[error("no host is the gateway of the router {0}")]
+    NoGateway(Ipv4Addr),
     #[error("cannot query OVN's southbound database: {0}")]
     Southbound(io::Error),
     #[error("the address {0} is in use in the engine; ask an operator")]

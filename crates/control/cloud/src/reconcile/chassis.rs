@@ -44,7 +44,7 @@ pub(super) async fn maintain(incus: &Incus, pool: &PoolStatus) -> io::Result<()>
 }
 
 /// Whether a responding host connects a router to the uplink. `router` is its address with the prefix length of the uplink.
-pub(super) async fn has_live_gateway(
+pub(crate) async fn has_live_gateway(
     incus: &Incus,
     pool: &PoolStatus,
     router: Ipv4Net,

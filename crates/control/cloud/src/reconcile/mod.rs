@@ -33,6 +33,7 @@ use dujiang_iaas::kinds::{
     ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
 };
 
+pub(crate) use self::chassis::has_live_gateway;
 use self::context::Context;
 pub(crate) use self::context::Outcome;
 pub(crate) use self::evacuation::has_volumes_to_move;
