@@ -853,7 +853,7 @@ async fn restore_suspends_the_units_that_funded_a_payout() {
 #[tokio::test]
 async fn overdrafts_and_encumbered_funds_secure_no_payout() {
     let world = World::new(1).await;
-    let account = world.account(0, 1_000, 5_000).await;
+    let account = world.account(0, 1_000, -5_000).await;
     cash_discrepancy(&world, &account, -1_000).await;
     let shortfalls = "SELECT amount_minor::text FROM shortfalls";
     assert!(column(&world, shortfalls).await.is_empty());
