@@ -31,7 +31,7 @@ test('lists idle subscribers and callers without a subscription', () => {
 });
 
 test('places each service after all its callers, starting from the source of a cycle', () => {
-  const order = (edges: string) => layout(edges).nodes.toSorted((a, b) => a.x - b.x);
+  const order = (edges: string) => layout(edges).nodes.sort((a, b) => a.x - b.x);
   expect(order('ca cb ba').map(({ name }) => name)).toEqual(['c', 'b', 'a']);
   expect(order('ab ba cb').map(({ name }) => name)).toEqual(['c', 'b', 'a']);
 });
