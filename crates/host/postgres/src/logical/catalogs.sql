@@ -51,6 +51,8 @@ special (name, expression) AS (VALUES
     ('connoinherit', 'connoinherit AND contype = ''c'''),
     ('attstattarget', 'nullif(attstattarget, -1)'),
     ('stxstattarget', 'nullif(stxstattarget, -1)'),
+    -- Since PostgreSQL 15.20, the server keeps its own version of each column here. A dump omits it.
+    ('attoptions', $$ARRAY(SELECT option FROM unnest(attoptions) AS option WHERE NOT starts_with(option, 'pg_attver=') ORDER BY 1)$$),
     ('reloptions', 'ARRAY(SELECT unnest(reloptions) ORDER BY 1)'),
     ('reltoastrelid', '(SELECT reloptions FROM pg_class AS toast WHERE toast.oid = entry.reltoastrelid)'),
     ('proconfig', 'translate(proconfig::text, ''\" '', '''')'),
