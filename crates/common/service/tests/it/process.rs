@@ -168,8 +168,11 @@ async fn adoption_checks_start_time() {
 #[tokio::test]
 async fn kills_unrecorded_process() {
     let dir = temp_dir();
-    let spec = spec(dir.path(), "sleep 1000");
+    let spec = spec(dir.path(), "touch started; sleep 1000; exit");
     let process = Process::start(&spec).unwrap();
+
+    // Until `setsid` has executed the shell, the process may lead no group, or show no environment.
+    wait_for("the shell", || spec.dir.join("started").exists()).await;
 
     // Simulates a crash between the spawn and writing the record.
     std::fs::remove_file(&spec.record).unwrap();
