@@ -7,6 +7,7 @@ pub mod backup;
 mod bootstrap;
 mod catalog;
 mod certificate;
+mod column_versions;
 mod config;
 mod drain;
 mod drift;

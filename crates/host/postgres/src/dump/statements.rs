@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use dujiang_api::validation::join;
 
+use crate::column_versions::without_column_version;
 use crate::error::PostgresError;
 use crate::options::declared_roles_sql;
 use crate::sql::Session;
@@ -95,7 +96,7 @@ impl StatementFilter {
         }
 
         let Some(role) = new_owner(&statement).or_else(|| grantee(&statement)) else {
-            return Some(statement);
+            return without_column_version(statement);
         };
         if role != "PUBLIC" && !self.declared_roles.contains(role) {
             if self.other_roles.len() < ROLES_SHOWN && role.len() <= ROLE_BYTES_MAX {

@@ -1,5 +1,7 @@
 //! Turns the output of `pg_dump` into SQL that the application's role can run, also on an earlier version.
 
+use crate::column_versions::without_column_version;
+
 /// Dumps all but the platform's schemas. Naming the application's instead would omit the objects that have no schema, such as casts.
 pub(crate) const DUMP_ARGS: [&str; 7] = [
     "--schema-only",
@@ -43,6 +45,7 @@ pub(crate) fn executable_sql(dump: &str, major_version: u32) -> String {
         let mut sql: String = entry
             .split_inclusive('\n')
             .filter(|line| !OMITTED_LINES.iter().any(|start| line.starts_with(start)))
+            .filter_map(|line| without_column_version(line.to_owned()))
             .collect();
         if major_version < MAINTAIN_SINCE && header.contains("; Type: ACL;") {
             sql = sql.replace(",MAINTAIN", "").replace("MAINTAIN,", "");
