@@ -140,10 +140,10 @@ async fn restore_replays_cash_vouchers() {
 
     let rent = voucher("660101", "100101", 70);
     let paid = world.post(vouchers, "rent", rent.clone()).await;
-    let mistake = world
-        .post(vouchers, "mistake", voucher("660101", "100102", 900))
+    let erroneous = world
+        .post(vouchers, "erroneous", voucher("660101", "100102", 900))
         .await;
-    let reversals = [receipt, mistake]
+    let reversals = [receipt, erroneous]
         .map(|original| format!("{vouchers}/{}/reversal", original.text("posting")));
     for path in &reversals {
         assert_eq!(world.post(path, &fresh_key(), json!({})).await.status, 201);
