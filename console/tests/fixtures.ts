@@ -1,5 +1,5 @@
 /** Test fixtures: a platform with three data centers in two regions. */
-import type { CurrentRpo, DataCenter, Durability, Phase, ReplicaState, ReplicaView, Status, Unit, UnitView } from '../src/api/generated';
+import type { CurrentRpo, DataCenter, Durability, Phase, ReplicaState, ReplicaView, Status, Unit, UnitHealth, UnitView } from '../src/api/generated';
 import type { Resource } from '../src/model/resource';
 
 export const AT = Date.parse('2026-12-18T16:00:00Z');
@@ -27,10 +27,11 @@ interface Overrides {
   rpo?: Partial<CurrentRpo>;
   unreachable?: string[];
   durability?: Durability;
+  health?: UnitHealth;
 }
 
 export function testUnit(name: string, home: string, overrides: Overrides = {}): UnitView {
-  const { phase = { name: 'serving' }, sinceMs = 60_000, rpo = {}, unreachable = [], durability = 'synchronous' } = overrides;
+  const { phase = { name: 'serving' }, sinceMs = 60_000, rpo = {}, unreachable = [], durability = 'synchronous', health } = overrides;
   const members = DCS.filter((dc) => dc !== home);
   const claims = [{ epoch: 3, primary: home, set: { members, required_acks: durability === 'synchronous' ? 1 : 0 } }];
   const spec = { application: 'bank', home, replicas: DCS, slots: ['0-5460'], durability, port: 5401 };
@@ -45,6 +46,7 @@ export function testUnit(name: string, home: string, overrides: Overrides = {}):
   };
   return {
     unit: testResource<Unit>('Unit', name, spec, { epoch: 3, home, phase, claims, reason: '', since: ago(sinceMs) }),
+    health: health ?? { state: unreachable.includes(home) ? 'unknown' : phase.name === 'serving' ? 'healthy' : 'unavailable' },
     waiting: '',
     replicas: perDc(replica),
     rpo: { durability: { fully_replicated: 'True', reason: '' }, automatic: true, to: members[0] ?? '', at_risk_bytes: 0, ...rpo },

@@ -16,6 +16,7 @@ describe('headline', () => {
     ['No units', 'ok', []],
     ['The unit is serving; no data at risk', 'ok', [one]],
     ['All 3 units are serving; no data at risk', 'ok', [one, two, three]],
+    ['Requests to unit-2 cannot commit', 'critical', [one, testUnit('unit-2', 'chengdu-2', { health: { state: 'unavailable' } })]],
     [
       'unit-2 has been moving for 2.0 s',
       'warning',
@@ -83,4 +84,14 @@ test('highlights moves temporarily', () => {
   expect(moves).toEqual([{ unit: 'unit-1', from: 'chengdu-1', to: 'chengdu-2', at: AT }]);
   expect(trackMoves(after, after, moves)).toEqual(moves);
   expect(trackMoves(after, { ...after, at: new Date(AT + 60_000).toISOString() }, moves)).toEqual([]);
+});
+
+test('a notice names the failing part and its remedy', () => {
+  const fault = { part: 'disk', host: 'chengdu-2a', remedy: 'move', message: 'the disk of the primary is full' } as const;
+  const noticesFor = (state: 'degraded' | 'unavailable') => collectNotices(testStatus(testUnit('unit-2', 'chengdu-2', { health: { state, fault } })), []);
+
+  const [outage] = noticesFor('unavailable');
+  expect(outage).toMatchObject({ tone: 'critical', detail: fault.message });
+  expect(en.notice(outage!.subject)).toBe('unit-2 is not serving (disk on chengdu-2a; remedy: automatic move)');
+  expect(noticesFor('degraded')).toMatchObject([{ tone: 'warning', subject: { name: 'unitFault' } }]);
 });

@@ -15,6 +15,8 @@ export interface Health {
 
 export function unitHealth(view: UnitView): Health {
   const state = unitState(view);
+  if (state.name === 'serving' && view.health?.fault) return { tone: 'warning', text: t().values.degraded };
+
   const degraded = state.name === 'serving' && isDegraded(view);
   return { tone: degraded ? 'warning' : unitTone(state), text: t().values[state.name] };
 }

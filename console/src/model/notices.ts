@@ -1,7 +1,10 @@
 /** Derives warnings from the platform status. Unlike alerts, they do not depend on Prometheus. */
-import type { MemberState, Operation, Status, UnitView } from '../api/generated';
+import type { MemberState, Operation, Status, UnitFault, UnitView } from '../api/generated';
 import { idOf } from './scope';
 import { type Tone, failoverRisk, isDegraded, unitState, unitTone } from './unit';
+
+/** The failing part of a unit and its remedy. The fault's message is the notice's detail. */
+export type FaultSummary = Omit<UnitFault, 'message'>;
 
 /** `detail` is an untranslated server message. */
 export interface Notice {
@@ -16,7 +19,7 @@ export interface Notice {
     | { name: 'drift'; unit: string; dc: string; setting: string }
     | { name: 'agent' | 'gateway'; dc: string; ageMs: number | null }
     | { name: 'host'; host: string }
-    | { name: 'notServing'; unit: string }
+    | { name: 'notServing' | 'unitFault'; unit: string; fault: FaultSummary | undefined }
     | { name: 'unready'; application: string; ready: number; total: number }
     | { name: 'rolloutFailed'; application: string }
     | { name: 'resource'; kind: string; id: string; state: 'failed' | 'unknown' }
@@ -76,7 +79,13 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
 
   const views = Object.values(status.units);
   for (const view of views) {
-    if (unitTone(unitState(view)) === 'critical') add('critical', { name: 'notServing', unit: idOf(view.unit.metadata) });
+    const unit = idOf(view.unit.metadata);
+    const state = unitState(view);
+    const found = view.health?.fault;
+    const fault = found ? { part: found.part, host: found.host ?? null, remedy: found.remedy } : undefined;
+
+    if (unitTone(state) === 'critical') add('critical', { name: 'notServing', unit, fault }, found?.message);
+    else if (state.name === 'serving' && found) add('warning', { name: 'unitFault', unit, fault }, found.message);
   }
 
   const manual = views.filter((view) => failoverRisk(view).name === 'manual');
@@ -123,4 +132,4 @@ export function rankNotices(notices: Notice[], isDevTest: (scope: string | undef
 
 /** Identifies a notice while its counts change, so that an open dialog stays open. */
 export const noticeKey = ({ subject }: Notice) =>
-  JSON.stringify(subject, (field, value) => (['ageMs', 'ready', 'total', 'count', 'summary'].includes(field) ? undefined : value));
+  JSON.stringify(subject, (field, value) => (['ageMs', 'ready', 'total', 'count', 'summary', 'fault'].includes(field) ? undefined : value));

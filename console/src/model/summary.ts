@@ -29,6 +29,7 @@ export function summarize(status: Status): Summary {
   const worst = risks[0];
   const risk = worst && (worst.outcome.name === 'manual' || worst.outcome.name === 'lossy') ? worst : null;
   const first = notServing[0];
-  const tone = first ? unitTone(first.state) : risk ? 'warning' : 'ok';
+  const hasFault = views.some(([, view]) => view.health?.fault);
+  const tone = first ? unitTone(first.state) : risk || hasFault ? 'warning' : 'ok';
   return { tone, units: views.length, notServing, risk };
 }

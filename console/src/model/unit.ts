@@ -4,15 +4,17 @@ import type { ReplicaView, UnitView } from '../api/generated';
 /** The severity with which a state is displayed. */
 export type Tone = 'ok' | 'warning' | 'critical';
 
-/** The unit's phase, refined by whether its primary is reporting. */
-export type UnitState = { name: 'serving' | 'restoring' | 'electing' | 'initializing' | 'unreachable' } | { name: 'moving'; from: string; to: string };
+/** The unit's phase, refined by the server's verdict on whether requests can commit. */
+export type UnitState = { name: 'serving' | 'restoring' | 'electing' | 'initializing' | 'unreachable' | 'unavailable' } | { name: 'moving'; from: string; to: string };
 
-export function unitState({ unit, replicas }: UnitView): UnitState {
+const STATE_BY_VERDICT = { healthy: 'serving', degraded: 'serving', unavailable: 'unavailable', unknown: 'unreachable' } as const;
+
+export function unitState({ unit, health }: UnitView): UnitState {
   const { phase, home } = unit.status;
   switch (phase.name) {
     case 'serving':
       if (unit.status.closed) return { name: 'restoring' };
-      return { name: replicas[home]?.reporting ? 'serving' : 'unreachable' };
+      return { name: STATE_BY_VERDICT[health?.state ?? 'unknown'] };
     case 'holding':
     case 'sealing':
       return { name: 'moving', from: home, to: phase.to };
@@ -24,7 +26,7 @@ export function unitState({ unit, replicas }: UnitView): UnitState {
 }
 
 export function unitTone({ name }: UnitState): Tone {
-  return name === 'serving' ? 'ok' : name === 'electing' || name === 'unreachable' ? 'critical' : 'warning';
+  return name === 'serving' ? 'ok' : ['electing', 'unreachable', 'unavailable'].includes(name) ? 'critical' : 'warning';
 }
 
 /** The data centers of the unit's standbys. */

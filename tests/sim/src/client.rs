@@ -84,6 +84,9 @@ impl World {
             }
         }
 
+        let unit = state.unit;
+        self.record_response(unit, outcome);
+
         let pause = self.between(think / 2, think + think / 2);
         self.after(pause, Proc::Client(client), Event::ClientSend { client });
     }

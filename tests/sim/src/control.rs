@@ -8,13 +8,11 @@ use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, Unit};
 use dujiang_api::{DcId, Epoch};
-use dujiang_unit::controller::{ControllerState, Decision, Observation, View, decide};
+use dujiang_unit::controller::{ControllerState, Decision, Observation, View, decide, verdict};
 use dujiang_unit::lease::may_grant;
-use dujiang_unit::safety::SafetyContext;
 use jiff::Timestamp;
 use rand::RngExt;
 
-use crate::InjectedBug;
 use crate::event::{Event, Message};
 use crate::network::Channel;
 use crate::state::control::{PendingWrite, UnitState};
@@ -24,6 +22,7 @@ use crate::topology::{
 };
 use crate::trace::{MS, Micros};
 use crate::world::World;
+use crate::{InjectedBug, Scenario};
 
 /// Reconciliation interval.
 const TICK: Micros = 100 * MS;
@@ -193,6 +192,7 @@ impl World {
     /// Runs the controller for one unit and sends its change to the store.
     fn decide_unit(&mut self, unit: usize) {
         let now_ms = self.clock_ms(CONTROL_SITE);
+        let around = self.safety_context(unit);
         let control = &mut self.control;
         let memory = &mut control.units[unit];
         for (dc, seen) in &mut memory.reports {
@@ -216,10 +216,6 @@ impl World {
             operation.status.state == OperationState::Pending
                 && operation.spec.target.name == record.name()
         });
-        let around = SafetyContext {
-            timing: self.plan.timing,
-            ..SafetyContext::default()
-        };
         let view = View {
             unit: record,
             reports: guesses.as_ref().unwrap_or(&memory.reports),
@@ -232,6 +228,10 @@ impl World {
         };
 
         let Decision::Change(change) = decide(&view, &mut memory.memory) else {
+            if self.options.scenario == Scenario::Parts {
+                let is_serving = verdict(&view).is_serving();
+                self.check_remedies(unit, is_serving);
+            }
             return;
         };
 

@@ -54,6 +54,8 @@ impl World {
                 }
             }
             Fault::SetTiming(profile) => self.plan.timing = profile,
+            Fault::Part(fault) => self.break_part(fault),
+            Fault::SampleGateway(dc) => self.sample_gateway(dc),
             Fault::Resume(dc) => {
                 for proc in self.live_processes(dc) {
                     self.thaw(proc);
@@ -216,6 +218,7 @@ impl World {
     pub(crate) fn heal(&mut self) {
         self.log("HEAL", || "all faults are healed".to_owned());
         self.net.heal();
+        self.parts.faults.clear();
         self.disk_until = [0; DC_COUNT];
         self.plan.slow_replay = [false; DC_COUNT];
         for dc in 0..DC_COUNT {

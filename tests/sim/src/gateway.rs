@@ -216,7 +216,7 @@ impl World {
             dc,
             unit: self.clients.attempt(attempt).unit,
         };
-        if !self.processes.alive(Proc::Postgres(at)) {
+        if !self.processes.alive(Proc::Postgres(at)) || !self.can_commit_in(dc) {
             self.application_responds(dc, attempt, Outcome::NotExecuted);
             return;
         }

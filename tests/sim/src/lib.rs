@@ -19,6 +19,7 @@ pub mod invariants;
 pub mod liveness;
 pub mod network;
 mod options;
+pub mod parts;
 pub mod postgres;
 pub mod process;
 pub mod replication;

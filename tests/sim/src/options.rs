@@ -25,11 +25,15 @@ pub enum Scenario {
     Busy,
     /// They stall for up to 30 s, also all at once, and units move. Some units have the strict failover policy.
     Stalls,
+    /// One gateway, instance or disk fails, or all of them do, and stays so until the platform cures the fault.
+    Parts,
+    /// As with everything, and several gateways, instances and disks fail for good.
+    Mixed,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Calm,
         Self::Moves,
         Self::Crashes,
@@ -39,6 +43,8 @@ impl Scenario {
         Self::Regions,
         Self::Busy,
         Self::Stalls,
+        Self::Parts,
+        Self::Mixed,
     ];
 
     /// True if the scenario injects crashes or network faults.
@@ -50,18 +56,26 @@ impl Scenario {
     pub fn crashes(self) -> bool {
         matches!(
             self,
-            Self::Crashes | Self::Everything | Self::Restored | Self::Regions
+            Self::Crashes | Self::Everything | Self::Restored | Self::Regions | Self::Mixed
         )
     }
 
     /// True if the network fails.
     pub fn cuts(self) -> bool {
-        matches!(self, Self::Partitions | Self::Everything | Self::Regions)
+        matches!(
+            self,
+            Self::Partitions | Self::Everything | Self::Regions | Self::Mixed
+        )
     }
 
     /// True if nothing fails, but processes and disks stall.
     pub fn only_stalls(self) -> bool {
         matches!(self, Self::Busy | Self::Stalls)
+    }
+
+    /// True if gateways, instances and disks have lasting faults.
+    pub fn breaks_parts(self) -> bool {
+        matches!(self, Self::Parts | Self::Mixed)
     }
 
     /// True if the store is replaced by a backup.
@@ -111,6 +125,10 @@ pub enum InjectedBug {
     ShortenAtOnce,
     /// A disk may stall no longer than a report stays fresh.
     ImpatientProbe,
+    /// The control plane looks only at the databases.
+    IgnoreParts,
+    /// The control plane assumes that the other data centers lack the home's fault.
+    TrustTargets,
 }
 
 /// Options of a run.
@@ -137,7 +155,8 @@ impl Options {
             injected_bug: None,
             freezes_guards: scenario == Scenario::Everything,
             // After a restore a unit waits for all of its replicas, which is known to take long.
-            liveness_at_end_only: scenario == Scenario::Restored,
+            // Several lasting faults can leave no data center that is able to serve.
+            liveness_at_end_only: matches!(scenario, Scenario::Restored | Scenario::Mixed),
         }
     }
 

@@ -14,6 +14,7 @@ use crate::state::faults::Plan;
 use crate::state::gateway::Gateway;
 use crate::state::host::Agent;
 use crate::state::invariants::Checker;
+use crate::state::parts::Parts;
 use crate::topology::{CLIENT_SITE, CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, Site};
 use crate::trace::{MS, Micros, SECOND, Trace};
 
@@ -71,6 +72,8 @@ pub struct World {
     pub gateways: Vec<Gateway>,
     /// Clients and their attempts.
     pub clients: Clients,
+    /// Faults of gateways, instances and disks.
+    pub parts: Parts,
     /// False while a data center has no power.
     pub power: [bool; DC_COUNT],
     /// Until when a data center is without power, if it is.
@@ -115,6 +118,7 @@ impl World {
             agents: (0..DC_COUNT).map(|_| Agent::new(unit_count)).collect(),
             gateways: (0..DC_COUNT).map(|_| Gateway::new(unit_count)).collect(),
             clients: Clients::new(&mut rng, unit_count),
+            parts: Parts::new(unit_count),
             power: [true; DC_COUNT],
             power_off_until: [0; DC_COUNT],
             disk_until: [0; DC_COUNT],

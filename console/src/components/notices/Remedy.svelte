@@ -61,6 +61,8 @@
     {/if}
   {:else if subject.name === 'alert' && runbooks.en.has(subject.labels['alertname'] ?? '')}
     <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
+  {:else if (subject.name === 'notServing' || subject.name === 'unitFault') && subject.fault?.remedy === 'operator'}
+    <a class="button" href={pathTo('alerts', 'UnitNotServing')}>{t().alerts.runbook}</a>
   {:else if subject.name === 'poolMember'}
     <a class="button" href={pathTo('alerts', 'PoolMemberDown')}>{t().alerts.runbook}</a>
   {:else if subject.name === 'orphans'}

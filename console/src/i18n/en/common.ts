@@ -478,6 +478,7 @@ export const messages = {
     promoting: 'Promoting',
     moving: 'Moving',
     unreachable: 'Unreachable',
+    unavailable: 'Unavailable',
     datacenters: 'Data center',
     units: 'Unit',
     pending: 'Pending',

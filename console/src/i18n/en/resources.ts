@@ -1,6 +1,6 @@
 /** English messages: the overview and the resource pages. */
 import { formatTime } from '../../model/format';
-import type { Notice } from '../../model/notices';
+import type { FaultSummary, Notice } from '../../model/notices';
 import type { Summary } from '../../model/summary';
 import type { FailoverRisk } from '../../model/unit';
 import { messages as common, duration } from './common';
@@ -20,11 +20,18 @@ function headline({ units, notServing, risk }: Summary): string {
   const { unit, state, sinceMs } = first;
   const more = others.length > 0 ? `; ${others.length} more not serving` : '';
   if (state.name === 'unreachable') return `The primary of ${unit} is unreachable${more}`;
+  if (state.name === 'unavailable') return `Requests to ${unit} cannot commit${more}`;
   const activity = state.name === 'electing' ? 'failing over' : state.name;
   return `${unit} has been ${activity} for ${duration(sinceMs)}${more}`;
 }
 
 const unitList = (units: string[]) => (units.length === 1 ? units[0] : `${units.length} units`);
+
+const PARTS = { host: 'agent', gateway: 'gateway', instance: 'application', cache: 'cache', database: 'database', disk: 'disk', standby: 'replication' };
+const REMEDIES = { restart: 'automatic restart', move: 'automatic move', failover: 'automatic failover', wait: 'wait', operator: 'an operator must act' };
+
+const faultSuffix = (fault: FaultSummary | undefined) =>
+  fault ? ` (${PARTS[fault.part]}${fault.host ? ` on ${fault.host}` : ''}; remedy: ${REMEDIES[fault.remedy]})` : '';
 
 function notice(subject: Notice['subject']): string {
   switch (subject.name) {
@@ -49,7 +56,9 @@ function notice(subject: Notice['subject']): string {
     case 'flapping':
       return `Automatic failover of ${subject.unit} is suspended after a recent failover`;
     case 'notServing':
-      return `The database ${subject.unit} is not serving`;
+      return `${subject.unit} is not serving${faultSuffix(subject.fault)}`;
+    case 'unitFault':
+      return `${subject.unit} is serving despite a fault${faultSuffix(subject.fault)}`;
     case 'host':
       return `Host ${subject.host} is unreachable`;
     case 'unready':

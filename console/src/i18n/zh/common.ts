@@ -477,6 +477,7 @@ export const messages = {
     electing: '故障切换中',
     promoting: '升主中',
     moving: '迁移中',
+    unavailable: '不可用',
     unreachable: '不可达',
     datacenters: '数据中心',
     units: '单元',

@@ -1,6 +1,6 @@
 /** Chinese messages: the overview and the resource pages. */
 import { formatTime } from '../../model/format';
-import type { Notice } from '../../model/notices';
+import type { FaultSummary, Notice } from '../../model/notices';
 import type { Summary } from '../../model/summary';
 import type { FailoverRisk } from '../../model/unit';
 import { messages as common, duration } from './common';
@@ -20,11 +20,18 @@ function headline({ units, notServing, risk }: Summary): string {
   const { unit, state, sinceMs } = first;
   const more = others.length > 0 ? `；另有 ${others.length} 个单元未提供服务` : '';
   if (state.name === 'unreachable') return `单元 ${unit} 的主库不可达${more}`;
+  if (state.name === 'unavailable') return `单元 ${unit} 的请求无法提交${more}`;
   const activity = state.name === 'electing' ? '故障切换' : state.name === 'moving' ? '迁移' : '初始化';
   return `单元 ${unit} 正在${activity}，已持续 ${duration(sinceMs)}${more}`;
 }
 
 const unitList = (units: string[]) => (units.length === 1 ? `${units[0]} ` : `${units.length} 个单元`);
+
+const PARTS = { host: '代理', gateway: '网关', instance: '应用', cache: '缓存', database: '数据库', disk: '磁盘', standby: '复制' };
+const REMEDIES = { restart: '自动重启', move: '自动迁移', failover: '自动故障切换', wait: '等待', operator: '需要运维人员处理' };
+
+const faultSuffix = (fault: FaultSummary | undefined) =>
+  fault ? `（${fault.host ? `${fault.host} 上的` : ''}${PARTS[fault.part]}；处置：${REMEDIES[fault.remedy]}）` : '';
 
 function notice(subject: Notice['subject']): string {
   switch (subject.name) {
@@ -49,7 +56,9 @@ function notice(subject: Notice['subject']): string {
     case 'flapping':
       return `${subject.unit} 刚发生过故障切换，暂时无法自动故障切换`;
     case 'notServing':
-      return `数据库 ${subject.unit} 无法提供服务`;
+      return `${subject.unit} 无法提供服务${faultSuffix(subject.fault)}`;
+    case 'unitFault':
+      return `${subject.unit} 存在故障，但仍在提供服务${faultSuffix(subject.fault)}`;
     case 'host':
       return `主机 ${subject.host} 不可达`;
     case 'unready':

@@ -15,6 +15,7 @@ use dujiang_cache::ResourceCache;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_unit::controller::verdict;
 use dujiang_unit::rpo;
 
 use crate::error::{ApiError, ApiResult};
@@ -106,6 +107,7 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
     let rpo = rpo_of(app, id, &observed, unit);
     UnitView {
         unit: unit.clone(),
+        health: verdict(&observed.view(unit, None)),
         waiting: app.unit(id).waiting(),
         replicas,
         rpo,

@@ -16,6 +16,7 @@ pub mod leader;
 pub mod leases;
 pub mod metrics;
 pub mod observed;
+mod request_path;
 mod routing;
 mod state;
 pub mod transitions;

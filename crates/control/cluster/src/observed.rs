@@ -9,6 +9,7 @@ use dujiang_api::validation::join;
 use dujiang_api::version::COMPONENT;
 use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_cache::ResourceCache;
+use dujiang_unit::path::Responses;
 use dujiang_unit::rpo::LagTracker;
 
 use crate::clock::Clock;
@@ -30,6 +31,8 @@ pub struct Observed {
     pub(crate) data_centers: BTreeMap<DcId, Instant>,
     /// WAL progress by unit.
     progress: BTreeMap<UnitId, LagTracker>,
+    /// What each unit's clients have received from all gateways.
+    pub(crate) responses: BTreeMap<UnitId, Responses>,
     /// Replica state transitions, used only for evidence.
     pub transitions: Transitions,
 }
@@ -166,9 +169,44 @@ impl Observed {
             .insert(host, GatewayObservation { report, at });
     }
 
+    /// Records the responses that a gateway has sent since its previous report. Call it before [`Self::gateway`].
+    pub(crate) fn count_responses(
+        &mut self,
+        host: &HostId,
+        report: &GatewayReport,
+        cache: &ResourceCache,
+        now_ms: u64,
+    ) {
+        // The counters of a first report cover an unknown time.
+        let Some(previous) = self.gateways.get(host) else {
+            return;
+        };
+
+        for (unit, totals) in &report.requests {
+            let before = previous
+                .report
+                .requests
+                .get(unit)
+                .copied()
+                .unwrap_or_default();
+
+            // Counters that have decreased belong to a restarted gateway, or to a report that was overtaken.
+            if totals.total > before.total && cache.units.contains_key(unit) {
+                let succeeded = totals.succeeded().saturating_sub(before.succeeded());
+                let failed = totals.failed.saturating_sub(before.failed);
+                self.responses
+                    .entry(unit.clone())
+                    .or_default()
+                    .record(succeeded, failed, now_ms);
+            }
+        }
+    }
+
     /// Drops deleted hosts, data centers and units.
     pub fn retain(&mut self, cache: &ResourceCache) {
         self.progress
+            .retain(|unit, _| cache.units.contains_key(unit));
+        self.responses
             .retain(|unit, _| cache.units.contains_key(unit));
         self.work_sessions
             .retain(|host, _| cache.hosts.contains_key(host));

@@ -291,8 +291,12 @@ impl Cluster {
 
     /// Records the report of an existing host's gateway.
     pub fn record_gateway_report(&self, host: &HostId, report: GatewayReport) {
-        self.observed()
-            .gateway(host.clone(), report, self.clock.instant());
+        let cache = self.cache();
+        let mut observed = self.observed();
+        observed.count_responses(host, &report, &cache, self.now_ms());
+        observed.gateway(host.clone(), report, self.clock.instant());
+        drop(observed);
+
         self.events.gateway_reported(host);
     }
 

@@ -14,6 +14,7 @@ use dujiang_unit::safety::{SafetyContext, Serving};
 use jiff::Timestamp;
 
 use crate::observed::Observed;
+use crate::request_path::request_path;
 use crate::state::Cluster;
 
 /// A snapshot of the reports about one unit.
@@ -80,6 +81,7 @@ impl ObservedState {
 
         state.gateways = gateways(cluster, &cache, &observed, &id, unit);
         state.context.serving = Some(serving(cluster, &cache, &observed, unit));
+        state.context.path = request_path(cluster, &cache, &observed, &id, unit);
         state.context.active_moves = earlier_moves(&cache, &id);
         state
     }

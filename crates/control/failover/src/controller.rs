@@ -208,7 +208,7 @@ async fn write(
             .resources
             .get::<OperationSpec>(effect.id.as_str())
             .await?;
-        let Some(mut operation) = stored.or_else(|| new_failover(unit, effect)) else {
+        let Some(mut operation) = stored.or_else(|| new_operation(unit, effect)) else {
             tracing::warn!(operation = %effect.id, "the unit's active operation does not exist");
             continue;
         };
@@ -220,8 +220,8 @@ async fn write(
     cluster.store().transact(txn).await
 }
 
-fn new_failover(unit: &Unit, effect: &Effect) -> Option<Operation> {
-    let spec = OperationSpec::new(effect.create.as_ref()?).by("controller");
+fn new_operation(unit: &Unit, effect: &Effect) -> Option<Operation> {
+    let spec = effect.create.clone()?.by("controller");
     let now = effect.event.at;
     let step = Some(CurrentStep {
         name: CUTOVER_STEP.to_owned(),

@@ -24,12 +24,25 @@ pub struct ReplicaHealth {
     pub restarting: bool,
     /// Whether the replica is stopped and its lease as a primary has expired, as after a stall of its host.
     pub lease_expired: bool,
+    /// What the running server fails to do in time, if anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stall: Option<Stall>,
     /// Rebuilds completed in the last hour.
     pub recent_rebuilds: usize,
     /// The files set aside by the last rebuild.
     pub quarantine: Option<Quarantine>,
     /// The outcome of the last rebuild that an operator requested.
     pub last_request: Option<RebuildOutcome>,
+}
+
+/// What a running server fails to do in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Stall {
+    /// The postmaster accepts no new connection.
+    Connections,
+    /// The primary does not complete the write probe.
+    Writes,
 }
 
 /// WAL replay on a standby.

@@ -282,6 +282,7 @@ impl GatewayReport {
             let sum = self.requests.entry(unit.clone()).or_default();
             sum.total = sum.total.saturating_add(totals.total);
             sum.failed = sum.failed.saturating_add(totals.failed);
+            sum.rejected = sum.rejected.saturating_add(totals.rejected);
         }
     }
 }
@@ -293,6 +294,18 @@ pub struct RequestTotals {
     pub total: u64,
     /// Responses with a 5xx status.
     pub failed: u64,
+    /// Responses with a 4xx status, which show neither success nor failure.
+    #[serde(default)]
+    pub rejected: u64,
+}
+
+impl RequestTotals {
+    /// Responses with a status below 400.
+    pub fn succeeded(self) -> u64 {
+        self.total
+            .saturating_sub(self.failed)
+            .saturating_sub(self.rejected)
+    }
 }
 
 /// The effect of a unit's cutover on one gateway's direct clients.

@@ -13,6 +13,7 @@ use crate::platform::Drained;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{CurrentRpo, HostStats, ReplicationLag};
 use crate::unit::Unit;
+use crate::verdict::Verdict;
 use crate::version::PlatformVersion;
 use crate::{DcId, HostId, Revision, UnitId};
 
@@ -56,6 +57,29 @@ pub struct Status {
     pub unreadable: BTreeMap<String, String>,
 }
 
+impl Status {
+    /// The hosts of a data center whose agents report that a process of theirs, such as `gateway`, is not ready.
+    pub fn hosts_without_ready<'a>(
+        &'a self,
+        process: &'a str,
+        dc: &'a DcId,
+    ) -> impl Iterator<Item = &'a str> {
+        let agents = self.agents.get(dc).filter(|agents| agents.reporting);
+        let instances = agents.into_iter().flat_map(|agents| &agents.instances);
+
+        instances.filter_map(move |(key, instance)| {
+            // The keys name no host if the data center has only one.
+            let only_host = || {
+                let mut local = self.hosts.iter().filter(|(_, host)| host.dc == *dc);
+                local.next().map_or(dc.as_str(), |(name, _)| name.as_str())
+            };
+            let (name, host) = key.split_once('@').unwrap_or_else(|| (key, only_host()));
+
+            (name == process && !instance.ready).then_some(host)
+        })
+    }
+}
+
 /// Disk usage of the control store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StoreView {
@@ -73,6 +97,9 @@ pub struct StoreView {
 pub struct UnitView {
     /// The resource.
     pub unit: Unit,
+    /// Whether requests can commit, and the part that fails.
+    #[serde(default)]
+    pub health: Verdict,
     /// The controller's wait reason.
     pub waiting: String,
     /// Replicas by data center, one for each in the spec.

@@ -13,6 +13,7 @@ mod durability;
 pub mod election;
 pub mod leadership;
 pub mod lease;
+pub mod path;
 pub mod placement;
 pub mod readiness;
 pub mod rebuild;

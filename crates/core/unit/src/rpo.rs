@@ -8,7 +8,7 @@ use dujiang_api::rpo::{
 };
 use dujiang_api::{ConditionStatus, DcId, Epoch, Lsn};
 
-use crate::controller::{View, automatic_target, proven_candidate};
+use crate::controller::{View, automatic_target, can_prove_no_loss};
 pub use crate::durability::{FULLY_REPLICATED, durability};
 
 /// Samples retained per primary. The last two minutes are kept in full; older samples are thinned out, so lag
@@ -217,7 +217,7 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
         ..ReplicationLag::default()
     };
 
-    let at_risk = if synchronous && proven_candidate(view).is_ok() {
+    let at_risk = if synchronous && can_prove_no_loss(view) {
         Some(no_lag)
     } else {
         min_lag

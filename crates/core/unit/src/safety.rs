@@ -35,6 +35,11 @@ const DISK_FREE_ENOUGH: u64 = 1 << 30;
 /// Free space needed for a promotion's WAL segments and first checkpoint.
 const DISK_FREE_FAILOVER: u64 = 16 << 20;
 
+/// With less free space, a database cannot be expected to extend a table.
+pub(crate) const DISK_FULL_BYTES: u64 = 1 << 20;
+/// Changes of home in a row after which no further move is tried as a remedy. Two changes try both other data centers.
+const RELOCATIONS_MAX: u32 = 2;
+
 /// A safety rule. Its kebab-case name appears in errors and evidence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -291,11 +296,7 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Rule
         }
 
         if let Some(previous) = recent_failover(view) {
-            let name = &view.unit.metadata.name;
-            let reason = format!(
-                "{previous}; run `dujiang unit allow-failover {name}` to allow another failover"
-            );
-            return Err(reject(Rule::Flapping, reason));
+            return Err(failover_not_allowed(view, &previous));
         }
 
         verdicts.push(Rule::Flapping.allows(no_recent_failover()));
@@ -334,6 +335,28 @@ pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, 
         "{previous}, and the gateway of {home} is still reporting; waiting up to {grace_ms} ms for its agent"
     );
     Err(reject(Rule::Flapping, reason))
+}
+
+/// Limits the rate of moves that remedy a fault. They count as failovers, because no operator has requested them.
+pub(crate) fn may_relocate(view: &View) -> Result<(), RuleViolation> {
+    let changes_max = match view.unit.spec.failover {
+        FailoverPolicy::Automatic => RELOCATIONS_MAX,
+        FailoverPolicy::Strict => 1,
+    };
+    let last = view.unit.status.last_failover.as_ref();
+    let is_exhausted = last.is_some_and(|last| last.consecutive >= changes_max);
+
+    match recent_failover(view) {
+        Some(previous) if is_exhausted => Err(failover_not_allowed(view, &previous)),
+        _ => Ok(()),
+    }
+}
+
+fn failover_not_allowed(view: &View, previous: &str) -> RuleViolation {
+    let name = &view.unit.metadata.name;
+    let reason =
+        format!("{previous}; run `dujiang unit allow-failover {name}` to allow another failover");
+    reject(Rule::Flapping, reason)
 }
 
 /// Describes the last failover if it is within the window and no operator has acknowledged it.

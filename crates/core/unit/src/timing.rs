@@ -34,6 +34,9 @@ pub struct Timing {
     /// A member of the sync set that has not been streaming for this long leaves it, so that the record needs
     /// fewer replicas to prove completeness. Longer than a reconnect, shorter than a second failure is likely.
     pub member_lost_ms: u64,
+    /// Time for the restart of a gateway or an instance at the home, before the unit moves. It exceeds the longest delay
+    /// between two restarts, so a program that crashes on some request does not carry the unit from one data center to the next.
+    pub restart_ms_max: u64,
     /// Maximum replication lag at which a standby may join the sync set.
     pub join_lag_bytes_max: u64,
 }
@@ -51,6 +54,7 @@ impl Timing {
         promote_ms_max: 15_000,
         home_grace_ms: 3_000,
         member_lost_ms: 5_000,
+        restart_ms_max: 8_000,
         join_lag_bytes_max: 16 << 20,
     }
     .validated();
@@ -67,6 +71,7 @@ impl Timing {
         promote_ms_max: 45_000,
         home_grace_ms: 10_000,
         member_lost_ms: 10_000,
+        restart_ms_max: 20_000,
         ..Self::FAST
     }
     .validated();

@@ -15,6 +15,7 @@ use crate::damage::ends_record;
 use crate::durability::may_acknowledge;
 use crate::election::Detached;
 use crate::leadership::PreviousLeader;
+use crate::path::RequestPath;
 
 /// Delay after the second failed promotion in a row; it doubles with each further failure.
 const BACKOFF_MIN_MS: u64 = 500;
@@ -53,6 +54,8 @@ pub struct ControllerState {
     pub(crate) failed_promotions: u32,
     /// When this controller last saw a promotion in progress.
     promoting_ms: Option<u64>,
+    /// Since when the home has had a fault that a move would remedy.
+    pub(crate) fault_since_ms: Option<u64>,
 }
 
 impl ControllerState {
@@ -69,6 +72,7 @@ impl ControllerState {
             home_stalled: false,
             failed_promotions: 0,
             promoting_ms: None,
+            fault_since_ms: None,
         }
     }
 
@@ -98,6 +102,7 @@ impl ControllerState {
             self.last_grant_ms = now_ms;
             self.phase_since_ms = now_ms;
             self.not_streaming_since_ms.clear();
+            self.fault_since_ms = None;
         }
 
         self.observed_ms = now_ms;
@@ -363,6 +368,8 @@ pub struct SafetyContext {
     pub active_moves: usize,
     /// The platform's timing profile, which the unit adopts when that is safe.
     pub timing: TimingProfile,
+    /// The gateways and instances through which the unit's requests pass.
+    pub path: RequestPath,
 }
 
 /// Availability of the data centers.

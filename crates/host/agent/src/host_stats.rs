@@ -13,10 +13,19 @@ pub(crate) fn read(dir: &Path) -> Option<HostStats> {
         .try_into()
         .ok()?;
     let disk = statvfs(dir).ok()?;
+
+    // Without a free inode, no file can be created in the free blocks. Btrfs has no fixed number of inodes, and reports none.
+    let has_inodes = disk.files() == 0 || disk.files_available() > 0;
+    let free_blocks = if has_inodes {
+        disk.blocks_available()
+    } else {
+        0
+    };
+
     Some(HostStats {
         cpus,
         load_percent: load_percent(LoadAverage::current().ok()?.one, cpus),
-        disk_free_bytes: disk.blocks_available().saturating_mul(disk.fragment_size()),
+        disk_free_bytes: free_blocks.saturating_mul(disk.fragment_size()),
         disk_bytes: disk.blocks().saturating_mul(disk.fragment_size()),
     })
 }

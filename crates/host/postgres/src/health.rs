@@ -68,6 +68,7 @@ impl Replica {
             .or(missing.map(|name| format!("{name} is missing")));
 
         ReplicaHealth {
+            stall: None,
             lease_expired: false,
             restarting: false,
             damage: damage

@@ -163,7 +163,10 @@ pub(crate) async fn run(
         tokio::select! {
             changed = table.changed() => if changed.is_err() { break },
             _ = stop.changed() => break,
-            _ = tick.tick() => worker.sweep(),
+            _ = tick.tick() => {
+                worker.counts.heartbeat_ms.set(dujiang_service::clock::boottime_ms());
+                worker.sweep();
+            }
         }
     }
 

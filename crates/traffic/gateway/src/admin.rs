@@ -13,7 +13,7 @@ use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics::MEDIA_TYPE;
 use http::header::CONTENT_TYPE;
 
-use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX};
+use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX, TICK};
 use crate::metrics::{self, Metrics};
 use crate::problem;
 
@@ -42,6 +42,11 @@ pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
 async fn ready(State(metrics): State<Arc<Metrics>>) -> Response {
     if metrics.table.borrow().is_none() {
         return problem_response(&problem::unavailable("There is no routing table yet."));
+    }
+
+    // This listener has its own thread. Its silence is how the supervisor learns of a hung thread that serves clients.
+    while !metrics.counts.is_every_thread_running() {
+        tokio::time::sleep(TICK).await;
     }
     "ok\n".into_response()
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use dujiang_api::report::RequestTotals;
 use dujiang_api::{Revision, UnitId};
 use dujiang_routing::counts::{CallCounts, LATENCY_BOUNDS, latency_bucket};
+use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
 use tokio::sync::watch;
 
@@ -38,8 +39,9 @@ pub(crate) struct Shard {
     pub(crate) holding: AtomicBool,
     /// Responses by status class (1xx to 5xx), including mesh requests.
     pub(crate) responses: [Counter; 5],
-    /// Responses to direct clients, and the 5xx responses among them.
+    /// Responses to direct clients, and the 4xx and 5xx responses among them.
     pub(crate) client_responses: Counter,
+    pub(crate) client_rejections: Counter,
     pub(crate) client_errors: Counter,
     pub(crate) latency: Histogram,
     pub(crate) holds: Histogram,
@@ -59,6 +61,7 @@ impl Shard {
     /// Records a response to a direct client, as opposed to another gateway.
     pub(crate) fn record_client_response(&self, status: u16) {
         self.client_responses.add(1);
+        self.client_rejections.add(u64::from(status / 100 == 4));
         self.client_errors.add(u64::from(status >= 500));
     }
 
@@ -68,7 +71,8 @@ impl Shard {
             counter.add(count);
             self.client_responses.add(count);
         }
-        let [.., errors] = calls.responses;
+        let [.., rejections, errors] = calls.responses;
+        self.client_rejections.add(rejections);
         self.client_errors.add(errors);
 
         for (counter, count) in self.latency.buckets.iter().zip(calls.latency) {
@@ -146,6 +150,9 @@ pub(crate) struct UnitCounts {
     pub(crate) shards: Vec<Arc<Shard>>,
 }
 
+/// The age at which a thread's heartbeat is overdue, in milliseconds. A thread beats four times per second.
+const HEARTBEAT_MS_MAX: u64 = 2_000;
+
 /// Per-thread counters that are not specific to a unit.
 #[derive(Debug, Default)]
 pub(crate) struct ThreadCounts {
@@ -165,6 +172,8 @@ pub(crate) struct ThreadCounts {
     pub(crate) log_suppressed: Counter,
     pub(crate) log_dropped: Counter,
     pub(crate) journal_dropped: Counter,
+    /// When the thread's event loop last ran its periodic work, in milliseconds on `CLOCK_BOOTTIME`; 0 before that.
+    pub(crate) heartbeat_ms: Counter,
     /// Routing table version in use; stored after all counter updates made under the previous version.
     adopted: AtomicU64,
 }
@@ -224,6 +233,14 @@ impl Counts {
         lock(&self.units).clone()
     }
 
+    /// Whether the event loop of every thread has run recently.
+    pub(crate) fn is_every_thread_running(&self) -> bool {
+        let now_ms = boottime_ms();
+        self.threads
+            .iter()
+            .all(|thread| now_ms.saturating_sub(thread.heartbeat_ms.get()) <= HEARTBEAT_MS_MAX)
+    }
+
     /// Oldest table version in use by any thread.
     pub(crate) fn adopted_by_all(&self) -> Revision {
         self.threads
@@ -248,6 +265,7 @@ impl UnitCounts {
         RequestTotals {
             total: sum(|shard| &shard.client_responses),
             failed: sum(|shard| &shard.client_errors),
+            rejected: sum(|shard| &shard.client_rejections),
         }
     }
 
@@ -299,7 +317,8 @@ mod tests {
             counts.totals(),
             RequestTotals {
                 total: 3,
-                failed: 1
+                failed: 1,
+                rejected: 1
             }
         );
     }

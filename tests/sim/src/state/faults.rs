@@ -9,6 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::network::{Channel, Cut};
 use crate::state::liveness::bound;
+use crate::state::parts::PartFault;
 use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, SITE_COUNT};
 use crate::trace::{MS, Micros, SECOND};
 use crate::{Options, Scenario};
@@ -24,6 +25,10 @@ const FAULT_MAX: Micros = 12 * SECOND;
 const DISK_STALL_MAX: Micros = 8 * SECOND;
 /// Longest stall, as of a laptop that sleeps.
 const STALL_MAX: Micros = 30 * SECOND;
+/// When a part may fail: after every unit has got all its standbys.
+const PART_FAULT_TIMES: Range<Micros> = 12 * SECOND..16 * SECOND;
+/// When failed parts are healed at the earliest. The most patient remedy needs less time.
+const PARTS_HEALED: Micros = 60 * SECOND;
 
 /// The start or end of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +65,10 @@ pub enum Fault {
     PauseAll(Micros),
     /// An operator changes the platform's timing profile.
     SetTiming(TimingProfile),
+    /// A gateway, an instance or a disk fails.
+    Part(PartFault),
+    /// The supervisor examines a frozen gateway.
+    SampleGateway(Dc),
 }
 
 /// The fault schedule of a run.
@@ -136,8 +145,12 @@ impl Plan {
                 ));
             }
         }
+        if scenario.breaks_parts() {
+            heal = heal.max(PARTS_HEALED);
+            faults.extend(draw_part_faults(rng, scenario));
+        }
         faults.sort_by_key(|(time, _)| *time);
-        let moves = if matches!(scenario, Scenario::Calm | Scenario::Busy) {
+        let moves = if matches!(scenario, Scenario::Calm | Scenario::Busy | Scenario::Parts) {
             0
         } else {
             rng.random_range(0..=6)
@@ -203,6 +216,23 @@ fn draw_faults(
     }
 
     faults
+}
+
+fn draw_part_faults(rng: &mut ChaCha8Rng, scenario: Scenario) -> Vec<(Micros, Fault)> {
+    let count = if scenario == Scenario::Parts {
+        1
+    } else {
+        rng.random_range(1..=3)
+    };
+
+    (0..count)
+        .map(|_| {
+            (
+                rng.random_range(PART_FAULT_TIMES),
+                Fault::Part(PartFault::draw(rng)),
+            )
+        })
+        .collect()
 }
 
 /// Draws stalls, and returns them with the time by which all have ended.

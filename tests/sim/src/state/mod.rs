@@ -7,3 +7,4 @@ pub mod gateway;
 pub mod host;
 pub mod invariants;
 pub mod liveness;
+pub mod parts;

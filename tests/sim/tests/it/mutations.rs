@@ -1,6 +1,6 @@
 //! Mutation tests: each injected bug violates the expected invariant within a bounded number of seeds.
 
-use dujiang_sim::{InjectedBug, Options, Scenario, liveness, run, run_many};
+use dujiang_sim::{InjectedBug, Options, Scenario, liveness, parts, run, run_many};
 
 /// Seeds within which each bug must be detected; several times the number needed.
 const SEEDS_MAX: u64 = 1_500;
@@ -156,5 +156,25 @@ fn detects_failover_after_short_disk_stall() {
         InjectedBug::ImpatientProbe,
         Scenario::Busy,
         &[liveness::STALL_RULE],
+    );
+}
+
+#[test]
+#[ignore = "extended: many simulator seeds"]
+fn detects_health_that_ignores_the_request_path() {
+    assert_detected(
+        InjectedBug::IgnoreParts,
+        Scenario::Parts,
+        &[parts::VERDICT_RULE],
+    );
+}
+
+#[test]
+#[ignore = "extended: many simulator seeds"]
+fn detects_a_move_to_an_equally_faulty_data_center() {
+    assert_detected(
+        InjectedBug::TrustTargets,
+        Scenario::Parts,
+        &[parts::NO_MOVE_RULE],
     );
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dujiang_sim::{Options, Scenario, run, run_many};
 
 /// How many seeds each scenario runs.
-const COUNTS: [(Scenario, u64); 9] = [
+const COUNTS: [(Scenario, u64); 11] = [
     (Scenario::Calm, 200),
     (Scenario::Moves, 300),
     (Scenario::Crashes, 600),
@@ -16,6 +16,8 @@ const COUNTS: [(Scenario, u64); 9] = [
     (Scenario::Regions, 400),
     (Scenario::Busy, 300),
     (Scenario::Stalls, 500),
+    (Scenario::Parts, 300),
+    (Scenario::Mixed, 300),
 ];
 /// Distinct seeds over all scenarios, at least.
 const DISTINCT_MIN: u64 = 2_000;
@@ -146,6 +148,17 @@ fn stalls() {
 }
 
 #[test]
+fn lasting_faults_are_cured_and_reported() {
+    check_first(Scenario::Parts, 12);
+}
+
+#[test]
+#[ignore = "extended: many simulator seeds"]
+fn remedies_keep_every_invariant_under_other_faults() {
+    check_first(Scenario::Mixed, 60);
+}
+
+#[test]
 #[ignore = "full: hundreds of simulator seeds"]
 fn all_seeds_of_sampled_scenarios() {
     for scenario in [
@@ -153,6 +166,8 @@ fn all_seeds_of_sampled_scenarios() {
         Scenario::Regions,
         Scenario::Busy,
         Scenario::Stalls,
+        Scenario::Parts,
+        Scenario::Mixed,
     ] {
         check_scenario(scenario);
     }

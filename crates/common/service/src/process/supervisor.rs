@@ -1,11 +1,13 @@
-//! Supervises one process: adopts or starts it, probes its readiness, and restarts it with backoff.
+//! Supervises one process: adopts or starts it, probes its readiness, kills it if it hangs, and restarts it with backoff.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::liveness::{Activity, Hang, Liveness, Probe};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::activity::activity_of_tree;
 use super::handle::{ISOLATION_EXTENSION, Priority, Process, Spec};
 use super::log;
 
@@ -19,6 +21,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const TELEMETRY_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Least time between two samples of a process's activity, each of which reads several files in `/proc`.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a process without a probe, which is sampled even while nothing suggests a fault.
+const ROUTINE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 /// Grace period for a process whose spec has changed.
 const REPLACE_GRACE: Duration = Duration::from_secs(10);
@@ -212,18 +218,85 @@ impl Worker {
         let mut rotate = interval(ROTATE_INTERVAL);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        let exit = loop {
-            tokio::select! {
-                exit = process.wait() => break exit,
-                () = self.probe(started) => {}
-                _ = rotate.tick() => self.rotate().await,
+        let failure = {
+            let mut hang = std::pin::pin!(self.probe_until_hung(process, started));
+            loop {
+                tokio::select! {
+                    exit = process.wait() => break exit.to_string(),
+                    hang = &mut hang => break self.kill_hung(process, hang).await,
+                    _ = rotate.tick() => self.rotate().await,
+                }
             }
         };
         if started.elapsed() >= BACKOFF_RESET {
             self.backoff = BACKOFF_MIN;
         }
 
-        self.record_failure(exit.to_string());
+        self.record_failure(failure);
+    }
+
+    /// Keeps the readiness current, and returns once the process is hung.
+    async fn probe_until_hung(&self, process: &Process, started: Instant) -> Hang {
+        let mut liveness = Liveness::default();
+        let mut sampled_at = Instant::now();
+        let sample_interval = match self.spec.ready {
+            Some(_) => SAMPLE_INTERVAL,
+            None => ROUTINE_SAMPLE_INTERVAL,
+        };
+
+        loop {
+            let (probe, is_ready) = self.probe(started).await;
+            let elapsed = sampled_at.elapsed();
+
+            // The lease protocol deals with a hung process on the lease path, and tolerates longer stalls than this check.
+            let is_exempt = self.spec.priority == Priority::Critical;
+            if is_exempt || (probe == Probe::Answered && is_ready) {
+                liveness.observe(Probe::Answered, Activity::Busy, 0);
+                sampled_at = Instant::now();
+            } else if elapsed >= sample_interval {
+                sampled_at = Instant::now();
+                if let Some(hang) = self.sample(&mut liveness, process, probe, elapsed) {
+                    return hang;
+                }
+            }
+
+            sleep(match self.spec.priority {
+                _ if !is_ready => STARTUP_PROBE_INTERVAL,
+                Priority::Telemetry => TELEMETRY_PROBE_INTERVAL,
+                _ => PROBE_INTERVAL,
+            })
+            .await;
+        }
+    }
+
+    fn sample(
+        &self,
+        liveness: &mut Liveness,
+        process: &Process,
+        probe: Probe,
+        elapsed: Duration,
+    ) -> Option<Hang> {
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let hang = liveness.observe(probe, activity_of_tree(process.pid()), elapsed_ms)?;
+
+        // Telemetry has the lowest priority, so a busy machine may starve it for any length of time.
+        let may_starve = self.spec.priority == Priority::Telemetry && hang == Hang::Unresponsive;
+        (!may_starve).then_some(hang)
+    }
+
+    /// Kills a hung process, waits for its exit, and returns the reason.
+    async fn kill_hung(&self, process: &Process, hang: Hang) -> String {
+        let reason = hang.to_string();
+        tracing::error!(process = self.spec.name, reason, "the process is hung");
+
+        // The failure is reported first, because a process in uninterruptible sleep survives SIGKILL.
+        self.record_failure(reason.clone());
+        if let Err(error) = process.stop(Duration::ZERO).await {
+            tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
+        }
+        process.wait().await;
+
+        reason
     }
 
     fn record_failure(&self, note: String) {
@@ -237,16 +310,26 @@ impl Worker {
         });
     }
 
-    /// Probes readiness once, then waits for the probe interval.
-    async fn probe(&self, started: Instant) {
-        let (ready, note) = match &self.spec.ready {
-            None if started.elapsed() < self.min_ready => (false, "started".to_owned()),
-            None => (true, "running".to_owned()),
+    /// Probes the process once and publishes its readiness. Returns the probe's result, and whether the process is ready.
+    async fn probe(&self, started: Instant) -> (Probe, bool) {
+        let (probe, ready, note) = match &self.spec.ready {
+            None if started.elapsed() < self.min_ready => {
+                (Probe::NotSent, false, "started".to_owned())
+            }
+            None => (Probe::NotSent, true, "running".to_owned()),
             Some(url) => match self.client.get(url).timeout(PROBE_TIMEOUT).send().await {
-                Ok(response) if response.status().is_success() => (true, "ready".to_owned()),
-                Ok(response) => (false, format!("{url} returned {}", response.status())),
-                Err(error) if error.is_timeout() => (false, format!("{url} timed out")),
-                Err(_) => (false, format!("{url} cannot be reached")),
+                Ok(response) if response.status().is_success() => {
+                    (Probe::Answered, true, "ready".to_owned())
+                }
+                Ok(response) => (
+                    Probe::Answered,
+                    false,
+                    format!("{url} returned {}", response.status()),
+                ),
+                Err(error) if error.is_timeout() => {
+                    (Probe::TimedOut, false, format!("{url} timed out"))
+                }
+                Err(_) => (Probe::NotSent, false, format!("{url} cannot be reached")),
             },
         };
         self.status.send_if_modified(|status| {
@@ -256,12 +339,8 @@ impl Worker {
             status.failure.take_if(|_| ready);
             changed
         });
-        sleep(match self.spec.priority {
-            _ if !ready => STARTUP_PROBE_INTERVAL,
-            Priority::Telemetry => TELEMETRY_PROBE_INTERVAL,
-            _ => PROBE_INTERVAL,
-        })
-        .await;
+
+        (probe, ready)
     }
 
     async fn rotate(&self) {

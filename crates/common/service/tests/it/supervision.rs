@@ -282,6 +282,23 @@ async fn restarts_adopted_process() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits until a process counts as hung"]
+async fn restarts_a_process_whose_child_is_stopped() {
+    let dir = Sandbox::new();
+    let supervisor = ProcessSupervisor::start(script(dir.path(), "sleep 1000; exit 1"), client());
+    let first = status(&supervisor, "a start", |status| status.ready).await;
+
+    let parent = first.pid.unwrap();
+    wait_for("the child", || !process::children_of(parent).is_empty()).await;
+    let child = process::children_of(parent)[0];
+    send(child, Signal::SIGSTOP);
+
+    status(&supervisor, "a restart", |status| status.starts == 2).await;
+    wait_for("the end of the child", || !is_alive(child)).await;
+    supervisor.stop(GRACE).await;
+}
+
+#[tokio::test]
 async fn rotates_log_of_running_process() {
     const MIB: u64 = 1 << 20;
     let dir = Sandbox::new();
@@ -339,7 +356,7 @@ async fn serve_probe(listener: TcpListener, mode: Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn failed_probe_does_not_restart() {
+async fn brief_probe_failures_do_not_restart() {
     let dir = Sandbox::new();
     let address = free_address();
     let url = format!("http://{address}/readyz");

@@ -117,6 +117,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     key_gauges(&mut registry, &app);
     app.extension::<Statistics>().export(&mut registry);
     unit_gauges(&mut registry, &status);
+    fault_gauge(&mut registry, &status);
     lag_gauges(&mut registry, &status);
 
     let mut text = String::new();
@@ -189,10 +190,11 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
     gauge("unit_epoch", "Current epoch", |view| {
         Some(view.unit.status.epoch.0)
     });
-    gauge("unit_serving", "0 while requests are held", |view| {
-        let status = &view.unit.status;
-        Some((!status.phase.holds() && status.closed.is_none()).into())
-    });
+    gauge(
+        "unit_serving",
+        "1 while requests are known to commit",
+        |view| Some(view.health.is_serving().into()),
+    );
     gauge(
         "unit_sync_replication_required",
         "1 if durability is synchronous",
@@ -212,6 +214,30 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
         "unit_at_risk_bytes",
         "Acknowledged WAL that may be unreplicated",
         |view| view.rpo.at_risk_bytes,
+    );
+}
+
+fn fault_gauge(registry: &mut Registry, status: &Status) {
+    let faults = Gauges::<u64>::default();
+    for (unit, view) in &status.units {
+        let Some(fault) = &view.health.fault else {
+            continue;
+        };
+
+        let host = fault.host.as_ref().map(ToString::to_string);
+        let labels = vec![
+            ("name", unit.to_string()),
+            ("part", fault.part.to_string()),
+            ("host", host.unwrap_or_default()),
+            ("remedy", fault.remedy.to_string()),
+        ];
+        faults.get_or_create(&labels).set(1);
+    }
+
+    registry.register(
+        "unit_fault",
+        "1 for the part on the request path that fails",
+        faults,
     );
 }
 

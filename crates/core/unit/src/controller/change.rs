@@ -1,7 +1,9 @@
 //! The controller's output: no change, or one transition with its operation events.
 
 use dujiang_api::OperationId;
-use dujiang_api::operation::{Failover, OperationEvent, OperationState, OperationStatus, Verdict};
+use dujiang_api::operation::{
+    OperationEvent, OperationSpec, OperationState, OperationStatus, Verdict,
+};
 use dujiang_api::unit::UnitStatus;
 
 use crate::view::View;
@@ -32,8 +34,8 @@ pub struct Change {
 pub struct Effect {
     /// The operation's name.
     pub id: OperationId,
-    /// Creates the operation with these parameters if it does not exist.
-    pub create: Option<Failover>,
+    /// Creates the operation with this spec if it does not exist.
+    pub create: Option<OperationSpec>,
     /// Its new state.
     pub state: OperationState,
     /// The event to append.
@@ -46,6 +48,13 @@ impl Effect {
         status.events.push(self.event.clone());
         status.set_state(self.state);
     }
+}
+
+/// Starts the name of a move that the controller has begun as a remedy. The name of a requested move starts with `move-`.
+pub(super) const RELOCATION_PREFIX: &str = "remedy-";
+
+pub(super) fn is_relocation(operation: &OperationId) -> bool {
+    operation.as_str().starts_with(RELOCATION_PREFIX)
 }
 
 pub(super) fn keep(reason: impl Into<String>) -> Decision {
@@ -69,7 +78,7 @@ impl Change {
     pub(super) fn record_event(
         mut self,
         id: OperationId,
-        create: Option<Failover>,
+        create: Option<OperationSpec>,
         state: OperationState,
     ) -> Self {
         let name = match state {

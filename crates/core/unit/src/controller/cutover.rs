@@ -15,10 +15,11 @@ use dujiang_api::unit::Phase;
 
 use super::change::{Decision, change, change_within_phase, keep};
 use super::handover;
+use super::verdict::must_leave_home;
 use crate::view::{ControllerState, View};
 
-/// Draining → sealing once every gateway holds and nothing is in flight; → serving if that takes too long. `None` unless
-/// the unit is draining.
+/// Draining → sealing once every gateway holds and nothing is in flight; → serving if that takes too long, unless
+/// [`may_seal_undrained`]. `None` unless the unit is draining.
 pub(super) fn drain(view: &View, memory: &ControllerState) -> Option<Decision> {
     let status = &view.unit.status;
     if CutoverStage::of(status) != Some(CutoverStage::Draining) {
@@ -27,7 +28,8 @@ pub(super) fn drain(view: &View, memory: &ControllerState) -> Option<Decision> {
 
     let waiting = undrained_gateways(view).join(", ");
     if waiting.is_empty() {
-        return Some(seal(view));
+        let reason = "all gateways are holding requests and none is in flight";
+        return Some(seal(view, reason.to_owned()));
     }
 
     // A handover begins within the phase `Serving`.
@@ -40,16 +42,29 @@ pub(super) fn drain(view: &View, memory: &ControllerState) -> Option<Decision> {
     };
     let limit_ms = view.timing.drain_ms_max;
 
-    Some(if held_ms <= limit_ms {
-        keep(waiting)
+    if held_ms <= limit_ms {
+        return Some(keep(waiting));
+    }
+
+    let cause = format!("{waiting} after {limit_ms} ms");
+    Some(if may_seal_undrained(view) {
+        seal(view, format!("the move continues despite {cause}"))
     } else {
-        abort(view, &format!("{waiting} after {limit_ms} ms"))
+        abort(view, &cause)
     })
 }
 
-fn seal(view: &View) -> Decision {
+/// Whether a move goes on although requests are still in flight. That is always safe, because the seal ends their sessions.
+///
+/// Behind a sidecar, such a request is usually a long poll. The seal waits for open transactions, and the sidecar holds later
+/// statements for the new primary, so the request does not fail. At a home that cannot serve, the requests would never finish.
+fn may_seal_undrained(view: &View) -> bool {
+    let is_move = matches!(view.unit.status.phase, Phase::Holding { .. });
+    is_move && (view.context.path.has_sidecars || must_leave_home(view))
+}
+
+fn seal(view: &View, reason: String) -> Decision {
     let mut status = view.unit.status.clone();
-    let reason = "all gateways are holding requests and none is in flight".to_owned();
     let Phase::Holding { to } = &view.unit.status.phase else {
         handover::fence(&mut status);
         return change_within_phase(status, reason);

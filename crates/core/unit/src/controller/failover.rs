@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::operation::{Failover, OperationState, Verdict};
+use dujiang_api::operation::{Failover, OperationSpec, OperationState, Verdict};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
 use dujiang_api::{DcId, OperationId, Position, Revision, UnitId};
@@ -13,6 +13,7 @@ use super::promotion::{Proof, claims_to_prove, promote};
 use super::restored::{UNKNOWN_EPOCH, skips_unknown_epochs};
 use super::unverified;
 use crate::election::{Detached, Unproven, complete, winner};
+use crate::path::HostPath;
 use crate::safety::{Rule, RuleViolation, flapping, may_take_over, reject};
 use crate::view::{ControllerState, View, surely_not_primary};
 
@@ -149,7 +150,7 @@ pub fn force(unit: &Unit, to: &DcId, operation: OperationId) -> UnitStatus {
 /// The standby that provably holds every acknowledged commit, or why there is none. This is a forecast from
 /// current reports; the election uses the positions of detached replicas.
 pub fn proven_candidate(view: &View) -> Result<DcId, CandidateError> {
-    let complete = complete_now(view)?;
+    let complete = complete_now(view, |_| true)?;
     longest(view, complete.into_iter()).ok_or(CandidateError::Unreachable)
 }
 
@@ -157,12 +158,12 @@ pub fn proven_candidate(view: &View) -> Result<DcId, CandidateError> {
 /// Flap protection applies only to strict units, because it does not otherwise block the loss of a whole data
 /// center.
 pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
-    let complete =
-        complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
-    let blocker = complete.iter().find_map(|dc| may_take_over(view, dc).err());
+    let complete = complete_now(view, can_detach)
+        .map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
+    let blocker = complete.iter().find_map(|dc| could_serve(view, dc).err());
     let fit = complete
         .into_iter()
-        .filter(|dc| may_take_over(view, dc).is_ok());
+        .filter(|dc| could_serve(view, dc).is_ok());
     let most_advanced = longest(view, fit)
         .ok_or_else(|| blocker.unwrap_or_else(|| reject(Rule::NothingLost, NO_CANDIDATE)))?;
     if view.unit.status.is_in_home_region(&most_advanced) {
@@ -181,14 +182,53 @@ pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
         .unwrap_or(most_advanced))
 }
 
+/// Whether the standbys could prove, in an election now, that one of them holds every acknowledged commit.
+pub(crate) fn can_prove_no_loss(view: &View) -> bool {
+    complete_now(view, can_detach).is_ok_and(|complete| !complete.is_empty())
+}
+
+/// Whether a standby runs and responds, so that it could report its final WAL position in an election.
+fn can_detach(report: &ReplicaReport) -> bool {
+    let is_running = matches!(
+        report.state,
+        ReplicaState::Following { .. } | ReplicaState::Detached { .. }
+    );
+    is_running && report.health.stall.is_none()
+}
+
+/// Checks that requests could commit in `dc` after its promotion.
+fn could_serve(view: &View, dc: &DcId) -> Result<(), RuleViolation> {
+    may_take_over(view, dc)?;
+
+    if let Some(cause) = view
+        .fresh(dc)
+        .and_then(|report| report.health.damage.as_ref())
+    {
+        let reason = format!("the replica in {dc} is damaged: {cause}");
+        return Err(reject(Rule::TargetReady, reason));
+    }
+    if has_failed_path(view, dc) {
+        let reason = format!("the gateway or the application has failed in {dc}");
+        return Err(reject(Rule::TargetReady, reason));
+    }
+
+    Ok(())
+}
+
+/// Whether requests could not reach a primary in `dc`.
+fn has_failed_path(view: &View, dc: &DcId) -> bool {
+    let path = &view.context.path;
+    !path.is_active_active && path.hosts.get(dc).is_some_and(HostPath::has_failed)
+}
+
 /// The standbys in the home's region that still follow it, and are fit to take over.
 fn followers_in_home_region<'a>(view: &'a View<'a>) -> impl Iterator<Item = &'a DcId> {
     view.others().filter(move |dc| {
         view.unit.status.is_in_home_region(dc)
             && view
                 .fresh(dc)
-                .is_some_and(|report| is_following(report) && report.health.damage.is_none())
-            && may_take_over(view, dc).is_ok()
+                .is_some_and(|report| is_following(report) && can_detach(report))
+            && could_serve(view, dc).is_ok()
     })
 }
 
@@ -196,12 +236,17 @@ fn is_following(report: &ReplicaReport) -> bool {
     matches!(report.state, ReplicaState::Following { .. })
 }
 
-/// The standbys that would be proven complete if they detached at their current positions.
-fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
+/// The standbys that would be proven complete if each one that `takes_part` detached at its current position.
+fn complete_now(
+    view: &View,
+    takes_part: fn(&ReplicaReport) -> bool,
+) -> Result<BTreeSet<DcId>, Unproven> {
     let fresh: BTreeMap<DcId, Detached> = view
         .others()
         .filter_map(|dc| {
-            let report = view.fresh(dc).filter(|report| !is_unusable(report))?;
+            let report = view
+                .fresh(dc)
+                .filter(|report| !is_unusable(report) && takes_part(report))?;
             // A former primary's data proves its epoch alone, so it must not be counted as an ordinary
             // member.
             let DataState::Present { primary_epoch } = report.data else {
@@ -318,7 +363,8 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
         change = change.record_event(id, None, OperationState::Running);
     } else if let (Some(unit), Some(id)) = (unit, id) {
         change.status.operation = Some(id.clone());
-        change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
+        let spec = OperationSpec::new(&Failover { unit, from });
+        change = change.record_event(id, Some(spec), OperationState::Running);
     }
 
     change.with_verdicts(vec![flap_verdict]).decide()
@@ -492,7 +538,8 @@ fn is_restarting(view: &View) -> bool {
         && !observed(&view.unit.status.home).is_some_and(is_unusable)
 }
 
-/// The winner among `candidates`. A damaged or restarting replica wins only if no healthier one is proven complete.
+/// The winner among `candidates`. A replica that is damaged, restarting or behind a failed gateway or application wins only
+/// if no healthier one is proven complete.
 fn healthiest_winner(
     view: &View,
     detached: &BTreeMap<DcId, Detached>,
@@ -523,12 +570,16 @@ fn healthiest_winner(
                 .is_some_and(|report| !report.health.restarting)
     });
 
+    let mut reachable = running.clone();
+    reachable.retain(|dc| unverified == Some(dc) || !has_failed_path(view, dc));
+
     let among = |candidates| {
         winner(&claims, detached, candidates, home, |dc| {
             view.unit.status.is_in_home_region(dc)
         })
     };
-    Ok(among(&running)?
+    Ok(among(&reachable)?
+        .or(among(&running)?)
         .or(among(&undamaged)?)
         .or(among(candidates)?))
 }

@@ -19,6 +19,10 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
         return Some(format!("the replica in {to} is being rebuilt"));
     }
 
+    if health.stall.is_some() {
+        return Some(format!("the replica in {to} accepts no new connection"));
+    }
+
     let replay = health.replay?;
     let lags = replay.lag_bytes > view.timing.join_lag_bytes_max
         || replay.lag_ms > view.timing.seal_ms_max / 2;

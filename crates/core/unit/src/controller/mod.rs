@@ -13,13 +13,16 @@ pub mod handover;
 mod health;
 mod moves;
 mod promotion;
+mod readiness;
 mod recovery;
+mod relocation;
 mod restored;
 pub mod sender_epochs;
 mod standby_restart;
 mod suspension;
 mod sync_set;
 mod unverified;
+mod verdict;
 
 use dujiang_api::unit::{Phase, UnitStatus};
 
@@ -27,36 +30,41 @@ pub use crate::view::{ControllerState, Observation, View};
 pub use activation::{ActivationError, activate, check_activation};
 pub use change::{Change, Decision, Effect};
 pub use cutover::undrained_gateways;
+pub(crate) use failover::can_prove_no_loss;
 pub use failover::{
     CandidateError, automatic_target, check_force_promote, force, proven_candidate,
 };
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
-pub use moves::move_rejection;
+pub use readiness::move_rejection;
 pub use recovery::{Recovery, next_recovery};
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
 pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};
+pub use verdict::verdict;
 
 use crate::durability::set_replication_condition;
 use change::{change_within_phase, keep};
 use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
 use moves::{begin_move, seal};
 use promotion::start_serving;
+use relocation::Relocation;
 use restored::{detect_stale_record, recover_epoch};
 use sync_set::{reconfigure, release_host};
 
 /// Decides a unit's next transition.
 pub fn decide(view: &View, memory: &mut ControllerState) -> Decision {
     memory.observe(view);
-    let mut decision = transition(view, memory);
+    let relocation = relocation::track(view, memory);
+
+    let mut decision = transition(view, memory, relocation);
     if let Decision::Change(change) = &mut decision {
         set_replication_condition(&view.unit.spec, &mut change.status, view.wall);
     }
     decision
 }
 
-fn transition(view: &View, memory: &ControllerState) -> Decision {
+fn transition(view: &View, memory: &ControllerState, relocation: Option<Relocation>) -> Decision {
     let status = &view.unit.status;
     if status.epoch == UNKNOWN_EPOCH {
         return recover_epoch(view);
@@ -88,6 +96,7 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
             .or_else(|| reconfigure(view, memory))
             .or_else(|| release_host(view))
             .or_else(|| begin_move(view))
+            .or_else(|| relocation?.begin(view))
             .unwrap_or_else(|| keep("serving")),
         Phase::Holding { .. } => lost_home(view, memory)
             .or_else(|| cutover::drain(view, memory))

@@ -8,74 +8,11 @@ use dujiang_api::{DcId, OperationId};
 use super::change::{Change, Decision, Effect, change, keep};
 use super::cutover::abort;
 use super::failover::fail_over;
-use super::health::unfit_target;
 use super::promotion::{Proof, promote};
-use crate::safety::{self, Rule, RuleViolation, reject};
+use super::readiness::move_rejection;
+use super::verdict::must_leave_home;
+use crate::safety::{self, Rule};
 use crate::view::{ControllerState, View};
-
-/// The safety rule that rejects a move to `to` now, if any.
-pub fn move_rejection(view: &View, to: &DcId) -> Option<RuleViolation> {
-    not_ready(view, to)
-        .map(|reason| reject(Rule::TargetReady, reason))
-        .or_else(|| safety::rejection(view, to))
-}
-
-fn not_ready(view: &View, to: &DcId) -> Option<String> {
-    let spec = &view.unit.spec;
-    let status = &view.unit.status;
-    if !spec.replicas.contains(to) {
-        return Some(format!("{to} holds no replica of the unit"));
-    }
-    if status.home == *to {
-        return Some(format!("the unit's home is already {to}"));
-    }
-    if status.phase != Phase::Serving {
-        return Some(format!("the unit is {}", status.phase));
-    }
-    if status.handover().is_some() {
-        return Some("the unit is handing over slots".to_owned());
-    }
-
-    let Some(standbys) = view.home_standbys() else {
-        return Some(format!("no primary is reporting from {}", status.home));
-    };
-
-    match standbys.get(to) {
-        Some(standby)
-            if standby.streaming && standby.lag_bytes <= view.timing.join_lag_bytes_max => {}
-        Some(standby) if !standby.streaming => {
-            return Some(format!("the replica in {to} is still catching up"));
-        }
-        Some(standby) => {
-            return Some(format!(
-                "the replica in {to} lags by {} bytes",
-                standby.lag_bytes
-            ));
-        }
-        None => {
-            return Some(format!(
-                "the replica in {to} is not connected to its primary"
-            ));
-        }
-    }
-
-    let in_set = status
-        .desired_set()
-        .is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
-    if view.is_evicting(to) {
-        return Some(format!("the replica in {to} is moving to another host"));
-    }
-
-    // A standby in the primary's region is never in a regional sync set. The seal proves that it is complete.
-    if !in_set && view.may_acknowledge(to) {
-        return Some(format!("the replica in {to} is not in the sync set"));
-    }
-    if status.claims.len() > 1 {
-        return Some("the sync set is being changed".to_owned());
-    }
-
-    unfit_target(view, to)
-}
 
 /// Serving → holding, if a move is requested and passes the safety rules.
 pub(super) fn begin_move(view: &View) -> Option<Decision> {
@@ -152,7 +89,11 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             view.timing.drain_ms_max,
             view.unit.name()
         );
-        return abort(view, &cause);
+        return if must_leave_home(view) {
+            fail_over(view, format!("the home cannot serve, and {cause}"))
+        } else {
+            abort(view, &cause)
+        };
     }
 
     let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > view.timing.seal_ms_max;

@@ -7,7 +7,7 @@ use dujiang_api::operation::{OperationState, Verdict};
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 
-use super::change::{Decision, change};
+use super::change::{Decision, change, is_relocation};
 use super::unverified;
 use crate::durability::may_acknowledge;
 use crate::election::Detached;
@@ -72,7 +72,8 @@ pub(super) fn promote(
         },
     });
 
-    let failed_over = before.phase == Phase::Electing && *to != from;
+    let is_relocation = before.operation.as_ref().is_some_and(is_relocation);
+    let failed_over = (before.phase == Phase::Electing || is_relocation) && *to != from;
     let last_failover = if failed_over {
         Some(record_failover(
             before.last_failover.as_ref(),

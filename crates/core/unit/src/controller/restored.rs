@@ -10,7 +10,7 @@
 //! acknowledged commit is on one of the replicas, or on the primary of that highest epoch. No commit
 //! acknowledged since the backup is lost, unless an operator forces a promotion before all replicas report.
 
-use dujiang_api::operation::{Failover, OperationState};
+use dujiang_api::operation::{Failover, OperationSpec, OperationState};
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
@@ -245,7 +245,8 @@ fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) 
 
     if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.id())) {
         change.status.operation = Some(id.clone());
-        change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
+        let spec = OperationSpec::new(&Failover { unit, from });
+        change = change.record_event(id, Some(spec), OperationState::Running);
     }
 
     change.decide()

@@ -125,7 +125,14 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
         };
     }
 
+    let replica = task.replica.clone();
+    let postmaster = task.postmaster.clone();
+    let mut watching = Some(tokio::spawn(async move {
+        replica.watch_postmaster(&postmaster).await;
+    }));
+
     task.run().await;
+    cancel(&mut watching).await;
     cancel(&mut maintaining).await;
     maintenance.close().await;
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::Lsn;
+use dujiang_api::health::Stall;
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
@@ -26,6 +27,8 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ROUTINE_INTERVAL: Duration = Duration::from_secs(10);
 /// More WAL than the write probes produce in that interval, which shows that the application has written.
 const IDLE_WAL_BYTES_MAX: u64 = 4 << 10;
+/// A write probe that is overdue by this much is reported as a stall. The lease is still renewed for `probe_ms_max`.
+const WRITE_STALL_MIN: Duration = Duration::from_secs(3);
 /// Delay from accepting clients to the post-promotion checkpoint.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(2);
 
@@ -93,9 +96,15 @@ impl ReplicaTask {
                 }
 
                 self.local.health = health;
+                self.local.health.stall = self.stall(now);
                 self.stale = false;
                 if self.is_settled() {
                     self.error = None;
+                }
+                if matches!(self.local.process, Process::Stopped { .. })
+                    && let Some(hang) = self.postmaster.take_hang()
+                {
+                    self.error = Some(format!("PostgreSQL was {hang}"));
                 }
                 if matches!(self.local.process, Process::Standby { .. }) {
                     self.probe_failures = FailureStreak::default();
@@ -111,6 +120,20 @@ impl ReplicaTask {
 
         self.expedite_checks(responds, now);
         self.observe_at = now + self.observation_interval(now);
+    }
+
+    /// What the running server fails to do in time.
+    fn stall(&self, now: Instant) -> Option<Stall> {
+        let is_probe_overdue = self.probing.is_some() && now > self.probe_at + WRITE_STALL_MIN;
+        let is_probe_failing = self.probe_failures.error.is_some();
+
+        if self.is_primary() && (is_probe_overdue || is_probe_failing) {
+            Some(Stall::Writes)
+        } else if self.postmaster.is_unresponsive() {
+            Some(Stall::Connections)
+        } else {
+            None
+        }
     }
 
     fn observation_interval(&self, now: Instant) -> Duration {

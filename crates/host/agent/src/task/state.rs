@@ -7,7 +7,7 @@ use dujiang_api::report::ReplicaReport;
 use dujiang_api::rpo::ReplicaStats;
 use dujiang_api::unit::{Phase, SyncSet, Unit};
 use dujiang_api::{Epoch, Lsn, Revision};
-use dujiang_postgres::{PostgresError, Replica, WalCompatibility};
+use dujiang_postgres::{PostgresError, PostmasterWatch, Replica, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{Action, AgentView, LocalState, Process};
 use tokio::sync::{Notify, watch};
@@ -112,6 +112,7 @@ pub(super) struct ReplicaTask {
     /// The WAL position at which the statistics were last collected.
     pub(super) stats_lsn: Lsn,
     pub(super) healthy_until_ms: u64,
+    pub(super) postmaster: Arc<PostmasterWatch>,
     pub(super) checking_upstream: Background<WalCompatibility>,
     pub(super) not_streaming_since: Option<Instant>,
     /// The last epoch served as primary, and when its checkpoint is due.
@@ -172,6 +173,7 @@ impl ReplicaTask {
             stats_lsn: Lsn(0),
             stats: ReplicaStats::default(),
             healthy_until_ms: 0,
+            postmaster: Arc::default(),
             checking_upstream: None,
             not_streaming_since: None,
             checkpoint: (Epoch(0), None),

@@ -14,6 +14,7 @@ use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::unit::{
     FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED, WAVES_MATCH,
 };
+use dujiang_api::verdict::{Health, Part};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
@@ -166,7 +167,7 @@ fn units(status: &Status) -> Table {
         "UNIT",
         "HOME",
         "EPOCH",
-        "PHASE",
+        "STATUS",
         "REPLICATION",
         "IF THE HOME FAILS",
     ]);
@@ -175,7 +176,11 @@ fn units(status: &Status) -> Table {
         let unit = &view.unit.status;
         let phase = match &unit.phase {
             Phase::Serving if unit.closed.is_some() => Cell::new("closed", Tone::Bad),
-            phase @ Phase::Serving => Cell::new(phase.to_string(), Tone::Good),
+            Phase::Serving => match view.health.state {
+                Health::Healthy => Cell::new("serving", Tone::Good),
+                state @ Health::Degraded => Cell::new(state.to_string(), Tone::Warning),
+                state => Cell::new(state.to_string(), Tone::Bad),
+            },
             phase @ Phase::Electing => Cell::new(phase.to_string(), Tone::Bad),
             phase => Cell::new(phase.to_string(), Tone::Warning),
         };
@@ -334,6 +339,12 @@ fn instance_name(id: &str) -> String {
 }
 
 fn gateway(status: &Status, dc: &DcId) -> Cell {
+    // One gateway that reports must not hide another one that has failed.
+    let unready: Vec<&str> = status.hosts_without_ready("gateway", dc).collect();
+    if !unready.is_empty() {
+        return Cell::new(format!("not ready on {}", unready.join(", ")), Tone::Bad);
+    }
+
     let report = status
         .gateways
         .get(dc)
@@ -414,6 +425,7 @@ fn notes(status: &Status) -> Vec<Cell> {
             }
         }
 
+        fault_note(view, &mut add);
         unit_warnings(view, status.at, &mut add);
         for (dc, replica) in &view.replicas {
             replica_warnings(&format!("{} in {dc}", view.unit.path()), replica, &mut add);
@@ -515,6 +527,34 @@ fn isolation_warnings(status: &Status) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Names the failing part and its remedy. The phase and the controller's wait reason explain a unit that holds its requests.
+fn fault_note(view: &UnitView, add: &mut impl FnMut(Tone, String)) {
+    let Some(fault) = &view.health.fault else {
+        return;
+    };
+    if fault.part == Part::Database && view.unit.status.holds() {
+        return;
+    }
+
+    let tone = if view.health.is_serving() {
+        Tone::Warning
+    } else {
+        Tone::Bad
+    };
+    let place = fault.host.as_ref().map(|host| format!(" on {host}"));
+    add(
+        tone,
+        format!(
+            "{} is {}{}: {}\n  remedy: {}",
+            view.unit.path(),
+            view.health.state,
+            place.unwrap_or_default(),
+            fault.message,
+            fault.remedy.advice()
+        ),
+    );
 }
 
 fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, String)) {

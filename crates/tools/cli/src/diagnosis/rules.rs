@@ -17,6 +17,7 @@ pub(super) const CONTROL_PLANE: Check = Check("control-plane");
 pub(super) const KEYS: Check = Check("keys");
 pub(super) const SETTINGS: Check = Check("settings");
 const AGENT: Check = Check("agent");
+const GATEWAYS: Check = Check("gateways");
 const MEMBER: Check = Check("store-member");
 const POSTGRES_VERSIONS: Check = Check("postgresql-versions");
 const STORE: Check = Check("store");
@@ -46,6 +47,7 @@ pub(super) fn of_status(status: &Status) -> Vec<Finding> {
         leader,
         check_store(status),
         check_units(status),
+        check_gateways(status),
         check_version(status),
     ];
     for (name, host) in &status.hosts {
@@ -105,22 +107,54 @@ fn check_store(status: &Status) -> Finding {
     }
 }
 
+fn check_gateways(status: &Status) -> Finding {
+    let data_centers = status.agents.keys();
+    let unready = join(data_centers.flat_map(|dc| status.hosts_without_ready("gateway", dc)));
+
+    if unready.is_empty() {
+        GATEWAYS.passed("no agent reports a gateway that is not ready")
+    } else {
+        GATEWAYS.failed(
+            format!("not ready on {unready}"),
+            "follow the runbook UnitNotServing",
+        )
+    }
+}
+
+/// Names a unit with its failing part. The fault's message is left out, because it may quote the application.
+fn describe_unit(view: &UnitView) -> String {
+    let name = view.unit.path();
+    let Some(fault) = &view.health.fault else {
+        return name;
+    };
+
+    let place = fault.host.as_ref().map(|host| format!(" on {host}"));
+    format!(
+        "{name} ({}{}; remedy: {})",
+        fault.part,
+        place.unwrap_or_default(),
+        fault.remedy
+    )
+}
+
 fn check_units(status: &Status) -> Finding {
     let names = |has_problem: fn(&UnitView) -> bool| {
         let views = status.units.values().filter(|view| has_problem(view));
-        join(views.map(|view| view.unit.path()))
+        join(views.map(describe_unit))
     };
 
-    let down = names(|view| {
-        view.unit.status.phase.holds()
-            || view.unit.status.closed.is_some()
-            || !view.is_home_reporting()
-    });
+    let down = names(|view| !view.health.is_serving());
+    let faulty = names(|view| view.health.fault.is_some());
     let degraded = names(|view| view.rpo.durability.fully_replicated != ConditionStatus::True);
     if !down.is_empty() {
         UNITS.failed(
             format!("not known to serve: {down}"),
             "follow the runbook UnitNotServing",
+        )
+    } else if !faulty.is_empty() {
+        UNITS.warning(
+            format!("serving despite a fault: {faulty}"),
+            "follow the runbook UnitDegraded",
         )
     } else if !degraded.is_empty() {
         UNITS.warning(

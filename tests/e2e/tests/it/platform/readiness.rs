@@ -85,8 +85,9 @@ async fn test_promotions_detect_unready_replica() {
     }
     assert_eq!(load.progress().unknown, 0, "clients were affected");
 
-    // Freeze one replica.
-    let frozen = processes::replica(cluster.data(), &dc(2), &unit(1)).unwrap();
+    // Freeze one replica, except its postmaster, which the agent would restart.
+    let mut frozen = processes::replica(cluster.data(), &dc(2), &unit(1)).unwrap();
+    frozen.retain(|process| process.kind != processes::Kind::Postmaster);
     assert!(!frozen.is_empty());
     for process in &frozen {
         process.signal(Signal::SIGSTOP).unwrap();

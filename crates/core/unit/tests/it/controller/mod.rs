@@ -10,6 +10,7 @@ mod moves;
 mod placement;
 mod readiness;
 mod regions;
+mod remedies;
 mod restored;
 mod rpo;
 mod rules;

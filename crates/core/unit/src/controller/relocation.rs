@@ -1,0 +1,83 @@
+//! Starts the move that a verdict names as its remedy, once the fault has lasted long enough.
+
+use dujiang_api::operation::{Move, OperationSpec, OperationState};
+use dujiang_api::unit::{Phase, UnitStatus};
+use dujiang_api::verdict::{Fault, Health, Part};
+use dujiang_api::{DcId, OperationId, UnitId};
+
+use super::change::{Decision, RELOCATION_PREFIX, change};
+use super::verdict::assess;
+use crate::safety::move_verdicts;
+use crate::view::{ControllerState, View};
+
+/// How long a unit that still commits must have been serving before it moves, in milliseconds. An open transaction aborts
+/// such a move, and each attempt holds requests.
+const RETRY_AFTER_MS: u64 = 30_000;
+/// How much of a unit's id fits into an operation's name of 63 characters, beside the prefix and a revision.
+const UNIT_CHARS_MAX: usize = 39;
+
+/// A move that is due.
+#[derive(Debug)]
+pub(super) struct Relocation {
+    to: DcId,
+    fault: Fault,
+}
+
+/// Times the home's fault, and returns the move once it is due.
+pub(super) fn track(view: &View, memory: &mut ControllerState) -> Option<Relocation> {
+    if view.unit.status.phase != Phase::Serving {
+        memory.fault_since_ms = None;
+        return None;
+    }
+
+    // The timer also restarts whenever no target is fit, as when a release crashes in each data center in turn.
+    let assessment = assess(view);
+    let (Some(to), Some(fault)) = (assessment.relocation, assessment.verdict.fault) else {
+        memory.fault_since_ms = None;
+        return None;
+    };
+
+    let since_ms = *memory.fault_since_ms.get_or_insert(view.now_ms);
+    let patience_ms = match fault.part {
+        // A restart frees no space. The delay lets the other hosts report that their disks have filled as well.
+        Part::Disk => view.timing.fresh_ms,
+        _ => view.timing.restart_ms_max,
+    };
+    let serving_ms = view.now_ms.saturating_sub(memory.phase_since_ms);
+    let may_start = assessment.verdict.state == Health::Unavailable || serving_ms >= RETRY_AFTER_MS;
+
+    let is_due = may_start && view.now_ms.saturating_sub(since_ms) >= patience_ms;
+    is_due.then_some(Relocation { to, fault })
+}
+
+impl Relocation {
+    /// Serving → holding. `None` while the target has promised not to be promoted.
+    pub(super) fn begin(self, view: &View) -> Option<Decision> {
+        let Self { to, fault } = self;
+        if view.fresh(&to)?.promised_ms > 0 {
+            return None;
+        }
+
+        // An aborted move leaves the epoch unchanged, so the revision makes the name unique.
+        let unit = UnitId::new(view.unit.id()).ok()?;
+        let revision = view.unit.metadata.revision.0;
+        let unit_tail = &unit.as_str()[unit.as_str().len().saturating_sub(UNIT_CHARS_MAX)..];
+        let id = OperationId::new(format!("{RELOCATION_PREFIX}{unit_tail}-{revision:x}")).ok()?;
+
+        let reason = format!(
+            "the controller moves the unit to {to}, because {}",
+            fault.message
+        );
+        let rules = move_verdicts(view, &to, None);
+        let status = UnitStatus {
+            phase: Phase::Holding { to: to.clone() },
+            operation: Some(id.clone()),
+            ..view.unit.status.clone()
+        };
+        let spec = OperationSpec::new(&Move { unit, to });
+
+        let begun =
+            change(view, status, reason).record_event(id, Some(spec), OperationState::Running);
+        Some(begun.with_verdicts(rules).decide())
+    }
+}

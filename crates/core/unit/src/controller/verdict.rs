@@ -1,0 +1,353 @@
+//! Turns the observations along a request's path into one verdict and one remedy.
+//!
+//! A request passes the gateway, an instance and the primary, needs disk space, and waits for a standby. [`assess`] examines
+//! these parts in turn. The remedies form a ladder:
+//!
+//! 1. **Restart.** The host kills a hung process and starts it again ([`dujiang_api::liveness`]).
+//! 2. **Move.** If the part is still not ready after `restart_ms_max`, or the disk is nearly full, the unit moves.
+//! 3. **Failover.** If the primary cannot be sealed for that move, an election replaces it.
+//!
+//! A unit moves only to a data center in which the same revision of the application is ready and the disk has room. A bad
+//! release or a full disk everywhere therefore raises no epoch. Neither does overload, because a busy process is not restarted.
+//!
+//! For example, the gateway in chengdu-1 hangs at 10:00:00, and is killed at 10:00:05. Its successor cannot start. At 10:00:13
+//! the unit moves to chengdu-2, and the verdict is healthy again.
+
+use dujiang_api::DcId;
+use dujiang_api::health::Stall;
+use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::unit::Phase;
+use dujiang_api::verdict::{Fault, Health, Part, Remedy, Verdict};
+
+use super::failover::proven_candidate;
+use super::readiness::move_rejection;
+use crate::path::{HostPath, PartState};
+use crate::safety::{DISK_FULL_BYTES, may_relocate, required_disk_bytes};
+use crate::view::{View, streaming_of};
+
+/// A verdict, with the move that would remedy its fault.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Assessment {
+    pub(super) verdict: Verdict,
+    /// The target of the move. `None` if no move would help, or if none is allowed.
+    pub(super) relocation: Option<DcId>,
+}
+
+/// The verdict on a unit. It depends on the latest reports alone, so every control server reaches the same verdict.
+pub fn verdict(view: &View) -> Verdict {
+    assess(view).verdict
+}
+
+pub(super) fn assess(view: &View) -> Assessment {
+    let finding = phase_fault(view).or_else(|| path_fault(view));
+    let Some(mut finding) = finding else {
+        let verdict = Verdict {
+            state: Health::Healthy,
+            fault: None,
+        };
+        return Assessment {
+            verdict,
+            relocation: None,
+        };
+    };
+
+    let mut relocation = None;
+    if finding.remedy == Remedy::Move && view.unit.status.phase == Phase::Serving {
+        match relocation_target(view, finding.part) {
+            Ok(to) => relocation = Some(to),
+            Err(obstacle) => {
+                finding.message = format!("{}; the unit cannot move: {obstacle}", finding.message);
+                finding.remedy = Remedy::Operator;
+            }
+        }
+    }
+
+    let status = &view.unit.status;
+    let fault = Fault {
+        part: finding.part,
+        host: status.host_in(&status.home).cloned(),
+        message: finding.message,
+        remedy: finding.remedy,
+    };
+    let verdict = Verdict {
+        state: finding.state,
+        fault: Some(fault),
+    };
+
+    Assessment {
+        verdict,
+        relocation,
+    }
+}
+
+/// Whether requests cannot commit until the unit has left its home. A move must then not return the unit to that home.
+pub(super) fn must_leave_home(view: &View) -> bool {
+    let faults = [full_disk(view), gateway_or_instance_fault(view)];
+    faults
+        .into_iter()
+        .flatten()
+        .any(|finding| finding.state == Health::Unavailable && finding.remedy == Remedy::Move)
+}
+
+/// One fault and its effect.
+struct Finding {
+    state: Health,
+    part: Part,
+    remedy: Remedy,
+    message: String,
+}
+
+impl Finding {
+    fn unavailable(part: Part, remedy: Remedy, message: impl Into<String>) -> Self {
+        Self {
+            state: Health::Unavailable,
+            part,
+            remedy,
+            message: message.into(),
+        }
+    }
+
+    fn degraded(part: Part, remedy: Remedy, message: impl Into<String>) -> Self {
+        Self {
+            state: Health::Degraded,
+            ..Self::unavailable(part, remedy, message)
+        }
+    }
+
+    /// Lowers the effect to degraded if there is evidence that requests commit despite the fault.
+    fn unless(self, requests_commit: bool) -> Self {
+        if requests_commit {
+            Self::degraded(self.part, self.remedy, self.message)
+        } else {
+            self
+        }
+    }
+}
+
+/// The fault of a unit whose record does not admit requests.
+fn phase_fault(view: &View) -> Option<Finding> {
+    let status = &view.unit.status;
+    if let Some(closure) = &status.closed {
+        let message = format!("the unit is closed: {}", closure.reason);
+        return Some(Finding::unavailable(Part::Database, Remedy::Wait, message));
+    }
+
+    let remedy = match status.phase {
+        Phase::Serving if status.handover().is_none() => return None,
+        Phase::Serving | Phase::Initializing | Phase::Promoting { .. } => Remedy::Wait,
+        Phase::Holding { .. } | Phase::Sealing { .. } => Remedy::Move,
+        Phase::Electing => failover_remedy(view),
+    };
+    let message = format!("the unit is {}: {}", status.phase, status.reason);
+    Some(Finding::unavailable(Part::Database, remedy, message))
+}
+
+fn failover_remedy(view: &View) -> Remedy {
+    let home_takes_part = view.fresh(&view.unit.status.home).is_some();
+    if home_takes_part || proven_candidate(view).is_ok() {
+        Remedy::Failover
+    } else {
+        Remedy::Operator
+    }
+}
+
+/// The most serious fault of a unit in the phase `Serving`. Among equally serious faults, the first in the list explains the others.
+fn path_fault(view: &View) -> Option<Finding> {
+    let Some(home) = view.fresh(&view.unit.status.home) else {
+        return Some(silent_host(view));
+    };
+
+    let findings = [
+        full_disk(view),
+        database_fault(view, home),
+        gateway_or_instance_fault(view),
+        missing_standby(view),
+        failing_requests(view),
+        low_disk(view),
+        cache_fault(view),
+    ];
+    findings
+        .into_iter()
+        .flatten()
+        .min_by_key(|finding| finding.state == Health::Degraded)
+}
+
+fn is_succeeding(view: &View) -> bool {
+    view.context.path.responses.is_succeeding(view.now_ms)
+}
+
+fn silent_host(view: &View) -> Finding {
+    // While the other replicas extend its lease, the primary keeps running.
+    let remedy = if view.promised_ms() > 0 {
+        Remedy::Wait
+    } else {
+        failover_remedy(view)
+    };
+    let message = "the host of the primary does not report";
+
+    let finding = Finding {
+        state: Health::Unknown,
+        ..Finding::unavailable(Part::Host, remedy, message)
+    };
+    finding.unless(remedy == Remedy::Wait && is_succeeding(view))
+}
+
+fn full_disk(view: &View) -> Option<Finding> {
+    let host = view.context.hosts.get(&view.unit.status.home)?;
+    let message = "the disk of the primary is full";
+
+    (host.disk_free_bytes < DISK_FULL_BYTES)
+        .then(|| Finding::unavailable(Part::Disk, Remedy::Move, message))
+}
+
+fn low_disk(view: &View) -> Option<Finding> {
+    let host = view.context.hosts.get(&view.unit.status.home)?;
+    if host.disk_free_bytes >= required_disk_bytes(host) {
+        return None;
+    }
+
+    let free_mib = host.disk_free_bytes >> 20;
+    let message = format!("the disk of the primary has only {free_mib} MiB free");
+    Some(Finding::degraded(Part::Disk, Remedy::Move, message))
+}
+
+fn database_fault(view: &View, home: &ReplicaReport) -> Option<Finding> {
+    let database = |remedy, message: &str| Finding::unavailable(Part::Database, remedy, message);
+    if !matches!(home.state, ReplicaState::Primary { open: true, .. }) {
+        let message = format!("the primary does not accept clients: {}", home.cause());
+        return Some(database(Remedy::Failover, &message));
+    }
+
+    Some(match home.health.stall? {
+        Stall::Writes => database(Remedy::Failover, "the primary does not complete a write"),
+        // The sessions that are already open may still commit.
+        Stall::Connections => database(Remedy::Restart, "the primary accepts no new connection")
+            .unless(is_succeeding(view)),
+    })
+}
+
+fn gateway_or_instance_fault(view: &View) -> Option<Finding> {
+    let path = &view.context.path;
+    let home = path.hosts.get(&view.unit.status.home)?;
+
+    // A sidecar starts only after the gateway, so the gateway is the root cause if both parts fail.
+    let (part, remedy, message) = match (&home.gateway, &home.instances) {
+        (PartState::Failed(cause), _) => (
+            Part::Gateway,
+            Remedy::Move,
+            format!("the gateway is being restarted ({cause})"),
+        ),
+        (PartState::NotReady, _) => (
+            Part::Gateway,
+            Remedy::Restart,
+            "the gateway is not ready".to_owned(),
+        ),
+        (_, PartState::Failed(cause)) => (
+            Part::Instance,
+            Remedy::Move,
+            format!("the application is being restarted ({cause})"),
+        ),
+        (_, PartState::NotReady) => (
+            Part::Instance,
+            Remedy::Restart,
+            "no instance of the application is ready".to_owned(),
+        ),
+        (PartState::Ready, PartState::Ready) => return None,
+    };
+
+    if path.is_active_active {
+        // Other hosts serve the requests, so a move would gain nothing.
+        let is_served = is_succeeding(view) || path.hosts.values().any(HostPath::is_ready);
+        return Some(Finding::unavailable(part, Remedy::Restart, message).unless(is_served));
+    }
+
+    // An overloaded part misses its probes, but still serves requests.
+    let is_only_busy = remedy == Remedy::Restart && is_succeeding(view);
+    Some(Finding::unavailable(part, remedy, message).unless(is_only_busy))
+}
+
+fn missing_standby(view: &View) -> Option<Finding> {
+    let set = view.unit.status.desired_set()?;
+    let streaming = streaming_of(view.home_standbys()?);
+    if streaming.intersection(&set.members).count() >= usize::from(set.required_acks) {
+        return None;
+    }
+
+    let is_any_reporting = view
+        .others()
+        .any(|dc| view.may_acknowledge(dc) && view.fresh(dc).is_some());
+    let remedy = if is_any_reporting {
+        Remedy::Wait
+    } else {
+        Remedy::Operator
+    };
+    let message = "no standby acknowledges commits";
+    Some(Finding::unavailable(Part::Standby, remedy, message))
+}
+
+/// Covers every fault that no probe finds, such as a release that answers each request with an error.
+fn failing_requests(view: &View) -> Option<Finding> {
+    // The failures of an earlier phase, such as an election, say nothing about this phase.
+    let phase_age = view.wall.duration_since(view.unit.status.since);
+    let phase_age_ms = u64::try_from(phase_age.as_millis()).unwrap_or(u64::MAX);
+    let within_ms = phase_age_ms.checked_sub(view.timing.gateway_alive_ms())?;
+
+    let message = "the gateways have answered every recent request with an error";
+    let responses = &view.context.path.responses;
+    responses
+        .is_failing(view.now_ms, within_ms)
+        .then(|| Finding::unavailable(Part::Instance, Remedy::Operator, message))
+}
+
+fn cache_fault(view: &View) -> Option<Finding> {
+    let home = view.context.path.hosts.get(&view.unit.status.home)?;
+    let PartState::Failed(cause) = &home.cache else {
+        return None;
+    };
+
+    let message = format!("the cache is being restarted ({cause})");
+    Some(Finding::degraded(Part::Cache, Remedy::Restart, message))
+}
+
+/// The data center that lacks the home's fault, preferably in the home's region, or else the reason why there is none.
+fn relocation_target(view: &View, part: Part) -> Result<DcId, String> {
+    may_relocate(view).map_err(|violation| violation.reason)?;
+
+    let mut candidates: Vec<&DcId> = view.others().collect();
+    candidates.sort_by_key(|dc| !view.unit.status.is_in_home_region(dc));
+
+    let mut first_obstacle = None;
+    for dc in candidates {
+        match obstacle(view, dc, part) {
+            None => return Ok(dc.clone()),
+            Some(reason) => drop(first_obstacle.get_or_insert(reason)),
+        }
+    }
+
+    Err(first_obstacle.unwrap_or_else(|| "there is no other replica".to_owned()))
+}
+
+/// Why a move to `to` would not remedy a fault of `part`, or is not allowed.
+fn obstacle(view: &View, to: &DcId, part: Part) -> Option<String> {
+    let hosts = &view.context.path.hosts;
+    let Some(target) = hosts.get(to).filter(|target| target.is_ready()) else {
+        return Some(format!(
+            "the gateway or the application is not ready in {to} either"
+        ));
+    };
+
+    // During a rollout, the other data centers have yet to get the release that fails.
+    let home = hosts.get(&view.unit.status.home);
+    if part == Part::Instance && home.is_some_and(|home| home.revision != target.revision) {
+        return Some(format!("{to} runs another revision of the application"));
+    }
+
+    // Replicas grow at the same rate, so a target with barely enough room would be next.
+    let disk = view.context.hosts.get(to);
+    let is_tight = disk.is_none_or(|disk| disk.disk_free_bytes < 2 * required_disk_bytes(disk));
+    if part == Part::Disk && is_tight {
+        return Some(format!("the disk in {to} is nearly full too"));
+    }
+
+    move_rejection(view, to).map(|violation| violation.reason)
+}

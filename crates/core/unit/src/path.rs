@@ -1,0 +1,177 @@
+//! Observations along the path of a unit's requests: the gateway, the application's instances, and what clients receive.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::DcId;
+use dujiang_api::report::InstanceReport;
+
+/// Time without a successful response after which failed responses make a unit unavailable, in milliseconds.
+const FAILING_AFTER_MS: u64 = 10_000;
+/// Failed responses that are needed for that verdict. One stray failure says little about a quiet unit.
+const FAILURES_MIN: u64 = 3;
+/// For how long a failed response counts, in milliseconds. It exceeds the time for which a gateway holds a request.
+const FAILURE_VALID_MS: u64 = 15_000;
+/// For how long a successful response shows that requests commit, in milliseconds. Gateways report once per second.
+const SUCCESS_VALID_MS: u64 = 3_000;
+
+/// The state of one supervised part.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum PartState {
+    /// The part passes its readiness probe, or the application does not have this part.
+    #[default]
+    Ready,
+    /// The part is starting, waiting or busy, and has not been restarted.
+    NotReady,
+    /// The part has exited or was killed for this reason, and no restart has made it ready yet.
+    Failed(String),
+}
+
+impl PartState {
+    /// The state of interchangeable processes, of which one that is ready suffices. Without any process, the part is not ready.
+    pub fn of<'a>(reports: impl IntoIterator<Item = &'a InstanceReport>) -> Self {
+        let mut failure = None;
+        let mut is_any_pending = false;
+        for report in reports {
+            match &report.failure {
+                _ if report.ready => return Self::Ready,
+                Some(cause) => failure = Some(cause),
+                None => is_any_pending = true,
+            }
+        }
+
+        match failure {
+            Some(cause) if !is_any_pending => Self::Failed(cause.clone()),
+            _ => Self::NotReady,
+        }
+    }
+}
+
+/// The parts on the host of one replica, through which requests pass while that replica is the primary.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostPath {
+    /// The host's gateway.
+    pub gateway: PartState,
+    /// The application's web instances.
+    pub instances: PartState,
+    /// The application's cache server.
+    pub cache: PartState,
+    /// The revision of the application that the instances run.
+    pub revision: u64,
+}
+
+impl HostPath {
+    /// Whether requests can reach the database.
+    pub fn is_ready(&self) -> bool {
+        self.gateway == PartState::Ready && self.instances == PartState::Ready
+    }
+
+    /// Whether a restart of the gateway or of the instances has not succeeded yet.
+    pub fn has_failed(&self) -> bool {
+        [&self.gateway, &self.instances]
+            .iter()
+            .any(|part| matches!(part, PartState::Failed(_)))
+    }
+}
+
+/// The responses that all gateways have sent to a unit's clients. Times are in milliseconds, on the clock of the control server.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Responses {
+    succeeded_ms: Option<u64>,
+    failed_ms: u64,
+    /// When the current series of failures began, or the last success before the series if that was recent.
+    failing_since_ms: u64,
+    /// Responses with a 5xx status since the last success.
+    failures: u64,
+}
+
+impl Responses {
+    /// Adds the responses that one gateway has sent since its previous report.
+    pub fn record(&mut self, succeeded: u64, failed: u64, now_ms: u64) {
+        if succeeded > 0 {
+            self.succeeded_ms = Some(now_ms);
+            self.failures = 0;
+            return;
+        }
+        if failed == 0 {
+            return;
+        }
+
+        if self.failures == 0 || now_ms.saturating_sub(self.failed_ms) > FAILURE_VALID_MS {
+            // Gateways hold a request before they fail it, so an outage begins well before its first failure.
+            let recent_success_ms = self
+                .succeeded_ms
+                .filter(|at_ms| now_ms.saturating_sub(*at_ms) <= FAILURE_VALID_MS);
+            self.failing_since_ms = recent_success_ms.unwrap_or(now_ms);
+            self.failures = 0;
+        }
+        self.failures = self.failures.saturating_add(failed);
+        self.failed_ms = now_ms;
+    }
+
+    /// Whether a request has just succeeded.
+    pub fn is_succeeding(&self, now_ms: u64) -> bool {
+        self.succeeded_ms
+            .is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= SUCCESS_VALID_MS)
+    }
+
+    /// Whether clients have received only failures for some time, and one of these within the last `within_ms`.
+    pub fn is_failing(&self, now_ms: u64, within_ms: u64) -> bool {
+        self.failures >= FAILURES_MIN
+            && self.failed_ms.saturating_sub(self.failing_since_ms) >= FAILING_AFTER_MS
+            && now_ms.saturating_sub(self.failed_ms) <= within_ms.min(FAILURE_VALID_MS)
+    }
+}
+
+/// Everything that is known about the path of a unit's requests, apart from its databases.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RequestPath {
+    /// The parts on each replica's host. A data center is missing if its agent has not reported these parts recently.
+    pub hosts: BTreeMap<DcId, HostPath>,
+    /// Whether the instances on any host can serve all requests. Otherwise some requests need the host of the primary.
+    pub is_active_active: bool,
+    /// Whether the application runs behind sidecars, which hold its statements during a move.
+    pub has_sidecars: bool,
+    /// What clients have received.
+    pub responses: Responses,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether the unit is failing at `now_s`, after reports of (second, successes, failures).
+    fn is_failing(reports: &[(u64, u64, u64)], now_s: u64) -> bool {
+        let mut responses = Responses::default();
+        for (second, succeeded, failed) in reports {
+            responses.record(*succeeded, *failed, second * 1_000);
+        }
+        responses.is_failing(now_s * 1_000, u64::MAX)
+    }
+
+    #[test]
+    fn only_lasting_failures_make_a_unit_unavailable() {
+        assert!(
+            is_failing(&[(100, 5, 0), (111, 0, 3)], 111),
+            "held, then failed"
+        );
+        assert!(is_failing(&[(100, 0, 1), (105, 0, 1), (110, 0, 1)], 110));
+
+        assert!(
+            !is_failing(&[(100, 0, 50)], 112),
+            "one burst on a quiet unit"
+        );
+        assert!(
+            !is_failing(&[(100, 0, 1), (110, 0, 1)], 110),
+            "too few failures"
+        );
+        assert!(
+            !is_failing(&[(100, 0, 9), (111, 1, 9)], 111),
+            "some succeed"
+        );
+        assert!(
+            !is_failing(&[(100, 0, 9), (160, 0, 9)], 160),
+            "separate bursts"
+        );
+        assert!(!is_failing(&[(100, 5, 0), (111, 0, 3)], 127), "long ago");
+    }
+}
