@@ -43,7 +43,6 @@ const SECOND_OCTETS: std::ops::Range<u16> = 64..250;
 /// A listener on this port of a network's first address claims the network for one test.
 const CLAIM_PORT: u16 = 6_999;
 const ACCOUNTS: u32 = 60;
-const LISTS_JOURNAL: &str = "lists.jsonl";
 
 /// Why the binaries under test could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -239,6 +238,11 @@ impl Cluster {
         self.data.with_file_name("journal.jsonl")
     }
 
+    /// Path of the journal that all list-append loads append to.
+    pub fn lists_journal(&self) -> PathBuf {
+        self.data.with_file_name("lists.jsonl")
+    }
+
     /// Runs `dujiang up --detach`, which returns once the platform serves.
     pub async fn up(&self) -> Result<(), Failure> {
         let manifest = self.manifest();
@@ -350,7 +354,7 @@ impl Cluster {
     pub fn load_lists(&self, rate: u32, seed: u64) -> Result<Load<lists::Request>, Failure> {
         let options = Options::new(
             Environment::open(&self.data, LISTS)?,
-            self.data.with_file_name(LISTS_JOURNAL),
+            self.lists_journal(),
             rate,
             seed,
         );
@@ -362,9 +366,7 @@ impl Cluster {
 
     /// Checks the history of all list-append loads.
     pub fn verify_lists(&self) -> Result<ListsReport, Failure> {
-        Ok(lists::check(&Journal::read(
-            &self.data.with_file_name(LISTS_JOURNAL),
-        )?))
+        Ok(lists::check(&Journal::read(&self.lists_journal())?))
     }
 
     /// Options for a drill of the bank at 60 operations per second that appends to [`Self::journal`].

@@ -2,6 +2,7 @@
 //! gateway.
 
 use std::error::Error;
+use std::io;
 use std::thread::JoinHandle;
 
 use dujiang_bank_tools::load::{Load, RetryPolicy};
@@ -12,7 +13,10 @@ use dujiang_drill::summary::Summary;
 use dujiang_e2e::lists;
 use tokio_util::sync::CancellationToken;
 
+use crate::history::History;
+use crate::observer::Observer;
 use crate::topology::{Lab, LabError};
+use crate::visits::Visit;
 
 /// Additional clients of a load, one thread per data center.
 #[derive(Debug)]
@@ -64,18 +68,20 @@ impl LocalClients {
     }
 }
 
-/// The running workloads of both applications.
+/// The running workloads of all applications.
 #[derive(Debug)]
 pub struct Loads {
     pub(crate) bank: Load<Request>,
     pub(crate) lists: Load<lists::Request>,
     pub(crate) local: LocalClients,
+    pub(crate) visits: Option<Load<Visit>>,
+    pub(crate) observer: Observer,
 }
 
 impl Loads {
-    /// Idempotency key prefix of the bank's load.
-    pub fn run(&self) -> &str {
-        self.bank.run()
+    /// What the clients have seen so far, and what the platform has shown. Fails if a journal cannot be read.
+    pub fn history(&self) -> io::Result<History> {
+        self.observer.history()
     }
 
     /// Payments acknowledged so far.
@@ -83,10 +89,14 @@ impl Loads {
         self.bank.progress().acknowledged
     }
 
-    /// Stops all clients and returns the summaries of the bank and the lists.
-    pub async fn stop(self) -> Result<(Summary, Summary), Box<dyn Error>> {
+    /// Stops all clients and returns the summary of the lists.
+    pub async fn stop(self) -> Result<Summary, Box<dyn Error>> {
         self.local.stop().await?;
         let (bank, lists) = tokio::join!(self.bank.stop(), self.lists.stop());
-        Ok((bank?, lists?))
+        bank?;
+        if let Some(visits) = self.visits {
+            visits.stop().await?;
+        }
+        Ok(lists?)
     }
 }

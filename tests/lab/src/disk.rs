@@ -13,15 +13,15 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dujiang_api::DcId;
+use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
 
 use dujiang_drill::faults::set_power;
 use dujiang_drill::processes;
 
-/// Enough for the test databases and their WAL.
-const SIZE_MB: u32 = 900;
 /// Write sizes for filling the disk: large for speed, then single blocks.
 const CHUNK_SIZES: [usize; 2] = [1 << 20, 4 << 10];
+const FILL_INTERVAL: Duration = Duration::from_millis(250);
 /// Duty cycle of a slow disk.
 const FROZEN_TIME: Duration = Duration::from_millis(300);
 const THAWED_TIME: Duration = Duration::from_millis(60);
@@ -33,11 +33,12 @@ pub struct Disk {
     dir: PathBuf,
     /// Backing file of the loop device; `None` for tmpfs.
     image: Option<PathBuf>,
+    size_mb: u32,
 }
 
 impl Disk {
-    /// Powers the data center off, moves its directory onto a new disk and powers it on.
-    pub fn install(data: &Path, dc: &DcId) -> io::Result<Self> {
+    /// Powers the data center off, moves its directory onto a new disk of `size_mb` MiB and powers it on.
+    pub fn install(data: &Path, dc: &DcId, size_mb: u32) -> io::Result<Self> {
         set_power(data, dc, false)?;
         processes::kill_all(data, Some(dc))?;
 
@@ -50,7 +51,7 @@ impl Disk {
                 "-t",
                 "tmpfs",
                 "-o",
-                &format!("size={}m,mode=755", SIZE_MB + 20),
+                &format!("size={}m,mode=755", size_mb + 20),
                 "none",
                 &text(&backing_dir),
             ],
@@ -58,14 +59,19 @@ impl Disk {
 
         let disk = if geteuid().is_root() {
             let image = backing_dir.join("image");
-            run("truncate", &["-s", &format!("{SIZE_MB}M"), &text(&image)])?;
+            run("truncate", &["-s", &format!("{size_mb}M"), &text(&image)])?;
             run("mkfs.ext4", &["-q", "-F", &text(&image)])?;
             Self {
                 dir,
                 image: Some(image),
+                size_mb,
             }
         } else {
-            Self { dir, image: None }
+            Self {
+                dir,
+                image: None,
+                size_mb,
+            }
         };
 
         let content = data.with_file_name("content");
@@ -110,7 +116,7 @@ impl Disk {
                     "-t",
                     "tmpfs",
                     "-o",
-                    &format!("size={SIZE_MB}m"),
+                    &format!("size={}m", self.size_mb),
                     "none",
                     &text(&self.dir),
                 ],
@@ -118,22 +124,29 @@ impl Disk {
         }
     }
 
-    /// Fills the disk completely.
-    pub fn fill(&self) -> io::Result<()> {
-        let mut file = File::create(self.dir.join("full"))?;
-        let filled = CHUNK_SIZES
-            .into_iter()
-            .try_for_each(|chunk_size| write_until_full(&mut file, chunk_size));
-        if filled.is_err() {
-            self.free_space()?;
-        }
+    /// Fills the disk at a constant rate within `duration`. Then takes whatever space becomes free, as a runaway
+    /// writer does, until [`DiskFault::end`] deletes the file.
+    pub fn fill(&self, duration: Duration) -> io::Result<DiskFault> {
+        let path = self.dir.join("full");
+        let mut file = File::create(&path)?;
+        let usage = statvfs(&self.dir)?;
+        let free_bytes = u128::from(usage.blocks_free() * usage.fragment_size());
+        let started = Instant::now();
 
-        filled
-    }
+        Ok(DiskFault::spawn(move |stopped| {
+            while !stopped.load(Ordering::Relaxed) {
+                let elapsed = started.elapsed();
+                let due_bytes = if elapsed < duration {
+                    free_bytes * elapsed.as_millis() / duration.as_millis()
+                } else {
+                    u128::MAX
+                };
+                grow(&mut file, due_bytes)?;
+                thread::sleep(FILL_INTERVAL);
+            }
 
-    /// Reverts [`Self::fill`].
-    pub fn free_space(&self) -> io::Result<()> {
-        fs::remove_file(self.dir.join("full"))
+            fs::remove_file(path)
+        }))
     }
 
     /// Reports an error to the file system, which turns itself read-only.
@@ -184,52 +197,53 @@ impl Disk {
         self.mount()
     }
 
-    /// Stalls writes once. [`Throttle::end`] waits for the end of the stall.
-    pub fn stall(&self, duration: Duration) -> io::Result<Throttle> {
+    /// Stalls writes once. [`DiskFault::end`] waits for the end of the stall.
+    pub fn stall(&self, duration: Duration) -> io::Result<DiskFault> {
         self.require_loop_device()?;
         let dir = text(&self.dir);
-        Ok(Throttle {
-            stop: Arc::default(),
-            thread: thread::spawn(move || freeze_once(&dir, duration)),
-        })
+        Ok(DiskFault::spawn(move |_| freeze_once(&dir, duration)))
     }
 
-    /// Stalls writes periodically until [`Throttle::end`].
-    pub fn slow(&self) -> io::Result<Throttle> {
+    /// Stalls writes periodically until [`DiskFault::end`].
+    pub fn slow(&self) -> io::Result<DiskFault> {
         self.require_loop_device()?;
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
         let dir = text(&self.dir);
 
         // Fail early if freezing is not supported.
         freeze_once(&dir, FROZEN_TIME)?;
 
-        let thread = thread::spawn(move || -> io::Result<()> {
+        Ok(DiskFault::spawn(move |stopped| {
             while !stopped.load(Ordering::Relaxed) {
                 thread::sleep(THAWED_TIME);
                 freeze_once(&dir, FROZEN_TIME)?;
             }
             Ok(())
-        });
-
-        Ok(Throttle { stop, thread })
+        }))
     }
 }
 
-/// The thread that keeps a disk slow.
+/// The thread that keeps a disk slow or full.
 #[derive(Debug)]
-pub struct Throttle {
+pub struct DiskFault {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<io::Result<()>>,
 }
 
-impl Throttle {
-    /// Restores normal speed. Fails if throttling was interrupted.
+impl DiskFault {
+    /// Runs `body`, which must return soon after its argument becomes true.
+    fn spawn(body: impl FnOnce(&AtomicBool) -> io::Result<()> + Send + 'static) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let thread = thread::spawn(move || body(&stopped));
+        Self { stop, thread }
+    }
+
+    /// Restores the disk's speed or space. Fails if the fault was interrupted by an error.
     pub fn end(self) -> io::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread
             .join()
-            .unwrap_or_else(|_| Err(io::Error::other("the throttling thread panicked")))
+            .unwrap_or_else(|_| Err(io::Error::other("the disk fault's thread panicked")))
     }
 }
 
@@ -242,14 +256,19 @@ fn freeze_once(dir: &str, duration: Duration) -> io::Result<()> {
     run("sh", &["-c", &script, dir])
 }
 
-fn write_until_full(file: &mut File, chunk_size: usize) -> io::Result<()> {
-    let zeros = vec![0; chunk_size];
-    loop {
-        match file.write_all(&zeros) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
-            written => written?,
+/// Appends to the file until it has `bytes`, or the disk is full.
+fn grow(file: &mut File, bytes: u128) -> io::Result<()> {
+    for chunk_size in CHUNK_SIZES {
+        let zeros = vec![0; chunk_size];
+        while u128::from(file.metadata()?.len()) < bytes {
+            match file.write_all(&zeros) {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
+                written => written?,
+            }
         }
     }
+
+    Ok(())
 }
 
 fn text(path: &Path) -> String {

@@ -8,10 +8,11 @@ use dujiang_api::{DcId, UnitId};
 use dujiang_drill::Scenario;
 use dujiang_drill::health::ClientExt as _;
 
-use crate::case::{CaseError, Testbed, unit};
-use crate::fault::{FAULT_DURATION, Fault};
+use crate::case::FAULT_DURATION_MIN;
+use crate::catalog::Fault;
 use crate::page::DRILLS;
 use crate::result_log::Origin;
+use crate::testbed::{CaseError, Testbed, unit};
 use crate::tunnels;
 
 /// Operations per second, which resolves an outage to a few tens of milliseconds.
@@ -99,16 +100,16 @@ pub async fn run(
             .await
         };
 
-        let target = testbed.prepare_target(Fault::KillDataCenter).await?;
-        leader_loss.report(&drill(Scenario::DcLoss(target.dc), FAULT_DURATION).await?);
+        let target = testbed.prepare_target(Fault::PowerCut).await?;
+        leader_loss.report(&drill(Scenario::DcLoss(target.dc), FAULT_DURATION_MIN).await?);
         other.report(
             &drill(
                 Scenario::DcLoss(non_leader_home(testbed).await?),
-                FAULT_DURATION,
+                FAULT_DURATION_MIN,
             )
             .await?,
         );
-        crash.report(&drill(Scenario::PrimaryCrash(unit(2)), FAULT_DURATION).await?);
+        crash.report(&drill(Scenario::PrimaryCrash(unit(2)), FAULT_DURATION_MIN).await?);
         moves.report(&drill(Scenario::Moves(unit(1), MOVES), PAUSE).await?);
     }
 
@@ -195,6 +196,7 @@ mod tests {
         let origin = Origin {
             commit: "c".to_owned(),
             machine: "m".to_owned(),
+            profile: "debug".to_owned(),
         };
         let mut item = DrillSeries {
             name: "a primary crashed",

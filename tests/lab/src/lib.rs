@@ -3,21 +3,30 @@
 //!
 //! Tests run in their own [`namespaces`], so their processes, mounts and devices disappear when they exit.
 
+pub mod activity;
 pub mod case;
+pub mod catalog;
 pub mod clients;
 pub mod clock;
 pub mod disk;
 pub mod drills;
 pub mod fault;
+pub mod history;
 pub mod link;
 pub mod matrix;
+pub mod misreports;
 pub mod namespaces;
+pub mod observer;
 pub mod page;
-pub mod payments;
 pub mod result_log;
 pub mod router;
 pub mod sequence;
 pub mod sequence_log;
 pub mod soak;
+mod sustained_writes;
+mod tenant;
+pub mod testbed;
 pub mod topology;
 pub mod tunnels;
+pub mod victims;
+mod visits;

@@ -1,5 +1,5 @@
-//! Stores results as JSON Lines so that an interrupted run can resume. Only results of the same commit and
-//! machine are combined.
+//! Stores results as JSON Lines so that an interrupted run can resume. Only results of the same commit, machine
+//! and profile are combined.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -18,6 +18,8 @@ pub struct Origin {
     pub commit: String,
     /// Description of the hardware and kernel.
     pub machine: String,
+    /// The build profile of the binaries under test, such as `release`.
+    pub profile: String,
 }
 
 /// A line of the file.
@@ -111,6 +113,7 @@ mod tests {
         let origin = Origin {
             commit: commit.to_owned(),
             machine: machine.to_owned(),
+            profile: "debug".to_owned(),
         };
         let mut log = ResultLog::<Number>::open(path, &origin, resume).unwrap();
         log.add(Number {

@@ -4,16 +4,16 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::DATA_CENTERS;
-use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep_until};
 
-use crate::case::{CaseError, CaseResult, Testbed};
-use crate::fault::{Fault, Target};
+use crate::catalog::{Fault, Network, Victim};
+use crate::observer;
+use crate::testbed::{CaseError, CaseResult, Testbed, first_dc};
+use crate::victims::Target;
 
 const SEQUENCE_DURATION: Duration = Duration::from_secs(30);
 /// Duration of one fault.
@@ -27,27 +27,27 @@ const UNITS: usize = 4;
 /// Changing this list changes the sequence of every seed. Disk and clock faults need a specially prepared
 /// platform.
 const CANDIDATES: [Fault; 21] = [
-    Fault::KillControl,
-    Fault::KillEtcd,
-    Fault::KillAgent,
-    Fault::KillGuards,
-    Fault::KillGateway,
-    Fault::KillApplication,
-    Fault::KillPostgres,
-    Fault::KillDataCenter,
-    Fault::FreezeControl,
-    Fault::FreezeEtcd,
-    Fault::FreezeAgent,
-    Fault::FreezePostgres,
-    Fault::Isolate,
-    Fault::DropInbound,
-    Fault::DropOutbound,
-    Fault::CutLink,
-    Fault::CutControl,
-    Fault::Loss,
-    Fault::Jitter,
-    Fault::OutOfMemory,
-    Fault::IgnoresShutdown,
+    Fault::Kill(Victim::Control),
+    Fault::Kill(Victim::Etcd),
+    Fault::Kill(Victim::Agent),
+    Fault::Kill(Victim::Guards),
+    Fault::Kill(Victim::Gateway),
+    Fault::Kill(Victim::Instances),
+    Fault::Kill(Victim::Postmasters),
+    Fault::PowerCut,
+    Fault::Freeze(Victim::Control),
+    Fault::Freeze(Victim::Etcd),
+    Fault::Freeze(Victim::Agent),
+    Fault::Freeze(Victim::Postgres),
+    Fault::Network(Network::Isolate),
+    Fault::Network(Network::DropInbound),
+    Fault::Network(Network::DropOutbound),
+    Fault::Network(Network::CutLink),
+    Fault::Network(Network::CutControl),
+    Fault::Network(Network::Loss),
+    Fault::Network(Network::Jitter),
+    Fault::Kill(Victim::Backend),
+    Fault::Freeze(Victim::Checkpointers),
 ];
 
 /// A fault of a sequence.
@@ -95,7 +95,7 @@ pub fn describe(planned: &[ScheduledFault]) -> String {
         let dc = DATA_CENTERS[item.dc];
         let _ = writeln!(
             text,
-            "  {:>6} ms to {:>6} ms  {} in {dc} (unit-{})",
+            "  {:>6} ms to {:>6} ms  {:?} in {dc} (unit-{})",
             item.from_ms, item.until_ms, item.fault, item.unit
         );
         text
@@ -117,10 +117,10 @@ async fn try_run(
     let mut result = CaseResult::default();
     testbed.injector.cluster.wait_healthy().await?;
 
-    let load = testbed.load(Mix::default()).await?;
+    let load = testbed.load().await?;
     let mut cut_off = testbed.cut_off().await?;
     let start = Instant::now();
-    let started_at = Timestamp::now();
+    let started_at = observer::now();
     let mut active = Vec::new();
     let mut waiting = planned.iter().peekable();
 
@@ -151,22 +151,17 @@ async fn try_run(
     }
 
     testbed.injector.lab.heal();
-    testbed
-        .await_recovery(&mut result, Some(load.run()))
-        .await?;
+    testbed.await_recovery(&mut result, Some(&load)).await?;
     testbed.await_closed(&mut result, cut_off).await?;
 
-    let run = load.run().to_owned();
-    result.transactions = load.stop().await?.1.total.acknowledged;
-    testbed
-        .verify(&mut result, Some((&run, started_at)))
-        .await?;
+    Testbed::stop_load(&mut result, load, started_at).await?;
+    testbed.verify(&mut result).await?;
     Ok(result)
 }
 
 /// Resolves the current leader, falling back to the target data center.
 async fn target(testbed: &Testbed, planned: &ScheduledFault) -> Target {
-    let dc = DcId::new(DATA_CENTERS[planned.dc]).unwrap_or_else(|_| crate::case::first_dc());
+    let dc = DcId::new(DATA_CENTERS[planned.dc]).unwrap_or_else(|_| first_dc());
     let unit = UnitId::new(format!("unit-{}", planned.unit))
         .unwrap_or_else(|_| unreachable!("it is a valid name"));
     let status = match testbed.injector.cluster.control() {

@@ -7,9 +7,9 @@ use std::path::Path;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::case::CaseResult;
 use crate::page::SEQUENCES;
 use crate::result_log::{Origin, ResultLog};
+use crate::testbed::CaseResult;
 
 /// The platform is replaced periodically, because checking its complete history gets slower as it grows.
 pub const SEQUENCES_PER_PLATFORM: u32 = 20;
@@ -182,6 +182,7 @@ mod tests {
         let origin = Origin {
             commit: "a".to_owned(),
             machine: "m".to_owned(),
+            profile: "debug".to_owned(),
         };
         let mut log = SequenceLog::open(&path, &origin, true).unwrap();
         for seed in [1, 2, 5] {
@@ -233,6 +234,7 @@ mod tests {
         let origin = Origin {
             commit: "a".to_owned(),
             machine: "m".to_owned(),
+            profile: "debug".to_owned(),
         };
         let log = SequenceLog::open(&path, &origin, true).unwrap();
         assert!(

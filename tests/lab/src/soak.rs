@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 
 use dujiang_api::UnitId;
 
-use crate::case::CaseResult;
 use crate::page::SOAK;
 use crate::result_log::Origin;
+use crate::testbed::CaseResult;
 
 /// A completed soak test.
 #[derive(Debug)]
@@ -71,6 +71,7 @@ mod tests {
         let origin = Origin {
             commit: "c".to_owned(),
             machine: "m".to_owned(),
+            profile: "debug".to_owned(),
         };
         let result = CaseResult {
             outage_s: Some(2.25),

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use clap::Parser;
 use dujiang_api::error::chain;
-use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_lab::case::{CaseResult, Devices, Testbed};
-use dujiang_lab::matrix::{Cell, Matrix, Selection};
+use dujiang_e2e::cluster::binaries;
+use dujiang_lab::catalog::Equipment;
+use dujiang_lab::matrix::{Cell, Matrix, Selection, brief};
 use dujiang_lab::result_log::{Origin, ResultLog, UNKNOWN};
 use dujiang_lab::sequence_log::{SEQUENCES_PER_PLATFORM, SequenceLog};
 use dujiang_lab::soak::SoakResult;
+use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
-use dujiang_lab::{drills, namespaces, page, sequence};
+use dujiang_lab::{drills, namespaces, observer, page, sequence};
 use jiff::Timestamp;
 use procfs::{Current as _, Meminfo};
 use tokio::time::Instant;
@@ -86,8 +87,12 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let Origin { commit, machine } = origin();
-    println!("commit {commit}, {machine}");
+    let Origin {
+        commit,
+        machine,
+        profile,
+    } = origin();
+    println!("commit {commit}, {profile}, {machine}");
 
     runtime.block_on(async {
         if let Some(count) = args.sequences {
@@ -125,65 +130,52 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
     );
 
     let run = format!("{:.0}", Timestamp::now());
-    let mut testbed: Option<(Devices, Testbed)> = None;
-    for (fault, moment) in cells {
+    let mut testbed: Option<Testbed> = None;
+    for (row, phase) in cells {
         if Instant::now() > end {
             break;
         }
 
-        let extras = Devices {
-            disk: fault.needs_disk(),
-            clock: fault.needs_clock(),
-        };
-        if testbed.as_ref().is_none_or(|(installed, _)| {
-            (installed.disk, installed.clock) != (extras.disk, extras.clock)
-        }) {
-            // Two platforms cannot share the lab's addresses.
-            drop(testbed.take());
-            testbed = Some((extras, Testbed::set_up(lab, extras, args.seed).await?));
-        }
-
-        let Some((_, current)) = &mut testbed else {
-            continue;
+        // The old platform stops first, because two platforms cannot share the lab's addresses.
+        let equipment = row.fault.equipment();
+        let mut current = match testbed.take().filter(|old| old.equipment == equipment) {
+            Some(current) => current,
+            None => Testbed::set_up(lab, equipment, args.seed).await?,
         };
 
-        let result = current
-            .run(fault, moment)
-            .await
-            .unwrap_or_else(CaseResult::from);
+        let name = row.name;
+        println!("{} {name}, {phase}: started", Timestamp::now());
+        let result = current.run(row, phase).await;
+        let result = result.unwrap_or_else(CaseResult::from);
         println!(
-            "{} {fault}, {moment}: {}",
+            "{} {name}, {phase}: {}",
             Timestamp::now(),
             summarize(&result)
         );
 
-        if !result.failures.is_empty() {
-            lab.heal();
-            save_logs(
-                testbed.as_ref().map(|(_, testbed)| testbed),
-                &args.artifacts,
-                &format!("{fault:?}-{moment:?}"),
-            );
+        if result.notes().next().is_some() {
+            let directory = format!("{name} {phase}").replace(' ', "-");
+            save_logs(&current, &args.artifacts, &directory);
+        }
 
-            // A damaged platform would fail the following cases too.
-            testbed = None;
+        // A damaged platform would fail the following cases too.
+        if !result.has_failed() && !row.fault.spoils_platform() {
+            testbed = Some(current);
         }
 
         let cell = Cell {
             run: run.clone(),
             at: format!("{:.0}", Timestamp::now()),
-            fault,
-            phase: moment,
+            fault: name.to_owned(),
+            phase,
             result,
         };
         log.add(cell.clone())?;
         table.add(cell);
 
-        let matrix = table.page(log.origin());
-        fs::write(
-            &args.out,
-            page::replace_section(&read_page(&args.out), &matrix),
-        )?;
+        let previous = read_page(&args.out);
+        let matrix = table.page(log.origin(), &previous);
+        fs::write(&args.out, page::replace_section(&previous, &matrix))?;
     }
 
     Ok(table.passed())
@@ -217,7 +209,7 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
         }
 
         if testbed.is_none() {
-            testbed = Some(Testbed::set_up(lab, Devices::default(), *seed).await?);
+            testbed = Some(Testbed::set_up(lab, Equipment::None, *seed).await?);
             age = 0;
         }
 
@@ -240,7 +232,7 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
         if failed {
             print!("{}", sequence::describe(&planned));
             lab.heal();
-            save_logs(Some(current), &args.artifacts, &format!("seed-{seed}"));
+            save_logs(current, &args.artifacts, &format!("seed-{seed}"));
             // A damaged platform would fail the following sequences too.
             testbed = None;
         }
@@ -262,7 +254,7 @@ fn read_page(path: &Path) -> String {
 
 /// Runs the drills. Returns whether all passed within their targets.
 async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Error>> {
-    let testbed = Testbed::set_up(lab, Devices::default(), args.seed).await?;
+    let testbed = Testbed::set_up(lab, Equipment::None, args.seed).await?;
     let results = drills::run(&testbed, rounds, |message| {
         println!("{} {message}", Timestamp::now());
     })
@@ -279,11 +271,11 @@ async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Err
 
 /// Runs the soak test. Returns whether it passed without a failover.
 async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn Error>> {
-    let mut testbed = Testbed::set_up(lab, Devices::default(), 1).await?;
+    let mut testbed = Testbed::set_up(lab, Equipment::None, 1).await?;
     let before = testbed.injector.cluster.wait_healthy().await?;
-    let load = testbed.load(Mix::default()).await?;
+    let load = testbed.load().await?;
     let mut cut_off = testbed.cut_off().await?;
-    let started_at = Timestamp::now();
+    let started_at = observer::now();
     lab.change_all(|link| (link.jitter_us, link.loss_per_mille) = (200_000, 10));
     cut_off.release();
 
@@ -299,18 +291,12 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
 
     lab.heal();
     let mut result = CaseResult::default();
-    testbed
-        .await_recovery(&mut result, Some(load.run()))
-        .await?;
+    testbed.await_recovery(&mut result, Some(&load)).await?;
     testbed.await_closed(&mut result, cut_off).await?;
 
     let after = testbed.injector.cluster.control()?.status().await?;
-    let run = load.run().to_owned();
-    let (payments, lists) = load.stop().await?;
-    result.transactions = lists.total.acknowledged;
-    testbed
-        .verify(&mut result, Some((&run, started_at)))
-        .await?;
+    let history = Testbed::stop_load(&mut result, load, started_at).await?;
+    testbed.verify(&mut result).await?;
 
     let mut failed_over = Vec::new();
     for (unit, view) in &before.units {
@@ -325,11 +311,9 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
         }
     }
 
-    println!(
-        "{}; {} failed requests",
-        summarize(&result),
-        payments.total.failed_requests
-    );
+    let units: Vec<_> = history.units.keys().cloned().collect();
+    let failed = history.failed_attempts(&units, started_at);
+    println!("{}; {failed} failed requests", summarize(&result));
 
     let soak = SoakResult {
         minutes,
@@ -347,29 +331,26 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
 }
 
 fn summarize(result: &CaseResult) -> String {
-    if let Some(reason) = result.inconclusive() {
-        return format!("inconclusive: {reason}");
-    }
-
     let seconds =
         |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.1} s"));
-    let outage = seconds(result.outage_s);
-    let recovery = seconds(result.recovery_s);
-    let verdict = if result.failures.is_empty() {
-        "ok".to_owned()
-    } else {
-        format!("FAILED {:?}", result.failures)
-    };
+    let mut text = format!(
+        "{}; cured after {}, recovered after {}, {} payments and {} transactions acknowledged",
+        brief(result),
+        seconds(result.cured_after_s),
+        seconds(result.recovery_s),
+        result.acknowledged,
+        result.transactions
+    );
 
-    format!(
-        "{verdict}; longest outage {outage}, recovered after {recovery}, {} payments and {} transactions acknowledged",
-        result.acknowledged, result.transactions
-    )
+    for note in result.notes() {
+        text.push_str("\n  ");
+        text.push_str(note);
+    }
+    text
 }
 
 /// Copies the logs and journals of a failed platform.
-fn save_logs(testbed: Option<&Testbed>, dir: &Path, name: &str) {
-    let Some(testbed) = testbed else { return };
+fn save_logs(testbed: &Testbed, dir: &Path, name: &str) {
     let to = dir.join(name);
     let data = testbed.injector.cluster.data();
     let script = "mkdir -p \"$1\" && cd \"$0\" && cp -a --parents log dc/*/log dc/*/units/*/log ../*.jsonl \"$1\" 2>/dev/null; \
@@ -387,7 +368,15 @@ fn origin() -> Origin {
     Origin {
         commit: commit(),
         machine: machine(),
+        profile: profile(),
     }
+}
+
+/// Cargo names the directory of the binaries after their profile.
+fn profile() -> String {
+    let directory = binaries().unwrap_or_default();
+    let name = directory.file_name().unwrap_or(UNKNOWN.as_ref());
+    name.to_string_lossy().into_owned()
 }
 
 /// Git pathspec of the code under test. Changes to the lab do not invalidate results.

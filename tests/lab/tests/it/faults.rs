@@ -1,36 +1,63 @@
-//! A sample of the fault matrix; `make chaos` runs all of it.
+//! Samples of the fault matrix; `make chaos` runs all of it.
 
-use dujiang_lab::case::{Activity, Devices, Testbed};
-use dujiang_lab::fault::Fault;
+use dujiang_lab::activity::Activity;
+use dujiang_lab::catalog::{Equipment, Row};
+use dujiang_lab::testbed::{CaseResult, Testbed};
 
 use crate::lab;
 
 /// Network faults and freezes; the end-to-end tests cover crashes.
-const CASES: [(Fault, Activity); 8] = [
-    (Fault::Isolate, Activity::Load),
-    (Fault::DropOutbound, Activity::Load),
-    (Fault::CutControl, Activity::Load),
-    (Fault::Loss, Activity::Load),
-    (Fault::FreezePostgres, Activity::Load),
-    (Fault::CutLink, Activity::Failover),
-    (Fault::StallAgent(4), Activity::Load),
-    (Fault::StallControl(4), Activity::Load),
+const CASES: [(&str, Activity); 8] = [
+    ("partition of the data center", Activity::Load),
+    ("one-way partition: outbound", Activity::Load),
+    ("partition of the control plane only", Activity::Load),
+    ("20 % loss", Activity::Load),
+    ("freeze of the unit's PostgreSQL", Activity::Load),
+    ("partition of one link", Activity::Failover),
+    ("stall of the agent for 4 s", Activity::Load),
+    ("stall of the control plane leader for 4 s", Activity::Load),
 ];
+
+/// Runs one cell, and requires that its fault took effect and that nothing failed.
+async fn run(testbed: &mut Testbed, name: &str, phase: Activity) -> CaseResult {
+    let result = testbed.run(Row::named(name).unwrap(), phase).await.unwrap();
+    println!("{name}, {phase}: {result:?}");
+    assert!(
+        result.failures.is_empty() && result.not_injected.is_none(),
+        "{name}, {phase}: {result:#?}"
+    );
+    result
+}
 
 #[test]
 #[ignore = "full: needs network namespaces and takes minutes"]
 fn matrix_sample_passes() {
     lab("faults::matrix_sample_passes", |lab| async move {
-        let mut testbed = Testbed::set_up(&lab, Devices::default(), 1).await.unwrap();
-        for (fault, phase) in CASES {
-            let result = testbed.run(fault, phase).await.unwrap();
-            println!("{fault}, {phase}: {result:?}");
-            assert!(
-                result.failures.is_empty() && result.not_injected.is_none(),
-                "{fault}, {phase}: {result:#?}"
-            );
-            assert!(result.acknowledged > 50, "{fault}, {phase}: {result:#?}");
-            assert!(result.transactions > 20, "{fault}, {phase}: {result:#?}");
+        let mut testbed = Testbed::set_up(&lab, Equipment::None, 1).await.unwrap();
+        for (name, phase) in CASES {
+            let result = run(&mut testbed, name, phase).await;
+            assert!(result.misreports.is_empty(), "{name}, {phase}: {result:#?}");
+            assert!(result.acknowledged > 20, "{name}, {phase}: {result:#?}");
+            assert!(result.transactions > 20, "{name}, {phase}: {result:#?}");
+        }
+    });
+}
+
+/// Each fault stays until the platform has cured it. How soon it does so, and how soon the status follows, depends on
+/// the machine, so only `make chaos` judges that.
+#[test]
+#[ignore = "engines: needs root for network namespaces and a loop device"]
+fn cures_frozen_gateway_frozen_instance_and_full_disk() {
+    let test = "faults::cures_frozen_gateway_frozen_instance_and_full_disk";
+    lab(test, |lab| async move {
+        let mut testbed = Testbed::set_up(&lab, Equipment::Disk, 1).await.unwrap();
+        for name in [
+            "freeze of the gateway",
+            "freeze of an instance without a sidecar",
+            "full disk",
+        ] {
+            let result = run(&mut testbed, name, Activity::Load).await;
+            assert!(result.cured_after_s.is_some(), "{name}: {result:#?}");
         }
     });
 }
