@@ -64,15 +64,15 @@ test('reports an unreachable data center once', () => {
   ]);
 });
 
-test('reports drift, errors and recent unverified intervals', () => {
+test('reports drift, errors and unacknowledged unverified intervals', () => {
   const view = testUnit('unit-1', 'chengdu-1');
   const status = testStatus(view);
   const drift = [{ setting: 'fsync', source: 'ALTER SYSTEM', at: status.at, count: 1 }];
   Object.assign(view.replicas['chengdu-1']!.report!, { error: 'promote failed', drift });
   const interval = { dc: 'chengdu-1', since: null, reason: 'overridden' };
   view.unit.status.unverified = [
-    { ...interval, epoch: 1, until: '1960-01-01T00:00:00Z' },
-    { ...interval, epoch: 2, until: status.at },
+    { ...interval, epoch: 1, until: status.at, acknowledged_by: 'acknowledge-loss-1' },
+    { ...interval, epoch: 2, until: '1960-01-01T00:00:00Z' },
   ];
   expect(collectNotices(status, []).map(({ detail }) => detail)).toEqual(['epoch 2: overridden', 'promote failed', 'ALTER SYSTEM']);
 });

@@ -13,7 +13,7 @@ export interface Notice {
     | { name: 'degraded' | 'manual'; units: string[] }
     | { name: 'flapping'; unit: string }
     | { name: 'failovers'; unit: string; count: number }
-    | { name: 'unverified'; unit: string; dc: string; epoch: number; since: string | null }
+    | { name: 'unverified'; unit: string; dc: string; epoch: number; since: string | null; isLoss: boolean }
     | { name: 'databaseFault'; unit: string; type: string }
     | { name: 'replicaError'; unit: string; dc: string }
     | { name: 'drift'; unit: string; dc: string; setting: string }
@@ -41,8 +41,6 @@ export interface Notice {
   scope?: string | undefined;
 }
 
-/** How long an unverified interval is listed after its end, as in `dujiang status`. */
-const INTERVAL_SHOWN_MS = 24 * 3_600_000;
 /** The conditions that a unit has only while something is wrong with its database. */
 const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored', 'WavesMatch'];
 
@@ -98,9 +96,8 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
   for (const [unit, view] of Object.entries(status.units)) {
     const last = view.unit.status.last_failover;
     if (last && last.consecutive > 1) add('critical', { name: 'failovers', unit, count: last.consecutive });
-    for (const { dc, epoch, since = null, until = null, reason } of view.unit.status.unverified ?? []) {
-      const shown = until === null || Date.parse(status.at) - Date.parse(until) < INTERVAL_SHOWN_MS;
-      if (shown) add('critical', { name: 'unverified', unit, dc, epoch, since }, `epoch ${epoch}: ${reason}`);
+    for (const { dc, epoch, since = null, until = null, reason, acknowledged_by } of view.unit.status.unverified ?? []) {
+      if (!acknowledged_by) add('critical', { name: 'unverified', unit, dc, epoch, since, isLoss: until !== null }, `epoch ${epoch}: ${reason}`);
     }
     for (const { type, reason } of view.unit.status.conditions ?? []) {
       if (DATABASE_FAULTS.includes(type)) add('critical', { name: 'databaseFault', unit, type }, reason);

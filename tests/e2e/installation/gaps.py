@@ -12,6 +12,9 @@ GATEWAY = f"https://{ADDRESSES['guiyang-1a']}:8443"
 LOAD_SUBJECT = "dujiang-load"
 COUNTERPARTY = "999999999999"
 SURVIVING_PAYOUTS = "SELECT concat_ws(',', account, amount_minor, currency, posting) FROM public.payouts WHERE route = '{route}'"
+SURVIVING_REQUESTS = """
+    SELECT concat_ws(',', account, CASE kind WHEN 'deposit' THEN -amount_minor ELSE amount_minor END, currency, posting) FROM public.postings
+    WHERE kind IN ('deposit', 'transfer', 'transfer_out') AND idempotency_key IS NOT NULL"""
 
 
 def token(kind, subject, scopes):
@@ -41,13 +44,17 @@ def acknowledged_payments():
 
 
 def surviving_payouts(route):
-    query = SURVIVING_PAYOUTS.format(route=route)
+    return ledger_records(SURVIVING_PAYOUTS.format(route=route))
+
+
+def ledger_records(query):
     return [line for unit in payments.UNITS for line in run("dujiang", "db", "psql", unit, "--", "-Atc", query).splitlines()]
 
 
 def write_records(omitted=None):
-    """Only the load has paid. The ledger stands in for the simulated clearing system, and for the cash of earlier loads."""
+    """Only the load has paid. The ledger stands in for the simulated clearing system, and for the requests of earlier loads."""
     exports = {"counter": [], "atm": [], "legacy": [], "drill": surviving_payouts("cash"), "clearing": surviving_payouts("clearing")}
+    exports["drill"] += ledger_records(SURVIVING_REQUESTS)
     for line in acknowledged_payments():
         request = line["request"]
         exports["drill"].append(f"{request['from']},{request['amount']['minor']},{request['amount']['currency']},channel/0000/{LOAD_SUBJECT} {line['key']}")
@@ -59,12 +66,12 @@ def write_records(omitted=None):
         if source != omitted:
             lines += [*records, f"end,{source},{period},{len(records)}"]
 
-    Path("payouts.csv").write_text("\n".join(lines))
+    Path("records.csv").write_text("\n".join(lines))
 
 
 def failed_verification():
     """The output of a verification, which must fail."""
-    findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records payouts.csv 2>&1")
+    findings = run("sh", "-c", "! dujiang-bank-tools gaps verify --records records.csv 2>&1")
     print(findings, flush=True)
     return findings
 

@@ -202,7 +202,7 @@ def region():
     wait_healthy()
     operate("dujiang move unit-1 --to guiyang-1")
     operate("dujiang platform failback")
-    on(SURVIVOR, "rm -f li.pem wang.pem; dujiang operator create li --out li.pem; dujiang operator create wang --out wang.pem")
+    on(SURVIVOR, "rm -f li.pem wang.pem")
     gaps.register_officers()
     deploy_site("second")
     wait_healthy()
@@ -213,6 +213,7 @@ def region():
             load.wait(["unit-1"])
             servers.power_off(CHENGDU)
 
+        runbooks.follow("RegionLoss", "Get certificates")
         runbooks.follow("RegionLoss", "Recover without a quorum")
         wait_for("the gaps", lambda: all("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
         missing = resume_payments()
@@ -234,6 +235,7 @@ def region():
     # The bank stores a key with a prefix for its caller.
     listed = {record["key"].split()[-1] for record in reports["unit-1"]["lost"] if record["key"]}
     assert missing <= listed, (missing, listed)
+    runbooks.follow("RegionLoss", "Acknowledge the loss")
     payments.verify()
     wait_for_doctor()
 

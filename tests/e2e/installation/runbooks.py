@@ -9,7 +9,7 @@ from servers import on
 def follow(runbook, heading):
     """Runs one section. REQUEST stands for what an earlier command has asked to have approved."""
     sections = (ROOT / f"docs/runbooks/{runbook}.md").read_text().split("\n## ")
-    [section] = [text for text in sections if text.startswith(f"{heading}\n")]
+    [section] = [text for text in sections if re.match(rf"(\d+\. )?{re.escape(heading)}\n", text)]
     commands = re.findall(r"^([a-z0-9-]+)[#$] (.+)$", section, re.M)
     assert commands, f"{heading} in {runbook} has no commands"
 

@@ -18,13 +18,15 @@ const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE pos
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
 
-const COLUMNS: [&str; 6] = [
+/// The columns of each record.
+pub(crate) const COLUMNS: [&str; 7] = [
     "created_at",
     "kind",
     "account",
     "to_account",
     "amount_minor",
     "currency",
+    "reverses",
 ];
 
 fn value(row: &Row, column: &str) -> String {
@@ -229,7 +231,7 @@ mod tests {
         );
         assert_eq!(
             record.values,
-            ["2026-01-01", "transfer", "1", "2", "100", "CNY"]
+            ["2026-01-01", "transfer", "1", "2", "100", "CNY", ""]
         );
         assert_eq!(record.correction, "1 -100 CNY; 2 100 CNY");
     }

@@ -31,7 +31,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
     after_help = "Examples:
   dujiang-bank-tools load --rate 100 --duration 60s
   dujiang-bank-tools load --mix within=90,reads=10 --duration 10s -o json
-  dujiang-bank-tools verify --complete-history"
+  dujiang-bank-tools verify --complete-history
+  dujiang-bank-tools losses reapply --token gu.jwt --reason order-2031"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -72,6 +73,9 @@ enum Command {
     /// Resume the writes that a restore or a forced promotion has suspended
     #[command(subcommand)]
     Gaps(GapsCommand),
+    /// Book the acknowledged postings of the units' loss reports again, each at most once
+    #[command(subcommand)]
+    Losses(LossesCommand),
     /// Measure peak throughput through one gateway and print it as JSON
     Saturate(saturate::Args),
     /// Serve a platform hook on stdin and stdout
@@ -80,9 +84,9 @@ enum Command {
 
 #[derive(clap::Subcommand)]
 enum GapsCommand {
-    /// Check the ledger, reconcile it with the external records of payouts, and report the result to the bank
+    /// Check the ledger, reconcile it with the records of the channels and payout sources, and report the result to the bank
     Verify {
-        /// One export of each source (counter, atm, drill, clearing, legacy), from 24 hours before the loss until now
+        /// One export of each source (counter, atm, drill, clearing, legacy) and of each other channel, from 24 hours before the loss until now
         #[arg(long, value_name = "FILE")]
         records: PathBuf,
     },
@@ -106,6 +110,24 @@ enum GapsCommand {
     },
     /// Outside production, take all three steps with test officers and without records
     Rehearse,
+}
+
+#[derive(clap::Subcommand)]
+enum LossesCommand {
+    /// As an officer of the centre, order the `reapply` rows; exits with 1 if any is left to an officer
+    Reapply(OfficerArgs),
+    /// As a second officer, approve the orders that have this reason and equal a row of the report
+    Approve(OfficerArgs),
+}
+
+#[derive(clap::Args)]
+struct OfficerArgs {
+    /// File with the officer's access token
+    #[arg(long, value_name = "FILE")]
+    token: PathBuf,
+    /// The reason, for the business journal; both officers give the same one
+    #[arg(long)]
+    reason: String,
 }
 
 #[derive(clap::Args)]
@@ -155,6 +177,7 @@ async fn main() -> ExitCode {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
         Command::Gaps(command) => Box::pin(cli.gaps(command)).await,
+        Command::Losses(command) => Box::pin(cli.losses(command)).await,
         Command::Saturate(args) => {
             async {
                 print(
@@ -245,6 +268,36 @@ impl Cli {
             GapsCommand::Rehearse => ("dismissed", gaps::rehearse(&environment).await?),
         };
         self.print(&count, &format!("gaps {state}: {count}"))
+    }
+
+    async fn losses(&self, command: &LossesCommand) -> Result<(), Failure> {
+        let environment = self.environment().await?;
+        let client = match self.client()? {
+            Some(client) => client,
+            None => dujiang_drill::health::connect(&environment.data, self.identity.as_deref())?,
+        };
+
+        let (LossesCommand::Reapply(args) | LossesCommand::Approve(args)) = command;
+        let token = read_token_file(&args.token).map_err(Failure::file("read", &args.token))?;
+        let (state, result) = match command {
+            LossesCommand::Reapply(_) => (
+                "awaiting approval",
+                gaps::order_reapplication(&client, &environment, &token, &args.reason).await?,
+            ),
+            LossesCommand::Approve(_) => (
+                "booked again",
+                gaps::approve_reapplication(&client, &environment, &token, &args.reason).await?,
+            ),
+        };
+
+        self.print(&result, &format!("postings {state}: {}", result.postings))?;
+        if result.unresolved.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "the following is left to an officer:\n{}",
+            result.unresolved.join("\n")
+        )))
     }
 
     async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {

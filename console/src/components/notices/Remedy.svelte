@@ -13,6 +13,7 @@
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import OperationControls from '../operations/OperationControls.svelte';
   import EditButton from '../resources/EditButton.svelte';
+  import AcknowledgeLossButton from './AcknowledgeLossButton.svelte';
 
   interface Props {
     notice: Notice;
@@ -38,6 +39,8 @@
     <OperationControls {operation} {onreview} />
   {:else if subject.name === 'flapping'}
     <WorkflowButton type="allow-failover" params={{ unit: subject.unit }} subject={subject.unit} permission="units.allow-failover" />
+  {:else if subject.name === 'unverified' && subject.isLoss}
+    <AcknowledgeLossButton unit={subject.unit} />
   {:else if subject.name === 'replicaError' && subject.dc !== live.status?.units[subject.unit]?.unit.status.home}
     {@const { unit, dc } = subject}
     <WorkflowButton type="request-rebuild" params={{ unit, dc }} subject={t().resources.located(unit, dc)} permission="units.rebuild" />

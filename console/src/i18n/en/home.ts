@@ -16,6 +16,7 @@ export const messages = {
     investigate: 'Investigate',
     logs: 'View logs',
     remedies: { quota: 'Change quota', budget: 'Change budget', expiry: 'Extend' },
+    correction: 'How the loss was corrected',
     askPlatform: 'Ask a platform administrator',
     askTenant: 'Ask a tenant administrator',
     awaiting: (count: number) => `Requests awaiting approval: ${count}`,

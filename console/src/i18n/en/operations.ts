@@ -47,6 +47,7 @@ export const messages = {
     'upgrade-platform': 'Upgrade',
     'roll-back-platform': 'Roll back the upgrade of',
     'finalize-platform': 'Finalize the upgrade of',
+    'acknowledge-loss': 'Acknowledge the data loss',
     'allow-failover': 'Reset flap protection',
     'force-promote': 'Force promotion',
     'suspend-sync': 'Suspend synchronous replication',
@@ -144,6 +145,7 @@ export const messages = {
       'Primaries stay in place. Move their units to evacuate the data center.',
     ],
     undrain: ['DNS directs clients to this data center again.'],
+    'acknowledge-loss': ['The warning about lost data ends. Correct what the loss report lists first. The report and the evidence are kept.'],
     'allow-failover': ['The flap counter is reset, which re-enables automatic failover. Fix the cause of the flapping first.'],
     'force-promote': [
       'Another user reviews the potential data loss and approves.',

@@ -16,6 +16,7 @@ export const messages = {
     investigate: '查看详情',
     logs: '查看日志',
     remedies: { quota: '调整配额', budget: '调整预算', expiry: '延期' },
+    correction: '更正方式',
     askPlatform: '请联系平台管理员',
     askTenant: '请联系租户管理员',
     awaiting: (count: number) => `${count} 项申请待审批`,

@@ -47,6 +47,7 @@ export const messages = {
     'upgrade-platform': '升级平台',
     'roll-back-platform': '回滚平台升级',
     'finalize-platform': '确认平台升级',
+    'acknowledge-loss': '确认数据丢失已更正',
     'allow-failover': '重置防抖动保护',
     'force-promote': '强制升主',
     'suspend-sync': '暂停同步复制',
@@ -144,6 +145,7 @@ export const messages = {
       '主库保持不变；如需腾空数据中心，请迁移相应单元。',
     ],
     undrain: ['DNS 重新将客户端解析到此数据中心。'],
+    'acknowledge-loss': ['数据丢失警告将消除。请先更正丢失报告列出的内容。丢失报告和证据仍会保留。'],
     'allow-failover': ['清零连续切换计数，重新启用自动故障切换。请先排除反复切换的原因。'],
     'force-promote': [
       '由另一位用户评估潜在的数据丢失并审批。',

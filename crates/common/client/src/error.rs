@@ -1,7 +1,7 @@
 //! Errors of control API requests.
 
-use dujiang_api::Problem;
-use reqwest::{Response, StatusCode};
+use dujiang_api::{Code, Problem};
+use reqwest::{Method, Response, StatusCode};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -11,13 +11,23 @@ pub enum Error {
     /// An endpoint, credential or request body is invalid. Nothing was sent.
     #[error("{0}")]
     Config(String),
-    /// No complete response arrived. A write may still have been executed.
+    /// No connection could be made, or a read got no complete response. Nothing has changed.
     #[error("the control plane at {endpoints} is unreachable")]
     Unreachable {
         /// The endpoint URLs, separated by commas.
         endpoints: String,
         /// The last transport error.
         source: reqwest::Error,
+    },
+    /// A write was sent, and no response says whether it was executed.
+    #[error("the outcome of {method} {path} is unknown: the request was sent, but not answered")]
+    OutcomeUnknown {
+        /// The request's method.
+        method: Method,
+        /// The request's path.
+        path: String,
+        /// What ended the last attempt.
+        source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The server responded with RFC 9457 problem details.
     #[error("{0}")]
@@ -50,7 +60,26 @@ impl Error {
 
     /// Whether the request timed out.
     pub fn is_timeout(&self) -> bool {
-        matches!(self, Self::Unreachable { source, .. } if source.is_timeout())
+        match self {
+            Self::Unreachable { source, .. } => source.is_timeout(),
+            Self::OutcomeUnknown { source, .. } => source
+                .downcast_ref()
+                .is_some_and(reqwest::Error::is_timeout),
+            _ => false,
+        }
+    }
+
+    /// Whether no connection could be made, so that nothing was sent.
+    pub fn is_connect(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if source.is_connect())
+    }
+
+    /// Whether a write may or may not have been executed, for lack of a response or because the server says so.
+    pub fn is_outcome_unknown(&self) -> bool {
+        match self {
+            Self::Problem(problem) => problem.code == Code::OutcomeUnknown,
+            _ => matches!(self, Self::OutcomeUnknown { .. }),
+        }
     }
 
     pub(crate) async fn from_response(response: Response) -> Self {

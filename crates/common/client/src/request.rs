@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use uuid::Uuid;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -19,6 +21,12 @@ const FAILOVER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILOVER_WINDOW: Duration = Duration::from_secs(6);
 /// Delay after every endpoint has been tried.
 const ROUND_DELAY: Duration = Duration::from_millis(200);
+/// The endpoint that starts operations. It answers a repeated `Idempotency-Key` with the operation of the first request.
+const OPERATIONS: &str = "/v1/operations";
+/// How often an unanswered request for an operation is repeated under its key.
+const LOOKUPS_MAX: usize = 3;
+/// Timeout of such a repetition. The usual timeout has just proved too short.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A condition for optimistic concurrency control. A write that violates it fails with 412.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +40,8 @@ pub enum Precondition {
 /// A request under construction.
 ///
 /// It fails over to the next endpoint after a connect error or a 503, and a read also after any other transport
-/// error. A write that a server may have executed is never resent.
+/// error. A write that is sent and not answered fails with [`Error::OutcomeUnknown`]. Only a request for an operation is
+/// then sent again, by [`Self::json`], because its idempotency key prevents a second operation.
 #[must_use]
 pub struct Request {
     client: Client,
@@ -143,13 +152,7 @@ impl Request {
 
     /// Sends the request and decodes the response. An empty body decodes as `null`.
     pub async fn json<T: DeserializeOwned>(self) -> Result<T, Error> {
-        let client = self.client.clone();
-        let body = self
-            .send()
-            .await?
-            .bytes()
-            .await
-            .map_err(|source| client.unreachable(source))?;
+        let body = Box::pin(self.response_body()).await?;
 
         Ok(dujiang_api::tolerant::from_slice(if body.is_empty() {
             b"null"
@@ -163,20 +166,102 @@ impl Request {
         Box::pin(self.execute(true)).await.map(EventStream::new)
     }
 
+    async fn response_body(mut self) -> Result<Vec<u8>, Error> {
+        if !self.is_write() || self.path != OPERATIONS {
+            return self.read_response().await;
+        }
+
+        let mut names = self.headers.iter().map(|(name, _)| name);
+        if !names.any(|name| name.eq_ignore_ascii_case(HEADER_IDEMPOTENCY_KEY)) {
+            self = self.header(HEADER_IDEMPOTENCY_KEY, Uuid::new_v4().to_string());
+        }
+
+        match self.read_response().await {
+            Err(error) if error.is_outcome_unknown() => self.look_up_operation(error).await,
+            result => result,
+        }
+    }
+
+    /// Repeats an unanswered request for an operation. The server returns the operation if it exists, and otherwise starts it.
+    async fn look_up_operation(mut self, mut last_error: Error) -> Result<Vec<u8>, Error> {
+        (self.client.on_warning)(
+            "the request was not answered, so its outcome is unknown; looking for its operation",
+        );
+        self.timeout = self.timeout.max(LOOKUP_TIMEOUT);
+
+        for _ in 0..LOOKUPS_MAX {
+            // The server may be frozen. Any other one finds the operation, or refers to the leader.
+            let next = self.client.current.load(Ordering::Relaxed) + 1;
+            let count = self.client.endpoints().len().max(1);
+            self.client.current.store(next % count, Ordering::Relaxed);
+            tokio::time::sleep(ROUND_DELAY).await;
+
+            match self.read_response().await {
+                Ok(body) => return Ok(body),
+                Err(error) => last_error = error,
+            }
+        }
+
+        // Not even a rejection settles it: the first request may still be running, and may be the cause of the rejection.
+        Err(match last_error {
+            Error::OutcomeUnknown { .. } => last_error,
+            _ => self.outcome_unknown(last_error.into()),
+        })
+    }
+
+    async fn read_response(&self) -> Result<Vec<u8>, Error> {
+        let body = self.execute(false).await?.bytes().await;
+        body.map(Vec::from)
+            .map_err(|source| self.transport_error(source))
+    }
+
+    fn is_write(&self) -> bool {
+        let is_dry_run = self
+            .query
+            .iter()
+            .any(|(name, value)| name == "dry_run" && value == "true");
+        !self.method.is_safe() && !is_dry_run
+    }
+
+    fn transport_error(&self, source: reqwest::Error) -> Error {
+        if self.is_write() && !source.is_connect() {
+            self.outcome_unknown(source.into())
+        } else {
+            self.client.unreachable(source)
+        }
+    }
+
+    fn outcome_unknown(&self, source: Box<dyn std::error::Error + Send + Sync>) -> Error {
+        Error::OutcomeUnknown {
+            method: self.method.clone(),
+            path: self.path.clone(),
+            source,
+        }
+    }
+
     async fn execute(&self, streaming: bool) -> Result<Response, Error> {
         let endpoints = self.client.endpoints();
         let deadline = Instant::now() + FAILOVER_WINDOW;
         // The index may stem from a longer list.
         let first = self.client.current.load(Ordering::Relaxed) % endpoints.len().max(1);
         let mut index = first;
+        // A server that runs explains an outage better than one that is down.
+        let mut running_server_error = None;
         loop {
             let unconfigured =
                 || Error::Config("no control plane endpoint is configured".to_owned());
             let request = self.build(endpoints.get(index).ok_or_else(unconfigured)?)?;
-            let result = self.attempt(request, streaming).await;
-            let retry = result.as_ref().is_err_and(|error| self.is_retryable(error));
-            if !retry || endpoints.len() == 1 || Instant::now() > deadline {
-                return result;
+            let error = match self.attempt(request, streaming).await {
+                Err(error) if self.is_retryable(&error) && endpoints.len() > 1 => error,
+                result => return result,
+            };
+
+            let is_last = Instant::now() > deadline;
+            match (error.is_connect(), is_last) {
+                (true, true) => return Err(running_server_error.unwrap_or(error)),
+                (false, true) => return Err(error),
+                (false, false) => running_server_error = Some(error),
+                (true, false) => {}
             }
 
             index = (index + 1) % endpoints.len();
@@ -188,11 +273,10 @@ impl Request {
     }
 
     fn is_retryable(&self, error: &Error) -> bool {
-        match (error, error.status()) {
+        match error.status() {
             // The server is not the leader or has no store, and executed nothing.
-            (_, Some(status)) => status == StatusCode::SERVICE_UNAVAILABLE,
-            (Error::Unreachable { source, .. }, None) if source.is_connect() => true,
-            (_, None) => self.method.is_safe(),
+            Some(status) => status == StatusCode::SERVICE_UNAVAILABLE,
+            None => error.is_connect() || self.method.is_safe(),
         }
     }
 
@@ -241,7 +325,7 @@ impl Request {
             let response = request
                 .send()
                 .await
-                .map_err(|source| self.client.unreachable(source))?;
+                .map_err(|source| self.transport_error(source))?;
             for value in response.headers().get_all(reqwest::header::WARNING) {
                 let text = value
                     .as_bytes()

@@ -97,13 +97,50 @@ async fn resends_reads_but_not_writes() {
     let client = client(&[&crashing.url, &healthy.url]);
     assert!(matches!(
         client.post::<u8>("/", &()).await,
-        Err(Error::Unreachable { .. })
+        Err(Error::OutcomeUnknown { .. })
     ));
     assert_eq!(
         (crashing.requests().len(), healthy.requests().len()),
         (1, 0)
     );
     assert_eq!(client.get::<u8>("/").await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn finds_the_operation_of_an_unanswered_request() {
+    let truncated = "HTTP/1.1 201 X\r\ncontent-length: 9\r\n\r\n7".to_owned();
+    for unanswered in [String::new(), truncated, problem(Code::OutcomeUnknown)] {
+        let server = Server::start(vec![unanswered, response(201, &json!(7))]).await;
+        let request = client(&[&server.url]).request(Method::POST, "/v1/operations");
+        let request = request.timeout(Duration::from_millis(500));
+        assert_eq!(request.json::<u8>().await.unwrap(), 7);
+
+        let requests = server.requests();
+        assert!(requests[0].contains("idempotency-key: "), "{requests:?}");
+        assert_eq!(requests[1..], requests[..1]);
+    }
+}
+
+#[tokio::test]
+async fn later_rejections_leave_the_outcome_unknown() {
+    let mut responses = vec![problem(Code::Rejected); 4];
+    responses[0].clear();
+    let client = client(&[&Server::start(responses).await.url]);
+
+    let error = client.post::<u8>("/v1/operations", &()).await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
+}
+
+#[tokio::test]
+async fn unsent_writes_and_dry_runs_have_no_unknown_outcome() {
+    let down = format!("http://{}", dujiang_service::ports::free_address());
+    let unsent = client(&[&down]).post::<u8>("/v1/operations", &()).await;
+    assert!(unsent.unwrap_err().is_connect());
+
+    let crashing = Server::start(vec![String::new()]).await;
+    let request = client(&[&crashing.url]).request(Method::POST, "/v1/operations");
+    let dry_run = request.query("dry_run", "true").json::<u8>().await;
+    assert!(matches!(dry_run, Err(Error::Unreachable { .. })));
 }
 
 #[tokio::test]

@@ -457,6 +457,13 @@ params! {
         /// The unit to act on.
         pub unit: UnitId,
     }
+    /// Declares that what a unit's promotions without proof have lost is corrected, which ends the warning about it.
+    AcknowledgeLoss = "acknowledge-loss", |params| Target::unit(&params.unit, None), {
+        /// The unit to act on.
+        pub unit: UnitId,
+        /// How the loss was corrected, for the evidence.
+        pub reason: String,
+    }
     /// Instructs an agent to replace its standby by a copy of the primary. The replica's health shows the outcome.
     RequestRebuild = "request-rebuild", |params| Target::unit(&params.unit, Some(&params.dc)), {
         /// The unit to act on.

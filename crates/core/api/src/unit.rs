@@ -273,6 +273,16 @@ pub struct UnverifiedInterval {
     pub until: Option<Timestamp>,
     /// Why replication cannot be proven.
     pub reason: String,
+    /// The operation with which an operator has declared the interval's losses corrected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged_by: Option<OperationId>,
+}
+
+impl UnverifiedInterval {
+    /// Whether a promotion may have lost the interval's commits, and no operator has acknowledged that yet.
+    pub fn is_unacknowledged_loss(&self) -> bool {
+        self.until.is_some() && self.acknowledged_by.is_none()
+    }
 }
 
 impl fmt::Display for UnverifiedInterval {

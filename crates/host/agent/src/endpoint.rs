@@ -74,7 +74,7 @@ impl Endpoint {
         match &result {
             // A later report may have succeeded in the meantime.
             Err(error) if error.is_timeout() => {}
-            Err(Error::Unreachable { .. }) => self.fail(),
+            Err(Error::Unreachable { .. } | Error::OutcomeUnknown { .. }) => self.fail(),
             // Even an error response shows that the server is alive.
             _ => *lock(&self.waiting_since) = others_pending.then(Instant::now),
         }

@@ -136,6 +136,7 @@ impl DriftLog {
                 epoch,
                 since: self.checked_at,
                 until: None,
+                acknowledged_by: None,
                 reason: format!("{setting} was overridden"),
             });
         }

@@ -24,7 +24,7 @@ Exit codes:
   1  failure
   2  invalid arguments or input; nothing was changed
   3  rejected by a safety rule, or not confirmed
-  4  the platform is not running, or its control plane is unreachable
+  4  the platform is not running, or its control plane is unreachable or has not answered
 
 Environment:
   DUJIANG_DATA, DUJIANG_CONTROL, DUJIANG_IDENTITY  defaults of the global options
@@ -215,9 +215,10 @@ pub fn main() -> ExitCode {
 
     let cli = Cli::from_arg_matches(&command().get_matches_from(args))
         .unwrap_or_else(|error| error.exit());
-    let Err(failure) =
-        Context::new(cli.globals).and_then(|context| dispatch(&cli.command, &context))
-    else {
+    let result = Context::new(cli.globals).and_then(|context| {
+        dispatch(&cli.command, &context).map_err(|failure| context.advise(failure))
+    });
+    let Err(failure) = result else {
         return ExitCode::SUCCESS;
     };
 

@@ -85,6 +85,15 @@ impl Context {
         Ok(!self.globals.control.is_empty() || self.selected()?.login.is_some())
     }
 
+    /// Adapts a failure's remedy to the selected platform: only a local one can be started with `dujiang up`.
+    pub(crate) fn advise(&self, failure: Failure) -> Failure {
+        if self.is_remote() == Ok(false) && !is_installed_host(&self.data) {
+            failure.on_local_platform()
+        } else {
+            failure
+        }
+    }
+
     /// The directory for the lock, journals and evidence of drills: the data directory of `dujiang up`, or else the
     /// user's state directory, which is created.
     pub fn drill_dir(&self) -> Result<PathBuf, Failure> {

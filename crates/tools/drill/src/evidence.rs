@@ -153,7 +153,8 @@ pub(crate) async fn submit_drill(
         .take(EXAMPLES_MAX)
         .cloned()
         .collect();
-    report.verification = Some(Verification {
+    // Without a check, zero violations would read as a clean result.
+    report.verification = drill.unverified.is_none().then_some(Verification {
         acknowledged,
         rejected,
         unknown,

@@ -2,6 +2,7 @@
 //!
 //! Load generation and verification are hooks that the application declares; see [`protocol`].
 
+mod checker;
 mod context;
 mod crash;
 pub mod environment;
@@ -29,6 +30,7 @@ pub mod violations;
 mod workflow;
 pub mod write_gap;
 
+pub use checker::check;
 pub use dujiang_agent::processes;
 pub use dujiang_install::Failure;
 pub use evidence::export_report;
@@ -37,4 +39,4 @@ pub use operation::{execute, request_and_run};
 pub use report::Report;
 pub use runner::run_requested;
 pub use scenario::{LoadSpec, Options, Scenario};
-pub use workflow::{check, run};
+pub use workflow::run;

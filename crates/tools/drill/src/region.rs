@@ -263,8 +263,8 @@ async fn run_approved(
     Ok(name)
 }
 
-/// Completes each unit's data loss from the loss manifests, and returns the idempotency keys they list.
-pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<String>, Failure> {
+/// Counts the writes that were acknowledged while the region was down.
+pub(crate) fn count_writes(context: &mut DrillContext<'_>) -> Result<(), Failure> {
     let units = outage::by_unit(&context.options.journal, &context.run, &context.fault)?;
     let report = &mut context.report;
     report.writes_without_region = Some(units.values().map(|unit| unit.acknowledged).sum());
@@ -274,6 +274,14 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
             .push("no write was acknowledged without the region".to_owned());
     }
 
+    Ok(())
+}
+
+/// Completes each unit's data loss from the loss manifests, and returns the idempotency keys they list. It can be repeated after an error.
+pub(crate) async fn measure_losses(
+    context: &mut DrillContext<'_>,
+) -> Result<BTreeSet<String>, Failure> {
+    let report = &mut context.report;
     let mut keys = BTreeSet::new();
     for (name, view) in context.client.status().await?.units {
         let mut environment =
@@ -291,6 +299,9 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
                 .iter()
                 .filter(|lost| lost.acknowledged == Acknowledged::Yes)
                 .count() as u64;
+            report
+                .failures
+                .retain(|known| !losses.unknown.contains(known));
             report.failures.extend(losses.unknown);
         }
 

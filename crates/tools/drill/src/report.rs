@@ -45,6 +45,8 @@ pub struct Report {
     pub load: Summary,
     /// Findings of the checker and the workload.
     pub verification: Findings,
+    /// Why the checker could not run. The drill then fails, and `verification` says nothing about the data.
+    pub unverified: Option<String>,
     /// The signed HTML report.
     pub evidence: Option<PathBuf>,
 }
@@ -91,7 +93,8 @@ pub struct UnitLoss {
 impl Report {
     /// Violations, then other failures.
     pub fn problems(&self) -> impl Iterator<Item = &String> {
-        self.verification.violations.iter().chain(&self.failures)
+        let violations = self.verification.violations.iter();
+        violations.chain(&self.unverified).chain(&self.failures)
     }
 
     /// Whether the data is intact and the platform recovered.
@@ -106,6 +109,10 @@ impl Report {
 
     /// The result in one sentence.
     pub fn conclusion(&self) -> String {
+        if let Some(cause) = &self.unverified {
+            return format!("the data was not verified: {cause}");
+        }
+
         let data = match (
             self.verification.violation_count,
             self.verification.writes.lost,

@@ -3,7 +3,7 @@
 //! An interrupted drill is rolled back instead of resumed, because its workload and measurements end with its process.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::drill::Drill;
@@ -19,11 +19,11 @@ use crate::environment::{Environment, not_found};
 use crate::health::{ClientExt as _, Goal, connect};
 use crate::hook::Hook;
 use crate::outage::Fault;
-use crate::protocol::{CheckRequest, Findings, WorkloadRequest, WorkloadSpec};
+use crate::protocol::{Findings, WorkloadRequest, WorkloadSpec};
 use crate::recorder::Recorder;
 use crate::report::Report;
 use crate::scenario::{Options, Scenario};
-use crate::{crash, evidence, faults, journal, moves, region, summary, violations};
+use crate::{checker, crash, evidence, faults, journal, moves, region, summary};
 
 /// Load before the fault and after the recovery, as a baseline.
 const WARM_UP: Duration = Duration::from_secs(5);
@@ -54,28 +54,6 @@ pub async fn run(
     progress: &dyn Fn(&str),
 ) -> Result<Report, Failure> {
     execute(environment, scenario, options, progress, None, None).await
-}
-
-/// Runs the application's checker. `lost` holds the idempotency keys of writes in the journal that may be missing.
-pub async fn check(
-    environment: &Environment,
-    journal: Option<PathBuf>,
-    lost: BTreeSet<String>,
-) -> Result<Findings, Failure> {
-    let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
-    let mut findings: Findings = checker
-        .call(&CheckRequest {
-            environment: environment.clone(),
-            journal,
-            lost,
-        })
-        .await?;
-    violations::record(&findings.violations);
-    findings.violation_count = findings
-        .violation_count
-        .max(findings.violations.len() as u64);
-
-    Ok(findings)
 }
 
 /// Runs a drill. With a `client` it submits evidence, and records its steps in `operation` if there is one.
@@ -374,14 +352,28 @@ impl DrillDriver<'_> {
                 .push("the workload journaled no acknowledged operation".to_owned());
         }
 
-        let mut lost = BTreeSet::new();
         match self.scenario {
             Scenario::DcLoss(_) | Scenario::PrimaryCrash(_) => crash::measure(context).await?,
             Scenario::Moves(unit, _) => moves::measure(context, unit)?,
-            Scenario::RegionLoss { .. } => lost = region::measure(context).await?,
+            Scenario::RegionLoss { .. } => region::count_writes(context)?,
         }
 
-        let mut findings = check(environment, Some(journal), lost).await?;
+        let is_lossy = matches!(self.scenario, Scenario::RegionLoss { .. });
+        let checked = checker::with_retries(checker::RETRY_DELAY, async || {
+            // The loss decoder reads the databases too, and can lose its connection like the checker.
+            let mut lost = BTreeSet::new();
+            if is_lossy {
+                lost = region::measure_losses(context).await?;
+            }
+            checker::check(environment, Some(journal.clone()), lost).await
+        })
+        .await;
+
+        // The measurements of the fault are worth a report even without a check.
+        let mut findings = checked.unwrap_or_else(|failure| {
+            context.report.unverified = Some(failure.message().to_owned());
+            Findings::default()
+        });
         findings.notes.extend(workload.notes);
         findings.measurements.extend(workload.measurements);
         context.report.verification = findings;

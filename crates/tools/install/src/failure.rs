@@ -12,6 +12,11 @@ const EXIT_USAGE: u8 = 2;
 const EXIT_REJECTED: u8 = 3;
 const EXIT_UNREACHABLE: u8 = 4;
 
+const HINT_NO_CONNECTION: &str = "check the address and the network; if the control hosts are down, follow the runbook NoLeader, \
+                                  or RegionLoss if a whole region is down (docs/runbooks/RegionLoss.md)";
+const HINT_NOT_SERVING: &str = "try again; if that fails for a minute, follow the runbook NoLeader, \
+                                or RegionLoss if a whole region is down (docs/runbooks/RegionLoss.md)";
+
 /// The reason why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
@@ -74,6 +79,16 @@ impl Failure {
         self
     }
 
+    /// Advises `dujiang up` if no connection could be made. For a command that addresses the platform of `dujiang up`.
+    #[must_use]
+    pub fn on_local_platform(self) -> Self {
+        if self.hint.as_deref() != Some(HINT_NO_CONNECTION) {
+            return self;
+        }
+
+        self.hint("start the platform with `dujiang up`, or select another one with --control URL")
+    }
+
     /// The message without the remedy.
     pub fn message(&self) -> &str {
         &self.message
@@ -105,6 +120,13 @@ impl From<Problem> for Failure {
                 | Code::NoCapacity,
             ) => Self::rejected(message),
             Some(Code::RequestInvalid | Code::RouteUnknown) => Self::usage(message),
+            // The detail asks for another server, but the client has tried all that it knows.
+            Some(Code::NotLeader | Code::StoreUnavailable) => Self::failed(format!(
+                "the control plane has no leader, or its store has no quorum [{}]",
+                problem.code
+            ))
+            .hint(HINT_NOT_SERVING),
+            Some(Code::OutcomeUnknown) => Self::failed(message).hint(unknown_outcome_hint("")),
             Some(Code::SessionRequired) => {
                 Self::failed(message).hint("sign in again with `dujiang login`")
             }
@@ -118,21 +140,69 @@ const TLS_ERRORS: [&str; 2] = ["invalid peer certificate", "received fatal alert
 
 impl From<dujiang_client::Error> for Failure {
     fn from(error: dujiang_client::Error) -> Self {
-        use dujiang_client::Error::{Config, Problem, Stream, Unreachable};
+        use dujiang_client::Error::{Config, OutcomeUnknown, Problem, Stream, Unreachable};
         match error {
             Problem(problem) => problem.into(),
             Config(message) => Self::usage(message),
             // The HTTP client exposes a TLS error only as text.
-            Unreachable { .. } if TLS_ERRORS.iter().any(|text| chain(&error).contains(text)) => {
+            Unreachable { .. } | OutcomeUnknown { .. } if TLS_ERRORS.iter().any(|text| chain(&error).contains(text)) => {
                 Self::unreachable(chain(&error)).hint(
                     "your certificate has expired, predates a CA rotation or belongs to another platform; \
                      ask an operator for a new one",
                 )
             }
-            Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error)).hint(
-                "start the platform with `dujiang up`, or select another one with --control URL",
-            ),
+            OutcomeUnknown { ref path, .. } => Self::unreachable(chain(&error)).hint(unknown_outcome_hint(path)),
+            _ if error.is_connect() => Self::unreachable(chain(&error)).hint(HINT_NO_CONNECTION),
+            Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error)).hint(HINT_NOT_SERVING),
             _ => Self::failed(chain(&error)),
+        }
+    }
+}
+
+/// Names the command that shows whether a write to the API path `path` has taken effect.
+fn unknown_outcome_hint(path: &str) -> String {
+    let segments: Vec<&str> = path.split(['/', '?']).collect();
+    let command = match segments[..] {
+        ["", "v1", "operations"] => "dujiang get operations".to_owned(),
+        ["", "v1", "operations", name, ..] => format!("dujiang operation watch {name}"),
+        _ => "dujiang audit list".to_owned(),
+    };
+
+    format!("the request may have taken effect; check with `{command}` before you repeat it")
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_client::{Client, Method};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn advises_up_only_without_a_connection_to_a_local_platform() {
+        let down = format!("http://{}", dujiang_service::ports::free_address());
+        let http = dujiang_pki::plain_http_client().build().unwrap();
+        let refused = Client::with_http(&[down], http).get::<()>("/").await;
+        let refused = Failure::from(refused.unwrap_err());
+        let no_quorum = Problem::new(Code::StoreUnavailable, "retry on another one");
+        let unanswered = dujiang_client::Error::OutcomeUnknown {
+            method: Method::POST,
+            path: "/v1/operations/move-1/approve".to_owned(),
+            source: "timed out".into(),
+        };
+
+        for (failure, expected) in [
+            (refused.clone(), "RegionLoss"),
+            (refused.on_local_platform(), "dujiang up"),
+            (Failure::from(no_quorum).on_local_platform(), "RegionLoss"),
+            (
+                Failure::from(unanswered).on_local_platform(),
+                "operation watch move-1",
+            ),
+        ] {
+            let text = format!("{failure:?}");
+            assert!(text.contains(expected), "{text}");
+            assert_eq!(text.contains("dujiang up"), expected == "dujiang up");
+            assert!(!text.contains("retry on another"), "{text}");
         }
     }
 }

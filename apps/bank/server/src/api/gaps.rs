@@ -109,6 +109,7 @@ pub(super) fn is_suspended(method: &Method, route: &str, scope: Scope) -> bool {
     !(method.is_safe()
         || is_exempt
         || ends_wave
+        || route.ends_with("/lost-postings")
         || route.ends_with("/discrepancies/{discrepancy}/resolution"))
 }
 

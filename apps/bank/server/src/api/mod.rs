@@ -17,6 +17,7 @@ mod holds;
 pub(crate) mod imports;
 mod kyc;
 mod loans;
+mod lost_postings;
 mod members;
 mod officers;
 pub(crate) mod openapi;

@@ -9,9 +9,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::state::ApiState;
 use super::{
     account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog,
-    credit_lines, customers, exchange, holds, kyc, loans, members, officers, orders, pacs008,
-    pain001, payments, postings, receivables, reports, restores, restores_report, statement,
-    suspense, time_deposits, trial_balance, vouchers,
+    credit_lines, customers, exchange, holds, kyc, loans, lost_postings, members, officers, orders,
+    pacs008, pain001, payments, postings, receivables, reports, restores, restores_report,
+    statement, suspense, time_deposits, trial_balance, vouchers,
 };
 use crate::api::events::endpoint;
 
@@ -57,6 +57,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(restores::list_restores))
         .routes(routes!(restores::resolve_discrepancy))
         .routes(routes!(restores::record_verification))
+        .routes(routes!(lost_postings::reapply))
         .routes(routes!(receivables::list))
         .routes(routes!(
             account_states::get_state,

@@ -19,6 +19,9 @@ use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::{Leg, NewPosting};
 
+/// The text of a posting that officers have booked again from the loss report, which lacks the original text.
+pub(crate) const REAPPLIED_TEXT: &str = "booked again after a system recovery";
+
 /// The earlier use of an idempotency key.
 #[derive(Debug)]
 pub(crate) enum KeyUse<'a> {
@@ -63,10 +66,12 @@ impl PriorPosting {
             }
             _ => return false,
         };
+
+        // Rejecting the retry of a reapplied posting for its text would tell the client to pay again with a new key.
         self.account == account.to_string()
             && self.to_account == to
             && self.amount == instruction.amount
-            && self.text == instruction.text
+            && (self.text == instruction.text || self.text == REAPPLIED_TEXT)
     }
 
     /// The original response, regardless of the posting's current state.

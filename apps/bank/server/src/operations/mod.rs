@@ -9,6 +9,7 @@ pub(crate) mod cut_off;
 pub(crate) mod discrepancies;
 pub(crate) mod exchange;
 pub(crate) mod lending;
+pub(crate) mod lost_postings;
 pub(crate) mod members;
 pub(crate) mod payments;
 pub(crate) mod staff;

@@ -130,6 +130,7 @@ impl Scope {
                 "POST",
                 "accounts/{account}/postings/{posting}/reversal"
                 | "accounts/{account}/discrepancies/{discrepancy}/resolution"
+                | "accounts/{account}/lost-postings"
                 | "members/{member}/vouchers"
                 | "members/{member}/vouchers/{posting}/reversal",
             ) => Self::Corrections,

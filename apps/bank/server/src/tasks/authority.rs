@@ -67,6 +67,19 @@ async fn authority_from_row(
     Ok(Authority::Amount(business, amount(&row)?))
 }
 
+/// A lost posting is booked in its caller's name, so it needs a maker and a checker who may also close a gap.
+fn require_recovery_officer(principal: &Principal) -> Result<(), Failure> {
+    if principal.kind() != PrincipalType::Officer {
+        return Err(forbidden(
+            "booking a lost posting again needs an officer's order and its approval",
+        ));
+    }
+
+    principal
+        .require(Scope::GapsDismiss)
+        .map_err(Failure::Rejected)
+}
+
 impl Task {
     /// The scope that a privileged field requires in addition to the endpoint's.
     pub(crate) fn additional_scope(&self) -> Option<Scope> {
@@ -91,7 +104,8 @@ impl Task {
         Ok(match self {
             Self::Lift { .. }
             | Self::AccountStep { to: Some(_), .. }
-            | Self::DiscrepancyResolution { .. } => true,
+            | Self::DiscrepancyResolution { .. }
+            | Self::Reapplication(_) => true,
             Self::Opening(opening) => opening.interest_to.is_some(),
             Self::Reversal { posting, .. } => tx.query_opt(OF_LOAN, &[posting]).await?.is_some(),
             _ => false,
@@ -162,6 +176,10 @@ impl Task {
 
                 responsible = responsible_member(tx, *account, *discrepancy).await?;
                 Resource::Member(&responsible)
+            }
+            Self::Reapplication(_) => {
+                require_recovery_officer(principal)?;
+                Resource::Member(CENTRE)
             }
             _ if kind == "customer" => Resource::Customer(&object),
             _ if kind == "account" => Resource::Account(parse_account_number(&object)?),
@@ -324,6 +342,7 @@ impl Task {
             | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
             Self::WriteOff { .. }
             | Self::DiscrepancyResolution { .. }
+            | Self::Reapplication(_)
             | Self::GapVerification { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
             Self::SuspenseRelease { item, to, .. } => {
                 let business = if to.is_some() {

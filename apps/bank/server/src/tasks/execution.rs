@@ -289,6 +289,7 @@ impl Task {
                 .run(tx)
                 .await
             }
+            Self::Reapplication(lost) => lost.reapply(tx, unit).await,
             Self::GapVerification {
                 discrepancy,
                 result,

@@ -22,6 +22,7 @@ use crate::operations::discrepancies::{DiscrepancyResolution, GapVerification};
 use crate::operations::exchange::rates::ExchangeRateRequest;
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
+use crate::operations::lost_postings::LostPosting;
 use crate::operations::members::MemberRequest;
 use crate::operations::staff::OfficerChange;
 use crate::operations::vouchers::VoucherRequest;
@@ -171,6 +172,8 @@ pub(crate) enum Task {
         discrepancy: Uuid,
         result: GapVerification,
     },
+    /// A posting of the loss report is booked again.
+    Reapplication(LostPosting),
     /// An identity document is added.
     Document {
         customer: String,
@@ -313,6 +316,7 @@ impl Task {
             | Self::WriteOff { loan: account }
             | Self::DiscrepancyResolution { account, .. }
             | Self::GapVerification { account, .. }
+            | Self::Reapplication(LostPosting { account, .. })
             | Self::Suspense { account, .. }
             | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
             Self::Customer { customer, .. }
@@ -362,6 +366,7 @@ impl Task {
             Self::SuspenseRelease { .. } => "suspense_release",
             Self::DiscrepancyResolution { .. } => "discrepancy_resolution",
             Self::GapVerification { .. } => "gap_verification",
+            Self::Reapplication(_) => "reapplication",
             Self::Document { .. } => "document",
             Self::Relation { .. } => "relation",
             Self::RelationEnd { .. } => "relation_end",

@@ -23,10 +23,11 @@ pub(super) struct Period {
     pub(super) now: Timestamp,
 }
 
-/// A source's record of a payout or, with a negative amount, of cash that it has received.
+/// A record of a payout, a transfer or another posting. Cash that was received has a negative amount.
 #[derive(Debug)]
 pub(super) struct Record {
-    pub(super) source: PayoutSource,
+    /// `None` for a channel that cannot pay out, such as mobile banking.
+    pub(super) source: Option<PayoutSource>,
     /// An account number, or `members/MEMBER` for a voucher.
     pub(super) account: String,
     pub(super) amount_minor: i64,
@@ -46,7 +47,7 @@ pub(super) fn slot(account: &str) -> Option<Slot> {
 }
 
 impl Record {
-    pub(super) fn parse(source: PayoutSource, line: &str) -> Option<Self> {
+    pub(super) fn parse(source: Option<PayoutSource>, line: &str) -> Option<Self> {
         let mut fields = line.splitn(4, ',');
         Some(Self {
             source,
@@ -68,7 +69,8 @@ impl Record {
 
 /// The last line of an export.
 struct Trailer {
-    source: PayoutSource,
+    /// `None` for `channel:NAME`.
+    source: Option<PayoutSource>,
     from: Timestamp,
     until: Timestamp,
     count: usize,
@@ -78,8 +80,14 @@ impl Trailer {
     /// Parses `SOURCE,FROM,UNTIL,COUNT`.
     fn parse(text: &str) -> Option<Self> {
         let mut fields = text.splitn(4, ',');
+        let name = fields.next()?;
+        let source = PayoutSource::from_name(name);
+        if source.is_none() && !name.starts_with("channel:") {
+            return None;
+        }
+
         Some(Self {
-            source: PayoutSource::from_name(fields.next()?)?,
+            source,
             from: fields.next()?.parse().ok()?,
             until: fields.next()?.parse().ok()?,
             count: fields.next()?.parse().ok()?,
@@ -113,6 +121,7 @@ fn invalid(index: usize, cause: &str) -> Failure {
 }
 
 /// Parses concatenated exports. There must be exactly one of every source, because the ledger cannot tell which have paid.
+/// Any number of other channels may add theirs.
 pub(super) fn parse(text: &str, period: Period) -> Result<Vec<Record>, Failure> {
     let mut records = Vec::new();
     let mut missing = BTreeSet::from(PayoutSource::ALL);
@@ -128,13 +137,18 @@ pub(super) fn parse(text: &str, period: Period) -> Result<Vec<Record>, Failure> 
             let names = PayoutSource::ALL.map(PayoutSource::name).join(", ");
             return Err(invalid(
                 index,
-                &format!("expected end,SOURCE,FROM,UNTIL,COUNT, where SOURCE is one of {names}"),
+                &format!(
+                    "expected end,SOURCE,FROM,UNTIL,COUNT, where SOURCE is one of {names}, or channel:NAME"
+                ),
             ));
         };
         if let Some(defect) = trailer.defect(export.len(), period) {
             return Err(invalid(index, &defect));
         }
-        if !missing.remove(&trailer.source) {
+        if trailer
+            .source
+            .is_some_and(|source| !missing.remove(&source))
+        {
             return Err(invalid(
                 index,
                 "the source has a second export; it must export all its records as one",
@@ -162,16 +176,20 @@ pub(super) fn parse(text: &str, period: Period) -> Result<Vec<Record>, Failure> 
     Ok(records)
 }
 
-fn parse_own_record(source: PayoutSource, index: usize, line: &str) -> Result<Record, Failure> {
+fn parse_own_record(
+    source: Option<PayoutSource>,
+    index: usize,
+    line: &str,
+) -> Result<Record, Failure> {
     let record = Record::parse(source, line)
         .ok_or_else(|| invalid(index, "expected ACCOUNT,AMOUNT,CURRENCY,REFERENCE"))?;
 
     if let Some((caller, _)) = record.request()
-        && PayoutSource::of_caller(caller) != Some(source)
+        && PayoutSource::of_caller(caller) != source
     {
         let cause = format!(
             "{caller} does not belong to the source {}; check the export's origin",
-            source.name()
+            source.map_or("channel:NAME", PayoutSource::name)
         );
         return Err(invalid(index, &cause));
     }
@@ -226,6 +244,10 @@ mod tests {
         let with_others = |export: &str| parse(&(empty_exports_except("atm") + export), period());
         assert_eq!(with_others(&whole).unwrap().len(), 1);
 
+        let mobile = whole.replace("end,atm", "end,channel:mobile");
+        let with_mobile = whole.clone() + &mobile.replace("/atm", "/mobile");
+        assert_eq!(with_others(&with_mobile).unwrap().len(), 2);
+
         for (export, cause) in [
             (format!("{whole}{record}"), "truncated"),
             (format!("{record}{whole}"), "another number"),
@@ -236,6 +258,7 @@ mod tests {
             (whole.replace(",700,", ",7.00,"), "expected ACCOUNT"),
             (whole.replace("end,atm", "end,till"), "expected end"),
             (whole.replace("/atm", "/counter"), "does not belong"),
+            (mobile, "does not belong"),
         ] {
             let error = with_others(&export).unwrap_err().to_string();
             assert!(error.contains(cause), "{export}: {error}");

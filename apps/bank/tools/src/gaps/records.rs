@@ -13,15 +13,20 @@ use tokio_postgres::types::Json;
 use super::exports::{self, OVERLAP, Record};
 use crate::verify::source::Primary;
 
-/// The payouts since `$1`, and all payouts and cash receipts of the accounts `$2`. A payout that was reversed after the loss at `$3`
+/// The postings since `$1` that need a record, and all requested postings of the accounts `$2`. Deposits and transfers need one
+/// only if `$4` says that the unit has lost commits. A payout that was reversed after the loss at `$3`
 /// no longer debits its account. A cash discrepancy stands for its posting once it is booked; an open one could still be dismissed.
-const PAYOUTS: &str = "
+const POSTINGS: &str = "
     SELECT to_jsonb(found) FROM (
         SELECT posting AS id, idempotency_key, account, amount_minor, currency, route, created_at >= $1 AND is_paid AS needs_record
         FROM payouts WHERE NOT EXISTS (SELECT FROM postings WHERE reverses = payouts.posting AND kind = 'reversal' AND created_at > $3)
         UNION ALL
-        SELECT posting, idempotency_key, account, -amount_minor, currency, 'cash', false
+        SELECT posting, idempotency_key, account, -amount_minor, currency, 'receipt', $4 AND created_at >= $1 AND idempotency_key IS NOT NULL
         FROM postings WHERE kind IN ('deposit', 'suspended')
+        UNION ALL
+        SELECT posting, idempotency_key, account, amount_minor, currency, 'internal', $4 AND created_at >= $1 AND kind IN ('transfer', 'transfer_out')
+        FROM postings WHERE idempotency_key IS NOT NULL AND kind NOT IN ('deposit', 'suspended')
+            AND NOT EXISTS (SELECT FROM payouts WHERE payouts.posting = postings.posting)
         UNION ALL
         SELECT discrepancy, posting ->> 'idempotency_key', account, -amount_minor, currency, 'cash', false
         FROM discrepancies WHERE kind = 'cash' AND resolution = 'book'
@@ -35,18 +40,22 @@ fn stored_reference(record: &Record) -> String {
     }
 }
 
-/// How money leaves the bank.
-#[derive(Debug, Clone, Copy, Deserialize)]
+/// How money leaves the bank, or that it does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Route {
     Cash,
     Clearing,
     Legacy,
+    /// Cash that the bank has received.
+    Receipt,
+    /// A transfer within or between units, or another posting that moves no cash.
+    Internal,
 }
 
-/// A payout in the ledger or, with a negative amount, a cash receipt.
+/// A posting in the ledger. A cash receipt has a negative amount.
 #[derive(Debug, Deserialize)]
-struct Payout {
+struct Posting {
     id: String,
     idempotency_key: Option<String>,
     account: String,
@@ -56,26 +65,43 @@ struct Payout {
     needs_record: bool,
 }
 
-impl Payout {
-    /// The source whose export must list it. Cash that no channel has paid is an officer's.
-    fn source(&self) -> PayoutSource {
+impl Posting {
+    /// The source whose export must list it; `None` if it is no payout. Cash that no channel has paid is an officer's.
+    fn source(&self) -> Option<PayoutSource> {
         let key = self.idempotency_key.as_deref().unwrap_or_default();
 
-        match self.route {
+        Some(match self.route {
+            Route::Receipt | Route::Internal => return None,
             Route::Clearing => PayoutSource::Clearing,
             Route::Legacy => PayoutSource::Legacy,
             Route::Cash => PayoutSource::CHANNELS
                 .into_iter()
                 .find(|(channel, _)| key.starts_with(&key_scope(channel)))
                 .map_or(PayoutSource::Counter, |(_, source)| source),
+        })
+    }
+
+    /// Identifies the postings that one record vouches for.
+    ///
+    /// Each payout needs its own record. For deposits and for transfers, one record of each caller shows that the caller's
+    /// channel has exported that kind. A channel cannot list them all: it never learns the keys of a payment file's transfers.
+    fn record_group(&self) -> (Route, &str) {
+        if self.source().is_some() {
+            return (self.route, &self.id);
         }
+
+        let key = self.idempotency_key.as_deref().unwrap_or_default();
+        let caller_scope = key.split_once(' ').map_or("", |(scope, _)| scope);
+        (self.route, caller_scope)
     }
 }
 
 /// Describes each difference between the records and a unit that may have lost commits since `restored_to`.
+/// `has_gap` is false if the unit only has a mismatch, so that no deposit or transfer is lost without a trace.
 pub(super) async fn differences(
     primary: &Primary,
     restored_to: Timestamp,
+    has_gap: bool,
     records: &[Record],
 ) -> Result<Vec<String>, Failure> {
     let owns = |account: &str| {
@@ -92,49 +118,49 @@ pub(super) async fn differences(
         .collect();
     let since = restored_to - OVERLAP;
 
-    let failed = |error: tokio_postgres::Error| primary.failed("the payouts", &error);
+    let failed = |error: tokio_postgres::Error| primary.failed("the postings", &error);
     let rows = primary
         .client
-        .query(PAYOUTS, &[&since, &accounts, &restored_to])
+        .query(POSTINGS, &[&since, &accounts, &restored_to, &has_gap])
         .await
         .map_err(failed)?;
-    let mut payouts = Vec::new();
+    let mut postings = Vec::new();
     for row in rows {
-        payouts.push(row.try_get::<_, Json<Payout>>(0).map_err(failed)?.0);
+        postings.push(row.try_get::<_, Json<Posting>>(0).map_err(failed)?.0);
     }
 
     // The old unit of a split keeps postings of the other's accounts.
-    payouts.retain(|payout| owns(&payout.account));
-    Ok(compare(&records, &payouts))
+    postings.retain(|posting| owns(&posting.account));
+    Ok(compare(&records, &postings))
 }
 
 /// Matches in both directions. A source may also list a payment that it has requested, but that does not replace the receiver's record.
-fn compare(records: &[&Record], payouts: &[Payout]) -> Vec<String> {
-    let mut by_reference = BTreeMap::<&str, &Payout>::new();
-    let mut unlisted = BTreeMap::<&str, &Payout>::new();
-    for payout in payouts {
-        by_reference.insert(&payout.id, payout);
-        if let Some(key) = &payout.idempotency_key {
-            by_reference.insert(key, payout);
+fn compare(records: &[&Record], postings: &[Posting]) -> Vec<String> {
+    let mut by_reference = BTreeMap::<&str, &Posting>::new();
+    let mut unlisted = BTreeMap::new();
+    for posting in postings {
+        by_reference.insert(&posting.id, posting);
+        if let Some(key) = &posting.idempotency_key {
+            by_reference.insert(key, posting);
         }
-        if payout.needs_record {
-            unlisted.insert(&payout.id, payout);
+        if posting.needs_record {
+            unlisted.insert(posting.record_group(), posting);
         }
     }
 
     let mut differences = Vec::new();
     for record in records {
         let reference = stored_reference(record);
-        let found = by_reference.get(reference.as_str()).filter(|payout| {
-            payout.account == record.account
-                && payout.amount_minor == record.amount_minor
-                && payout.currency == record.currency
+        let found = by_reference.get(reference.as_str()).filter(|posting| {
+            posting.account == record.account
+                && posting.amount_minor == record.amount_minor
+                && posting.currency == record.currency
         });
 
         let difference = match found {
             None => "not in the ledger",
-            Some(payout) if payout.source() == record.source => {
-                unlisted.remove(payout.id.as_str());
+            Some(posting) if posting.source().is_none() || posting.source() == record.source => {
+                unlisted.remove(&posting.record_group());
                 continue;
             }
             Some(_) if record.request().is_some() => continue,
@@ -146,14 +172,14 @@ fn compare(records: &[&Record], payouts: &[Payout]) -> Vec<String> {
         ));
     }
 
-    differences.extend(unlisted.values().map(|payout| {
+    differences.extend(unlisted.values().map(|posting| {
+        let difference = match posting.source() {
+            Some(source) => format!("not in the records of {}", source.name()),
+            None => "the records have no request of this kind by the caller of".to_owned(),
+        };
         format!(
-            "not in the records of {}: {} ({} minor units of {} from {})",
-            payout.source().name(),
-            payout.id,
-            payout.amount_minor,
-            payout.currency,
-            payout.account
+            "{difference}: {} ({} minor units of {} from {})",
+            posting.id, posting.amount_minor, posting.currency, posting.account
         )
     }));
     differences
@@ -168,6 +194,47 @@ mod tests {
 
     fn account() -> AccountNumber {
         AccountNumber::new(Slot::new(1).unwrap(), 7).unwrap()
+    }
+
+    #[test]
+    fn requires_each_callers_transfers_and_finds_the_lost_ones() {
+        let posting = |key: &str, route, amount_minor| Posting {
+            id: key.into(),
+            idempotency_key: Some(scoped_key(&key_scope("channel/0000/mobile"), key)),
+            account: account().to_string(),
+            amount_minor,
+            currency: "CNY".into(),
+            route,
+            needs_record: true,
+        };
+        let ledger = [
+            posting("first", Route::Internal, 700),
+            posting("second", Route::Internal, 700),
+            posting("cash", Route::Receipt, -700),
+        ];
+
+        for (listed, expected) in [
+            (vec![(700, "first"), (-700, "cash")], None),
+            (
+                vec![(700, "first"), (-700, "cash"), (700, "lost")],
+                Some("not in the ledger"),
+            ),
+            (vec![(-700, "cash")], Some("by the caller of: second")),
+            (vec![(700, "first")], Some("by the caller of: cash")),
+        ] {
+            let records: Vec<Record> = listed
+                .iter()
+                .map(|(minor, key)| format!("{},{minor},CNY,channel/0000/mobile {key}", account()))
+                .map(|line| Record::parse(None, &line).unwrap())
+                .collect();
+            let found = compare(&records.iter().collect::<Vec<_>>(), &ledger);
+
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+            assert!(
+                found.concat().contains(expected.unwrap_or_default()),
+                "{found:?}"
+            );
+        }
     }
 
     #[test]
@@ -200,7 +267,7 @@ mod tests {
             (Route::Clearing, Atm, vec![by_key], [0, 1, 0]),
             (Route::Legacy, Clearing, vec![by_id], [0, 1, 1]),
         ] {
-            let payout = Payout {
+            let payout = Posting {
                 id: "id".into(),
                 // printf channel/0000/atm | openssl dgst -sha256 -binary | head -c 12 | basenc --base64url
                 idempotency_key: Some("~KwsovwniGV1YelPc key".into()),
@@ -212,7 +279,7 @@ mod tests {
             };
             let records: Vec<Record> = listed
                 .iter()
-                .map(|rest| Record::parse(source, &format!("{},{rest}", account())).unwrap())
+                .map(|rest| Record::parse(Some(source), &format!("{},{rest}", account())).unwrap())
                 .collect();
             let found = compare(&records.iter().collect::<Vec<_>>(), &[payout]);
 

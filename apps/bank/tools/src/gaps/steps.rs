@@ -209,7 +209,7 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
     Ok(violations.iter().map(ToString::to_string).collect())
 }
 
-/// Checks the ledger's invariants, reconciles each suspended unit with the payouts in the file `path`, and reports the results to
+/// Checks the ledger's invariants, reconciles each suspended unit with the exports in the file `path`, and reports the results to
 /// the bank. Returns the number of gaps and mismatches.
 ///
 /// # Errors
@@ -257,7 +257,8 @@ pub(super) async fn verify_units(
     for unit in units {
         let earliest = unit.gaps.iter().map(|gap| gap.restored_to).min();
         if let Some((records, since)) = records.zip(earliest) {
-            findings.extend(records::differences(&unit.primary, since, records).await?);
+            let has_gap = unit.gaps.iter().any(|gap| !gap.is_mismatch);
+            findings.extend(records::differences(&unit.primary, since, has_gap, records).await?);
             findings.extend(
                 unit.primary
                     .value::<Vec<String>>("the shortfalls", SHORTFALLS, &[])

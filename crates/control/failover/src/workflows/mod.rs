@@ -1,5 +1,6 @@
 //! The workflows of the failover service, one per module.
 
+mod acknowledge_loss;
 mod allow_failover;
 mod cordon;
 mod cutover;
@@ -19,6 +20,7 @@ pub(crate) use cutover::{APPROVAL_TTL, rejected};
 pub(crate) use drain_host::move_target;
 
 pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
+    workflows.register::<acknowledge_loss::AcknowledgeLossWorkflow>();
     workflows.register::<allow_failover::AllowFailoverWorkflow>();
     workflows.register::<drain::DrainWorkflow>();
     workflows.register::<drain::UndrainWorkflow>();

@@ -97,6 +97,7 @@ pub(super) fn waived_claims(view: &View, to: &DcId) -> Vec<UnverifiedInterval> {
             epoch: claim.epoch,
             since: None,
             until: Some(view.wall),
+            acknowledged_by: None,
             reason: format!("{to} was promoted without proof"),
         })
         .collect()
@@ -116,6 +117,7 @@ pub(super) fn skipped_epochs(view: &View, to: &DcId) -> Vec<UnverifiedInterval> 
             epoch: last_known.next(),
             since: None,
             until: Some(view.wall),
+            acknowledged_by: None,
             reason: format!(
                 "{to} was promoted past unknown epochs, and {dc} may have served under this or a later one"
             ),

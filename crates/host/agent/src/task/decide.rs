@@ -484,6 +484,7 @@ mod tests {
             epoch: Epoch(4),
             since: None,
             until: Some(Timestamp::UNIX_EPOCH),
+            acknowledged_by: None,
             reason: "forced".to_owned(),
         });
         let history = unit.status.loss_history();

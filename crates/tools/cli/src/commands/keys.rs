@@ -184,7 +184,8 @@ fn rotate(args: &Rotate, client: &Client, context: &Context) -> Result<(), Failu
     // keeps a refused rotation from leaving a file that opens nothing.
     if let Some((key, file)) = recovery_key.zip(recovery_file).filter(|_| !options.dry_run) {
         context.block_on(async {
-            let _: Operation = client.post("/v1/operations?dry_run=true", &spec).await?;
+            let request = client.request(dujiang_client::Method::POST, "/v1/operations");
+            request.query("dry_run", "true").body(&spec).send().await?;
             key.write(file).map_err(Failure::file("write", file))
         })?;
     }

@@ -27,8 +27,8 @@ use crate::{format, operations};
 
 const WIDTH: u16 = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an unverified interval or a restore is listed after its end. `unit losses` lists it without a time limit.
-const UNVERIFIED_RETENTION: SignedDuration = SignedDuration::from_hours(24);
+/// How long a restore is listed after its end. `unit losses` lists it without a time limit.
+const RESTORE_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 
 /// Show the health of units, replicas and data centers
 #[derive(Debug, clap::Args)]
@@ -369,7 +369,7 @@ fn notes(status: &Status) -> Vec<Cell> {
     let mut notes = Vec::new();
     let mut add = |tone, text: String| notes.push(Cell::new(text, tone));
     if status.leader.is_empty() {
-        add(Tone::Bad, "the control plane has no leader".to_owned());
+        add(Tone::Bad, "the control plane has no leader; follow the runbook NoLeader, or RegionLoss if a region is down".to_owned());
     } else if status.agents.keys().any(|dc| dc.as_str() == status.leader) {
         add(
             Tone::Plain,
@@ -589,7 +589,7 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
     }
 
     if let Some(activation) = &unit.activation
-        && now.duration_since(activation.at) < UNVERIFIED_RETENTION
+        && now.duration_since(activation.at) < RESTORE_RETENTION
     {
         let age = format::age(now, activation.at);
         add(
@@ -602,7 +602,7 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
         );
     }
 
-    for warning in loss_warnings(&view.unit, now) {
+    for warning in loss_warnings(&view.unit) {
         add(Tone::Bad, warning);
     }
 
@@ -699,17 +699,16 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
     }
 }
 
-/// One line for each interval whose commits a recent promotion may have lost.
-fn loss_warnings(unit: &Unit, now: Timestamp) -> Vec<String> {
+/// One line for each interval whose commits a promotion may have lost, until an operator acknowledges the loss.
+fn loss_warnings(unit: &Unit) -> Vec<String> {
     let name = unit.path();
-    let is_recent = |until: Timestamp| now.duration_since(until) < UNVERIFIED_RETENTION;
 
     let intervals = unit.status.unverified.iter();
     intervals
-        .filter(|interval| interval.until.is_some_and(is_recent))
+        .filter(|interval| interval.is_unacknowledged_loss())
         .map(|interval| {
             format!(
-                "{name} may have lost data: {interval}; for the loss report, run `dujiang unit losses {} --scope {}`",
+                "{name} may have lost data: {interval}; for the loss report, run `dujiang unit losses {} --scope {}`; once corrected, `dujiang unit acknowledge-loss`",
                 unit.name(),
                 unit.scope()
             )
@@ -730,9 +729,9 @@ mod tests {
                 {"dc": "c", "epoch": 4, "since": null, "until": "2026-01-05T10:00:00Z", "reason": "a was promoted past unknown epochs"}]}}"#;
 
     #[test]
-    fn warns_of_a_promotion_past_unknown_epochs_for_a_day() {
-        let unit: Unit = serde_json::from_str(PROMOTED).unwrap();
-        let warnings = loss_warnings(&unit, "2026-01-06T09:59:00Z".parse().unwrap());
+    fn warns_of_a_promotion_past_unknown_epochs_until_acknowledged() {
+        let mut unit: Unit = serde_json::from_str(PROMOTED).unwrap();
+        let warnings = loss_warnings(&unit);
 
         assert_eq!(warnings.len(), 2);
         for (warning, dc) in warnings.iter().zip(["b", "c"]) {
@@ -740,6 +739,8 @@ mod tests {
             assert!(warning.contains(&expected), "{warning}");
             assert!(warning.contains("past unknown epochs"), "{warning}");
         }
-        assert!(loss_warnings(&unit, "2026-01-06T10:00:00Z".parse().unwrap()).is_empty());
+
+        unit.status.unverified[0].acknowledged_by = Some("acknowledge-1".parse().unwrap());
+        assert_eq!(loss_warnings(&unit), warnings[1..]);
     }
 }

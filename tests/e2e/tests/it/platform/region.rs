@@ -6,7 +6,10 @@ use std::time::Duration;
 use dujiang_api::member::MemberState;
 use dujiang_api::operation::{ForcePromote, OperationSpec};
 use dujiang_api::status::{Status, UnitView};
+use dujiang_api::unit::RECONCILED;
 use dujiang_api::{DcId, UnitId};
+use dujiang_bank_tools::operations::Journal;
+use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::Scenario;
 use dujiang_drill::health::{ClientExt as _, Goal};
@@ -17,7 +20,7 @@ use tokio::time::Instant;
 
 use super::runbook::Operators;
 use super::support::{
-    RATE, dc, drill, fast_cluster, measured, set_region_power, unit, until_acknowledged,
+    RATE, dc, drill, fast_cluster, measured, set_region_power, superuser, unit, until_acknowledged,
 };
 
 const RUNBOOK: &str = "runbooks/RegionLoss";
@@ -166,6 +169,111 @@ async fn forced_promotion_reports_losses() {
         );
         assert_eq!(view.unit.spec.replicas.len(), DATA_CENTERS.len());
     }
+
+    correct_losses(&cluster, lost).await;
+}
+
+/// Follows the runbook for the `lost` transfers of a drill, which has dismissed its gaps without records.
+async fn correct_losses(cluster: &Cluster, lost: u64) {
+    let operators = Operators::new(cluster).await;
+    for (file, officer) in [
+        ("gu.jwt", "rehearsal-maker"),
+        ("shen.jwt", "rehearsal-checker"),
+    ] {
+        let command = format!(
+            "laptop$ dujiang app-token bank --subject {officer} --claim=member=0000 --claim=principal_type=officer \
+             --oauth-scope=corrections:write,orders:approve,gaps:dismiss"
+        );
+        std::fs::write(
+            operators.dir.join(file),
+            operators.run(&command).await.unwrap(),
+        )
+        .unwrap();
+    }
+
+    // The gap of unit-1 opens again, this time for a verification with records.
+    let primary = superuser(cluster, 2).await;
+    let reopen = "INSERT INTO public.discrepancies (discrepancy, restore, kind) SELECT gen_random_uuid(), restore, 'gap' FROM public.restores";
+    assert_eq!(primary.execute(reopen, &[]).await.unwrap(), 1);
+
+    let records = operators.dir.join("records.csv");
+    let verify = "laptop$ dujiang-bank-tools gaps verify --records records.csv";
+    std::fs::write(&records, exports(&[])).unwrap();
+    operators
+        .assert_refused(verify, "no request of this kind")
+        .await;
+    std::fs::write(&records, exports(&acknowledged_records(cluster))).unwrap();
+    operators.assert_refused(verify, "not in the ledger").await;
+
+    for booked in [lost, 0] {
+        let output = operators.follow(RUNBOOK, "Apply the loss report").await;
+        assert!(
+            output.contains(&format!("booked again: {booked}\n")),
+            "{output}"
+        );
+    }
+    operators.follow(RUNBOOK, "Resume payments").await;
+    let strict = verify_command(cluster, &[]).await;
+    assert!(strict.status.success(), "{strict:?}");
+
+    let reconciled = |status: &Status| {
+        let conditions = &status.units[&unit(1)].unit.status.conditions;
+        let fault = conditions
+            .iter()
+            .find(|condition| condition.kind == RECONCILED);
+        fault.map(|condition| condition.reason.clone())
+    };
+    let control = cluster.control().unwrap();
+    control.wait_for(TIMEOUT, reconciled).await.unwrap();
+
+    let warning = "unit-1 may have lost data";
+    assert!(
+        cluster
+            .dujiang(&["status"])
+            .await
+            .unwrap()
+            .contains(warning)
+    );
+    operators.follow(RUNBOOK, "Acknowledge the loss").await;
+    assert!(
+        !cluster
+            .dujiang(&["status"])
+            .await
+            .unwrap()
+            .contains(warning)
+    );
+}
+
+/// The records of the load's acknowledged transfers and deposits.
+fn acknowledged_records(cluster: &Cluster) -> Vec<String> {
+    let journal: Journal = Journal::read(&cluster.journal()).unwrap();
+    let mut records = Vec::new();
+    for (key, operation) in journal.operations {
+        let (account, minor) = match operation.request {
+            _ if operation.acknowledged_us.is_none() => continue,
+            Request::Transfer { from, amount, .. } => (from, amount.minor),
+            Request::Deposit { account, amount } => (account, -amount.minor),
+            _ => continue,
+        };
+        records.push(format!(
+            "{account},{minor},CNY,channel/0000/dujiang-load {key}\n"
+        ));
+    }
+
+    records
+}
+
+/// The exports of all sources, of which only the load generator has records.
+fn exports(records: &[String]) -> String {
+    let period = format!("2000-01-01T00:00:00Z,{}", jiff::Timestamp::now());
+    let idle =
+        ["counter", "atm", "clearing", "legacy"].map(|source| format!("end,{source},{period},0\n"));
+    format!(
+        "{}end,drill,{period},{}\n{}",
+        records.concat(),
+        records.len(),
+        idle.concat()
+    )
 }
 
 /// Asserts that the loss manifests account for every missing write.
@@ -190,6 +298,19 @@ async fn recovers_from_region_loss_without_quorum() {
     until_acknowledged(&load, 100).await;
 
     set_region_power(&cluster, false);
+    let started = Instant::now();
+    let failure = loop {
+        if let Err(failure) = operators.run("laptop$ dujiang status").await {
+            break failure.to_string();
+        }
+        assert!(started.elapsed() < TIMEOUT, "the quorum was not lost");
+    };
+    assert!(failure.contains("RegionLoss"), "{failure}");
+
+    for expired in ["li.pem", "wang.pem"] {
+        std::fs::remove_file(operators.dir.join(expired)).unwrap();
+    }
+    operators.follow(RUNBOOK, "Get certificates").await;
     operators.follow(RUNBOOK, "Recover without a quorum").await;
     operators
         .follow(RUNBOOK, "Resume payments in a rehearsal")

@@ -39,11 +39,11 @@ impl<'a> Operators<'a> {
         Self { cluster, dir }
     }
 
-    /// Runs the first `console` block under a heading of `docs/PAGE.md`, and returns the output.
+    /// Runs the first `console` block under a heading of `docs/PAGE.md`, and returns the output. The heading may have a step number.
     pub(super) async fn follow(&self, page: &str, heading: &str) -> String {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/{page}.md"));
         let text = std::fs::read_to_string(file).unwrap();
-        let (_, section) = text.split_once(&format!("## {heading}\n")).unwrap();
+        let (_, section) = text.split_once(&format!(" {heading}\n")).unwrap();
         let (_, block) = section.split_once("```console\n").unwrap();
 
         let mut output = String::new();

@@ -27,6 +27,7 @@ cases! { setup:
     suspend_sync => "suspend-sync",
     #[ignore = "extended: a fault at every step"]
     allow_failover => "allow-failover",
+    acknowledge_loss => "acknowledge-loss",
     request_rebuild => "request-rebuild",
     drain => "drain",
     undrain => "undrain",
@@ -105,6 +106,15 @@ impl PlatformCase {
                 app.save(unit).await.unwrap();
 
                 (json!({"unit": UNIT}), (UNIT_KEY, "/status/last_failover"))
+            }
+            "acknowledge-loss" => {
+                let lost = json!([{"dc": "c", "epoch": 0, "until": now, "reason": "promoted without proof"}]);
+                let mut unit = app.require::<UnitSpec>(UNIT).await.unwrap();
+                unit.status.unverified = serde_json::from_value(lost).unwrap();
+                app.save(unit).await.unwrap();
+
+                let effect = (UNIT_KEY, "/status/unverified/0/acknowledged_by");
+                (json!({"unit": UNIT, "reason": "order 2031"}), effect)
             }
             "request-rebuild" => (
                 json!({"unit": UNIT, "dc": "b"}),

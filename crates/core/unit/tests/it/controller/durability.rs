@@ -13,6 +13,7 @@ fn overridden() -> Harness {
         epoch: Epoch(1),
         since: None,
         until: None,
+        acknowledged_by: None,
         reason,
     });
     harness.receive(

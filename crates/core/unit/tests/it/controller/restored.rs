@@ -237,6 +237,7 @@ fn relearns_a_forced_promotion_that_one_replica_remembers() {
             epoch: Epoch(4),
             since: None,
             until: Some(Timestamp::UNIX_EPOCH),
+            acknowledged_by: None,
             reason: "a was promoted without proof".to_owned(),
         }],
     };

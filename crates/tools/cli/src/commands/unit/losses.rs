@@ -99,6 +99,12 @@ pub(super) fn run(
     let report = context.block_on(async {
         let resource = client.resources::<UnitSpec>().get(id.as_str()).await?;
         let unverified = &resource.status.unverified;
+        for interval in unverified {
+            if let Some(operation) = &interval.acknowledged_by {
+                note(format!("acknowledged by {operation}: {interval}"))?;
+            }
+        }
+
         match Environment::fetch_for(&client, context.data(), id).await {
             Ok(environment) => LossReport::read(&client, &environment, id, unverified).await,
             // A tenant's users get no database credentials.

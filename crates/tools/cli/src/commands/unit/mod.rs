@@ -2,7 +2,9 @@
 
 mod losses;
 
-use dujiang_api::operation::{AllowFailover, ForcePromote, OperationSpec, SuspendSync};
+use dujiang_api::operation::{
+    AcknowledgeLoss, AllowFailover, ForcePromote, OperationSpec, SuspendSync,
+};
 use dujiang_api::{DcId, SlotRange, UnitId};
 use dujiang_database::operation::SplitUnit;
 use dujiang_install::Failure;
@@ -70,6 +72,20 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang unit suspend-sync unit-1 --request")]
     SuspendSync(Request),
     Losses(losses::Args),
+    /// Declare a unit's data loss corrected, which ends the warning about it
+    ///
+    /// Run it after the application's owner has corrected what `dujiang unit losses` lists. Rejected while the
+    /// application has open discrepancies. The loss report stays available, and signed evidence records the reason.
+    #[command(
+        after_help = "Example:\n  dujiang unit acknowledge-loss unit-1 --reason 'corrected under order 2031'"
+    )]
+    AcknowledgeLoss {
+        /// How the loss was corrected
+        #[arg(long)]
+        reason: String,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -104,6 +120,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 into: into.clone(),
                 slots: slots.clone(),
                 home: home.clone(),
+            };
+            (OperationSpec::new(&params), target)
+        }
+        Command::AcknowledgeLoss { reason, target } => {
+            let params = AcknowledgeLoss {
+                unit: target.unit.clone(),
+                reason: reason.clone(),
             };
             (OperationSpec::new(&params), target)
         }

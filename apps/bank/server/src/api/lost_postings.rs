@@ -1,0 +1,90 @@
+//! The endpoint with which officers book a posting of the loss report again.
+
+use axum::extract::Path;
+use dujiang_sdk::{Code, Rejection, Reply, Write};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::access::Access;
+use crate::common::input::{self, Amount};
+use crate::operations::lost_postings::{LostMovement, LostPosting};
+use crate::tasks::orders::OfficerOrder;
+use crate::tasks::task::Task;
+
+/// Longer than any stored idempotency key.
+const KEY_LEN_MAX: usize = 512;
+
+/// The type of a lost posting.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum LostKind {
+    /// A cash deposit.
+    Deposit,
+    /// A cash withdrawal.
+    Withdrawal,
+    /// A transfer within a unit or between units.
+    Transfer,
+}
+
+/// A row of the loss report.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LostPostingRequest {
+    /// The ID of the lost posting.
+    posting: String,
+    /// Its idempotency key as the report shows it, with the prefix of the caller.
+    key: String,
+    /// Its type.
+    kind: LostKind,
+    /// The payee of a transfer: an account of this bank.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    to: Option<String>,
+    /// Amount.
+    amount: Amount,
+    /// The reason, for the business journal; at most 140 characters.
+    text: String,
+}
+
+/// Orders that a lost posting is booked again under its ID and key. Maker and checker are officers of the centre with the scope
+/// `gaps:dismiss`. The approval gets 409 if the ledger has the ID or the key.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/lost-postings", tag = "restores", request_body = LostPostingRequest,
+    params(("account" = String, Path, description = "The payer's account, or the account of a deposit")),
+    responses((status = 202, description = "Pending approval", body = OfficerOrder)),
+)]
+pub(super) async fn reapply(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<LostPostingRequest>,
+) -> Result<Reply, Rejection> {
+    let body = &write.body;
+    let account = input::routed_account(&access, &account)?;
+    if !(1..=KEY_LEN_MAX).contains(&body.key.len()) {
+        let detail = "`key` must be the key in the loss report";
+        return Err(Rejection::new(Code::RequestInvalid, detail));
+    }
+
+    let to = access
+        .resolver()
+        .resolve_optional(body.to.as_deref())
+        .await?;
+    let movement = match (body.kind, to) {
+        (LostKind::Deposit, None) => LostMovement::Deposit,
+        (LostKind::Withdrawal, None) => LostMovement::Withdrawal,
+        (LostKind::Transfer, Some(to)) if to != account => LostMovement::Transfer { to },
+        _ => {
+            let detail = "a transfer needs another account in `to`, and cash has no `to`";
+            return Err(Rejection::new(Code::RequestInvalid, detail));
+        }
+    };
+
+    let task = Task::Reapplication(LostPosting {
+        account,
+        posting: input::posting(&body.posting)?,
+        key: body.key.clone(),
+        movement,
+        amount: body.amount.check()?,
+        text: input::text(&body.text)?.to_owned(),
+    });
+    Ok(access.execute(&write.key, task).await?)
+}

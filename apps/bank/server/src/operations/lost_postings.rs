@@ -1,0 +1,88 @@
+//! Books a posting again that a promotion without proof has lost, from a row of the loss report (ADR 0131).
+//!
+//! The posting gets its original ID and idempotency key, and both are unique in the ledger. Suppose that the mobile channel
+//! transferred 50 yuan under the key `k7`, and the unit lost that transfer. If the channel repeats `k7` first, the officers' order
+//! is rejected. If the order is approved first, the channel's retry gets the original receipt. The 50 yuan move once either way.
+
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, Unit};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::engine::decide::REAPPLIED_TEXT;
+use crate::engine::instruction::{InstructionKind, PostingInstruction};
+use crate::engine::keys::UsedKeys;
+use crate::engine::unbatched::post_unbatched;
+use crate::ledger::locking::LockedAccounts;
+
+const STATE: &str = "
+    SELECT EXISTS (SELECT FROM restores WHERE NOT is_complete), EXISTS (SELECT FROM postings WHERE posting = $1)";
+
+/// The movements that can be booked again. None of them sends money to another bank or to the legacy system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LostMovement {
+    Deposit,
+    Withdrawal,
+    Transfer { to: AccountNumber },
+}
+
+/// A row of the loss report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LostPosting {
+    pub(crate) account: AccountNumber,
+    pub(crate) posting: Uuid,
+    /// The idempotency key as it is stored, with the scope of the original caller.
+    pub(crate) key: String,
+    pub(crate) movement: LostMovement,
+    pub(crate) amount: Money,
+    /// The officer's reason, for the business journal.
+    pub(crate) text: String,
+}
+
+impl LostPosting {
+    /// Posts it on the open day, subject to the accounts' funds, blocks, limits and fees.
+    pub(crate) async fn reapply(
+        &self,
+        tx: &Transaction,
+        unit: &Unit,
+    ) -> Result<StoredResponse, Failure> {
+        let kind = match self.movement {
+            LostMovement::Deposit => InstructionKind::Deposit { to: self.account },
+            LostMovement::Withdrawal => InstructionKind::Withdrawal { from: self.account },
+            LostMovement::Transfer { to } => InstructionKind::transfer(unit, self.account, to),
+        };
+        let instruction = PostingInstruction {
+            posting: Some(self.posting),
+            ..PostingInstruction::new(&self.key, kind, self.amount, REAPPLIED_TEXT)
+        };
+
+        // The channel's retry locks the same account before it looks up the key, so only one of the two finds the key unused.
+        let numbers: Vec<AccountNumber> = instruction.accounts().collect();
+        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
+        self.require_missing(tx).await?;
+
+        let receipt = post_unbatched(tx, &mut accounts, &mut writer, &instruction, None).await?;
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+
+    async fn require_missing(&self, tx: &Transaction) -> Result<(), Failure> {
+        let row = tx.query_one(STATE, &[&self.posting]).await?;
+        let has_lost_commits: bool = row.try_get(0)?;
+        let is_booked: bool = row.try_get(1)?;
+        if !has_lost_commits {
+            let detail = "this unit has never lost commits, so it has no posting to book again";
+            return Err(Failure::rejected(Code::Rejected, detail));
+        }
+
+        // A recorded rejection counts too: the customer who saw it may have paid in another way since.
+        let used_keys = UsedKeys::read(tx, &[self.key.as_str()]).await?;
+        if is_booked || !used_keys.by_key()?.is_empty() {
+            let detail =
+                "the posting is booked already, or its request was repeated; reject this order";
+            return Err(Failure::rejected(Code::AlreadyExists, detail));
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Tests that a posting of the loss report is booked exactly once.
+
+use serde_json::{Value, json};
+
+use super::{close_day_and_audit, column};
+use crate::support::{ApiResponse, World, amount, fresh_key, invariants, tokens};
+
+/// Orders a reapplication as one officer, and returns the response to another officer's approval.
+async fn reapply(world: &World, path: &str, row: &Value) -> ApiResponse {
+    let maker = tokens::token("officer", "0000", "gu");
+    let checker = tokens::token("officer", "0000", "shen");
+    let order = world.post_as(&maker, path, row.clone()).await;
+    assert_eq!(order.status, 202, "{order:?}");
+
+    let approval = format!("{}/approval", order.text("location"));
+    let unscoped = tokens::scoped("officer", "0000", "shen", "orders:approve");
+    for token in [&maker, &unscoped] {
+        assert_eq!(world.post_as(token, &approval, json!({})).await.status, 403);
+    }
+
+    world.post_as(&checker, &approval, json!({})).await
+}
+
+#[tokio::test]
+async fn lost_transfer_is_booked_once_by_officers_or_its_channel() {
+    let mut world = World::new(1).await;
+    let payer = world.account(0, 1_000, 0).await;
+    let payee = world.account(0, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    let transfers = format!("/v1/accounts/{payer}/transfers");
+    let transfer = json!({"to": payee, "amount": amount(100), "text": "rent"});
+    let mut rows = Vec::new();
+    for key in ["repeated", "reapplied"] {
+        let posting = world
+            .post(&transfers, key, transfer.clone())
+            .await
+            .text("posting");
+        let query = format!("SELECT idempotency_key FROM postings WHERE posting = '{posting}'");
+        let stored_key = column(&world, &query).await.remove(0);
+        rows.push(json!({"posting": posting, "key": stored_key, "kind": "transfer", "to": payee, "amount": amount(100), "text": "order"}));
+    }
+    world.force_promote(time).await;
+    world.dismiss_gap(&payer).await;
+
+    let path = format!("/v1/accounts/{payer}/lost-postings");
+    let by_channel = world.post(&path, &fresh_key(), rows[1].clone()).await;
+    assert_eq!(by_channel.status, 403);
+
+    // The channel comes first.
+    world.post(&transfers, "repeated", transfer.clone()).await;
+    assert_eq!(reapply(&world, &path, &rows[0]).await.status, 409);
+
+    // The officers come first, and twice.
+    assert_eq!(reapply(&world, &path, &rows[1]).await.status, 201);
+    assert_eq!(reapply(&world, &path, &rows[1]).await.status, 409);
+    let retry = world.post(&transfers, "reapplied", transfer).await;
+    assert_eq!(retry.text("posting"), rows[1]["posting"]);
+
+    assert_eq!(world.balance(&payee).await, 200);
+    invariants::audit(&world).await;
+    close_day_and_audit(&world).await;
+}

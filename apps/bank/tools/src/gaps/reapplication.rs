@@ -1,0 +1,402 @@
+//! Books the loss report's `reapply` rows again: one officer orders them, and another approves the orders (ADR 0131).
+//!
+//! The bank books each row under its original ID and key, so it books none twice. This module decides which rows are safe to
+//! order at all, and leaves the others to an officer. Both steps read the loss report, so the checker does not rely on the maker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dujiang_api::unit::UnitSpec;
+use dujiang_bank_domain::AccountNumber;
+use dujiang_client::Client;
+use dujiang_drill::Failure;
+use dujiang_drill::environment::Environment;
+use dujiang_drill::losses::{Action, LossReport, LostWrite};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio_postgres::types::Json;
+
+use super::steps::{self, Call};
+use crate::losses::COLUMNS;
+use crate::verify::source::Primary;
+
+/// How long a transfer from another unit may take to fund a later posting.
+const CREDIT_DELAY: Duration = Duration::from_secs(1);
+
+/// The pending orders, by the ID of their posting.
+const ORDERS: &str = "
+    SELECT coalesce(jsonb_object_agg(task ->> 'posting', jsonb_build_array(id, task) ORDER BY id), '{}') FROM officer_orders
+    WHERE state = 'pending' AND expires_at > now() AND task ->> 'task' = 'reapplication' AND task ->> 'text' = $1";
+/// Why the ledger forbids each of the rows `$1`, by its ID. `$2` has the keys of all lost records.
+///
+/// The search for a second entry starts at the first promotion after the row, allowing for a wrong clock.
+const CONFLICTS: &str = "
+    WITH lost AS (
+        SELECT *, (SELECT min(at) FROM restores WHERE NOT is_complete AND at > created_at - interval '10 minutes') AS promoted_at
+        FROM jsonb_to_recordset($1) AS lost (id text, key text, account text, to_account text, amount_minor bigint, created_at timestamptz)
+    )
+    SELECT coalesce(jsonb_object_agg(id, cause), '{}') FROM (
+        SELECT id, 'its request was repeated and rejected, or a restore has discarded it' AS cause
+        FROM lost JOIN dujiang_idempotency AS answered ON answered.key = lost.key
+        UNION ALL
+        SELECT id, 'the posting ' || posting || ' has the same accounts and amount, and may replace it'
+        FROM lost JOIN postings ON postings.account = lost.account AND postings.amount_minor = lost.amount_minor
+            AND coalesce(postings.to_account, '') = lost.to_account
+        WHERE postings.created_at >= coalesce(promoted_at, lost.created_at)
+            AND NOT EXISTS (SELECT FROM unnest($2::text[]) AS known (key) WHERE known.key = idempotency_key)
+    ) AS conflicts";
+
+/// The result of either step.
+#[derive(Debug, Default, Serialize)]
+pub struct Reapplication {
+    /// The postings that now await approval, or that the approval has booked.
+    pub postings: usize,
+    /// What the step has left to an officer, each with its cause. The loss is not corrected while there is any.
+    pub unresolved: Vec<String>,
+}
+
+/// A `reapply` row of the loss report.
+#[derive(Debug, Serialize)]
+struct Row {
+    id: String,
+    key: String,
+    kind: String,
+    account: String,
+    /// Empty for cash.
+    to_account: String,
+    amount_minor: String,
+    currency: String,
+    created_at: String,
+}
+
+fn column<'a>(lost: &'a LostWrite, name: &str) -> &'a str {
+    let mut values = COLUMNS.iter().zip(&lost.record.values);
+    values
+        .find(|(column, _)| **column == name)
+        .map_or("", |(_, value)| value)
+}
+
+impl Row {
+    fn new(lost: &LostWrite) -> Self {
+        let value = |name| column(lost, name).to_owned();
+        Self {
+            id: lost.record.id.clone(),
+            key: lost.record.key.clone().unwrap_or_default(),
+            kind: value("kind"),
+            account: value("account"),
+            to_account: value("to_account"),
+            amount_minor: value("amount_minor"),
+            currency: value("currency"),
+            created_at: value("created_at"),
+        }
+    }
+
+    fn is_transfer(&self) -> bool {
+        matches!(self.kind.as_str(), "transfer" | "transfer_out")
+    }
+
+    fn amount(&self) -> Value {
+        json!({"minor": self.amount_minor.parse::<i64>().ok(), "currency": self.currency})
+    }
+
+    fn order(&self, reason: &str) -> Call {
+        let mut body = json!({"posting": self.id, "key": self.key, "kind": self.kind, "amount": self.amount(), "text": reason});
+        if self.is_transfer() {
+            body["kind"] = json!("transfer");
+            body["to"] = json!(self.to_account);
+        }
+
+        Call::Post(format!("/v1/accounts/{}/lost-postings", self.account), body)
+    }
+
+    /// Whether the task of a pending order books exactly this row.
+    fn is_ordered_by(&self, task: &Value) -> bool {
+        let movement = if self.is_transfer() {
+            json!({"transfer": {"to": self.to_account}})
+        } else {
+            json!(self.kind)
+        };
+
+        task["account"] == self.account
+            && task["key"] == self.key
+            && task["movement"] == movement
+            && task["amount"] == self.amount()
+    }
+
+    fn unresolved(&self, cause: impl std::fmt::Display) -> String {
+        format!("{} {} of {}: {cause}", self.kind, self.id, self.account)
+    }
+}
+
+/// Splits the `reapply` rows into those that can be ordered, oldest first, and descriptions of the others.
+fn select(lost: &[LostWrite]) -> (Vec<Row>, Vec<String>) {
+    let reversed: BTreeSet<&str> = lost.iter().map(|write| column(write, "reverses")).collect();
+    let captured_from: BTreeSet<&str> = lost
+        .iter()
+        .filter(|write| write.record.id.ends_with("/captured"))
+        .map(|write| column(write, "account"))
+        .collect();
+
+    let mut rows = Vec::new();
+    let mut unresolved = Vec::new();
+    for write in lost.iter().filter(|write| write.action == Action::Reapply) {
+        let row = Row::new(write);
+        let is_cash = matches!(row.kind.as_str(), "deposit" | "withdrawal");
+        let is_own_transfer = row.is_transfer() && row.to_account.parse::<AccountNumber>().is_ok();
+
+        if !(is_cash || is_own_transfer) || row.key.is_empty() {
+            unresolved.push(row.unresolved("only its channel can repeat it; a payment that has left the bank needs Original-Posting"));
+        } else if reversed.contains(row.id.as_str()) {
+            // Booking a deposit without its refund would create money.
+            unresolved
+                .push(row.unresolved("its reversal or return was lost too; book both or neither"));
+        } else if row.is_transfer() && captured_from.contains(row.account.as_str()) {
+            // As a plain transfer, a capture would leave its hold open for a second capture.
+            unresolved.push(
+                row.unresolved("it may be the capture of a hold; have its channel repeat it"),
+            );
+        } else {
+            rows.push(row);
+        }
+    }
+
+    rows.sort_by(|left, right| left.created_at.cmp(&right.created_at));
+    (rows, unresolved)
+}
+
+/// What the loss reports and the ledgers of all units say now.
+struct Plan {
+    rows: Vec<Row>,
+    /// The ID and the task of each pending order with the officers' reason, by the ID of its posting.
+    orders: BTreeMap<String, (String, Value)>,
+    unresolved: Vec<String>,
+}
+
+impl Plan {
+    async fn read(
+        client: &Client,
+        environment: &Environment,
+        reason: &str,
+    ) -> Result<Self, Failure> {
+        let mut lost = Vec::new();
+        let mut incomplete = Vec::new();
+        for unit in environment.units.keys() {
+            let status = client
+                .resources::<UnitSpec>()
+                .get(unit.as_str())
+                .await?
+                .status;
+            let report = Box::pin(LossReport::read(
+                client,
+                environment,
+                unit,
+                &status.unverified,
+            ))
+            .await?;
+            lost.extend(report.lost);
+            for cause in report.unknown {
+                incomplete.push(format!(
+                    "the loss report of {unit} may be incomplete: {cause}"
+                ));
+            }
+        }
+
+        let (rows, mut unresolved) = select(&lost);
+        unresolved.extend(incomplete);
+        let mut plan = Self {
+            rows,
+            orders: BTreeMap::new(),
+            unresolved,
+        };
+
+        // Every unit is asked about every row, because a split may have moved an account since the loss.
+        let keys: Vec<String> = lost
+            .into_iter()
+            .filter_map(|write| write.record.key)
+            .collect();
+        for primary in steps::connect(environment).await? {
+            plan.compare_with(&primary, &keys, reason).await?;
+        }
+
+        Ok(plan)
+    }
+
+    async fn compare_with(
+        &mut self,
+        primary: &Primary,
+        keys: &[String],
+        reason: &str,
+    ) -> Result<(), Failure> {
+        let Json(orders): Json<BTreeMap<String, (String, Value)>> =
+            primary.value("the orders", ORDERS, &[&reason]).await?;
+        self.orders.extend(orders);
+
+        let Json(conflicts): Json<BTreeMap<String, String>> = primary
+            .value("the postings", CONFLICTS, &[&Json(&self.rows), &keys])
+            .await?;
+        for row in &self.rows {
+            if let Some(cause) = conflicts.get(&row.id) {
+                self.unresolved.push(row.unresolved(cause));
+            }
+        }
+
+        self.rows.retain(|row| !conflicts.contains_key(&row.id));
+        Ok(())
+    }
+
+    /// The ID of the pending order that books exactly this row.
+    fn order_of(&self, row: &Row) -> Option<&str> {
+        let (id, task) = self.orders.get(&row.id)?;
+        row.is_ordered_by(task).then_some(id.as_str())
+    }
+}
+
+/// Orders each missing, acknowledged deposit, withdrawal and transfer as the officer with `token`, unless it has a pending order.
+/// The business journal records `reason`, of at most 140 characters.
+///
+/// # Errors
+/// If a loss report or a ledger cannot be read. A row that the bank rejects is listed in the result instead.
+pub async fn order_reapplication(
+    client: &Client,
+    environment: &Environment,
+    token: &str,
+    reason: &str,
+) -> Result<Reapplication, Failure> {
+    let plan = Plan::read(client, environment, reason).await?;
+    let mut result = Reapplication::default();
+
+    for row in &plan.rows {
+        let ordered = match plan.order_of(row) {
+            Some(_) => Ok(()),
+            None => row.order(reason).send(environment, token).await,
+        };
+        match ordered {
+            Ok(()) => result.postings += 1,
+            Err(failure) => result.unresolved.push(row.unresolved(failure)),
+        }
+    }
+
+    result.unresolved.extend(plan.unresolved);
+    Ok(result)
+}
+
+/// Approves the orders with this `reason` that equal a row of the loss report, as the officer with `token`.
+///
+/// # Errors
+/// As [`order_reapplication`].
+pub async fn approve_reapplication(
+    client: &Client,
+    environment: &Environment,
+    token: &str,
+    reason: &str,
+) -> Result<Reapplication, Failure> {
+    let plan = Plan::read(client, environment, reason).await?;
+    let mut result = Reapplication::default();
+
+    let mut pending = Vec::new();
+    for row in &plan.rows {
+        match plan.order_of(row) {
+            Some(order) => pending.push((row, order)),
+            None => result
+                .unresolved
+                .push(row.unresolved("no pending order with this reason books it")),
+        }
+    }
+
+    // A posting may need the funds of a transfer from another unit, which arrive later. A rejected order stays pending.
+    loop {
+        let mut rejected = Vec::new();
+        let mut causes = Vec::new();
+        for &(row, order) in &pending {
+            let path = format!("/v1/accounts/{}/orders/{order}/approval", row.account);
+            match Call::Post(path, json!({})).send(environment, token).await {
+                Ok(()) => result.postings += 1,
+                Err(failure) => {
+                    rejected.push((row, order));
+                    causes.push(row.unresolved(failure));
+                }
+            }
+        }
+
+        if rejected.is_empty() || rejected.len() == pending.len() {
+            result.unresolved.extend(causes);
+            break;
+        }
+        pending = rejected;
+        tokio::time::sleep(CREDIT_DELAY).await;
+    }
+
+    result.unresolved.extend(plan.unresolved);
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Slot;
+    use dujiang_drill::losses::Acknowledged;
+    use dujiang_drill::protocol::LostRecord;
+
+    use super::*;
+
+    fn lost(id: &str, action: Action, [kind, account, to, reverses]: [&str; 4]) -> LostWrite {
+        let values = ["2026-01-05", kind, account, to, "700", "CNY", reverses];
+        LostWrite {
+            record: LostRecord {
+                id: id.into(),
+                key: Some(format!("~caller {id}")),
+                values: values.map(str::to_owned).into(),
+                present: false,
+                correction: String::new(),
+            },
+            acknowledged: Acknowledged::Yes,
+            action,
+        }
+    }
+
+    #[test]
+    fn orders_no_row_that_could_create_or_repeat_a_payment() {
+        use Action::{Confirm, Reapply};
+
+        let payee = AccountNumber::new(Slot::new(1).unwrap(), 7)
+            .unwrap()
+            .to_string();
+        let (rows, unresolved) = select(&[
+            lost("within", Reapply, ["transfer", "a", &payee, ""]),
+            lost("across", Reapply, ["transfer_out", "a", &payee, ""]),
+            lost("cash", Reapply, ["deposit", "a", "", ""]),
+            lost("unacknowledged", Confirm, ["deposit", "a", "", ""]),
+            lost("present", Action::None, ["deposit", "a", "", ""]),
+            lost(
+                "interbank",
+                Reapply,
+                ["payment_out", "a", "102651000015/6222", ""],
+            ),
+            lost(
+                "legacy",
+                Reapply,
+                ["transfer_out", "a", "6222021234567890", ""],
+            ),
+            lost("refunded", Reapply, ["deposit", "a", "", ""]),
+            lost("refund", Confirm, ["reversal", "a", "", "refunded"]),
+            lost("capture", Reapply, ["transfer", "b", &payee, ""]),
+            lost("hold/captured", Confirm, ["hold_end", "b", "", ""]),
+        ]);
+
+        let ids: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
+        assert_eq!(ids, ["within", "across", "cash"]);
+        assert_eq!(unresolved.len(), 4, "{unresolved:?}");
+    }
+
+    #[test]
+    fn approves_only_an_order_that_equals_its_row() {
+        let row = Row::new(&lost("id", Action::Reapply, ["transfer", "a", "b", ""]));
+        let task = json!({"account": "a", "key": "~caller id", "movement": {"transfer": {"to": "b"}}, "amount": row.amount()});
+        assert!(row.is_ordered_by(&task));
+
+        for field in ["/account", "/key", "/movement/transfer/to", "/amount/minor"] {
+            let mut forged = task.clone();
+            *forged.pointer_mut(field).unwrap() = json!("other");
+            assert!(!row.is_ordered_by(&forged), "{field}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The `acknowledge-loss` workflow: ends the warning that a unit may have lost data, once the loss is corrected (ADR 0131).
+//!
+//! The unit's record keeps each interval and names this operation in it. The loss manifests stay on their hosts.
+
+use dujiang_access::Action;
+use dujiang_api::operation::{AcknowledgeLoss, Operation};
+use dujiang_api::unit::{RECONCILED, UnitSpec, UnverifiedInterval};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::rejected;
+
+const REASON_CHARS_MAX: usize = 500;
+
+pub(super) struct AcknowledgeLossWorkflow;
+
+impl Workflow for AcknowledgeLossWorkflow {
+    type Params = AcknowledgeLoss;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "acknowledge")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &AcknowledgeLoss,
+    ) -> ApiResult<Admission> {
+        require_person(caller)?;
+        let AcknowledgeLoss { unit: name, reason } = params;
+        if !(1..=REASON_CHARS_MAX).contains(&reason.trim().chars().count()) {
+            return Err(ApiError::invalid(format!(
+                "reason: must be 1 to {REASON_CHARS_MAX} characters that say how the loss was corrected"
+            )));
+        }
+
+        let status = ctx.app.require::<UnitSpec>(name.as_str()).await?.status;
+        let mut intervals = status.unverified.iter();
+        if !intervals.any(UnverifiedInterval::is_unacknowledged_loss) {
+            return Err(rejected(format!("{name} has no loss to acknowledge")));
+        }
+
+        // A unit has this condition only while it is false.
+        let mut conditions = status.conditions.iter();
+        if conditions.any(|condition| condition.kind == RECONCILED) {
+            return Err(rejected(format!(
+                "the loss of {name} is not corrected yet; follow the runbook RestoreUnresolved first"
+            )));
+        }
+
+        Ok(Admission::new(format!(
+            "acknowledge the data loss of {name} as corrected: {reason}"
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &AcknowledgeLoss,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut unit = ctx.lock_unit(&params.unit).await?;
+        let requested_at = operation.status.events.first().map(|event| event.at);
+
+        for interval in &mut unit.status.unverified {
+            // The requester has not seen a loss that happened while the request awaited approval.
+            if interval.is_unacknowledged_loss() && interval.until <= requested_at {
+                interval.acknowledged_by = operation.name().parse().ok();
+                operation
+                    .status
+                    .log("acknowledged", interval.to_string(), ctx.app.now());
+            }
+        }
+
+        ctx.txn.save(&unit)?;
+        Ok(Progress::Done)
+    }
+}

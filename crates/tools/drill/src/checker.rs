@@ -1,0 +1,104 @@
+//! Runs the application's checker, again if it ends without a result.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_install::Failure;
+
+use crate::environment::Environment;
+use crate::hook::Hook;
+use crate::protocol::{CheckRequest, Findings};
+use crate::violations;
+
+/// A checker can lose its database connection to a replica that restarts after the fault.
+const ATTEMPTS_MAX: usize = 3;
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Runs the application's checker. `lost` holds the idempotency keys of writes in the journal that may be missing.
+///
+/// # Errors
+/// If the checker cannot be started, or exits without a result. A violation is a result, not an error.
+pub async fn check(
+    environment: &Environment,
+    journal: Option<PathBuf>,
+    lost: BTreeSet<String>,
+) -> Result<Findings, Failure> {
+    let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
+    let request = CheckRequest {
+        environment: environment.clone(),
+        journal,
+        lost,
+    };
+
+    let mut findings: Findings = checker.call(&request).await?;
+    violations::record(&findings.violations);
+    findings.violation_count = findings
+        .violation_count
+        .max(findings.violations.len() as u64);
+
+    Ok(findings)
+}
+
+/// Repeats `attempt` until it has findings, whose notes then list the failed attempts. Returns the last error otherwise.
+///
+/// Findings are final even if they have violations: a second run must not hide what the first has seen.
+pub(crate) async fn with_retries(
+    delay: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<Findings, Failure>,
+) -> Result<Findings, Failure> {
+    let mut notes = Vec::new();
+    loop {
+        match attempt().await {
+            Ok(mut findings) => {
+                findings.notes.extend(notes);
+                return Ok(findings);
+            }
+            Err(failure) if notes.len() + 1 == ATTEMPTS_MAX => return Err(failure),
+            Err(failure) => notes.push(format!("the check was repeated: {failure}")),
+        }
+
+        tokio::time::sleep(delay).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Report;
+
+    async fn check_after(failures: usize) -> Result<Findings, Failure> {
+        let mut attempts = 0;
+        with_retries(Duration::ZERO, async || {
+            attempts += 1;
+            if attempts <= failures {
+                return Err(Failure::failed("connection closed"));
+            }
+            Ok(Findings::default())
+        })
+        .await
+    }
+
+    #[tokio::test]
+    async fn repeats_a_checker_that_loses_its_connection() {
+        let findings = check_after(2).await.unwrap();
+        assert_eq!(
+            findings.notes,
+            ["the check was repeated: connection closed"; 2]
+        );
+    }
+
+    #[tokio::test]
+    async fn drill_without_a_check_says_so_and_fails() {
+        let report = Report {
+            unverified: Some(check_after(3).await.unwrap_err().to_string()),
+            ..Report::default()
+        };
+
+        assert!(!report.passed());
+        assert_eq!(
+            report.conclusion(),
+            "the data was not verified: connection closed"
+        );
+    }
+}
