@@ -104,3 +104,15 @@ fn children(dir: &Path) -> Result<Vec<String>, ArtifactError> {
 
     Ok(names)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_a_large_file_before_reading() {
+        let sparse = tempfile::NamedTempFile::new().unwrap();
+        sparse.as_file().set_len(METADATA_BYTES_MAX + 1).unwrap();
+        assert!(read_text(sparse.path()).is_err());
+    }
+}

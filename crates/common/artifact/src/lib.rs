@@ -7,6 +7,7 @@ mod junit;
 mod layout;
 mod libraries;
 mod metadata;
+mod metered;
 mod package;
 pub mod registry;
 

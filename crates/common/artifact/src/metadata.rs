@@ -10,7 +10,9 @@ use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
 use dujiang_sbom::cyclonedx;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
 
 use crate::digest::sha256_of_file;
 use crate::error::{ArtifactError, file_error};
@@ -222,12 +224,18 @@ impl Metadata {
 
     /// The number of top-level components in the SBOM.
     pub fn components(&self) -> Result<usize, ArtifactError> {
-        let sbom: Value =
+        /// A tree of JSON values could take thirty times the memory of the text.
+        #[derive(Deserialize)]
+        struct Outline {
+            components: Option<Vec<IgnoredAny>>,
+        }
+
+        let sbom: Outline =
             serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| ArtifactError::Json {
                 file: SBOM_FILE,
                 error,
             })?;
-        Ok(sbom["components"].as_array().map_or(0, Vec::len))
+        Ok(sbom.components.map_or(0, |components| components.len()))
     }
 
     /// The text of the OpenAPI document.

@@ -2,9 +2,10 @@
 //!
 //! An uploaded source tree has the same format, without metadata.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
@@ -14,10 +15,15 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 use crate::error::{ArtifactError, file_error};
 use crate::files::{FILES_MAX, METADATA_BYTES_MAX, METADATA_DIR, expand, list_files};
 use crate::metadata::Metadata;
+use crate::metered::Metered;
 
 /// The largest package.
 pub const PACKAGE_BYTES_MAX: u64 = 1 << 30;
 const PATH_BYTES_MAX: usize = 1_024;
+/// The headers of one entry, including its long name, its link target and PAX records.
+const HEADER_BYTES_MAX: u64 = 16 << 10;
+/// The paths and link targets of all entries, which are kept in memory.
+const NAMES_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
 fn mode(original: u32) -> u32 {
@@ -103,12 +109,17 @@ fn invalid(error: io::Error) -> ArtifactError {
 
 /// Visits the entries of an untrusted package for as long as `visitor` returns `true`. Fails at a hard link, a device, a
 /// repeated path or one that leaves the directory.
-fn visit(
-    package: &File,
-    mut visitor: impl FnMut(String, &mut Entry<'_, &File>) -> io::Result<bool>,
+fn visit<R: Read + Seek>(
+    package: R,
+    mut visitor: impl FnMut(String, &mut Entry<'_, Metered<'_, R>>) -> io::Result<bool>,
 ) -> io::Result<()> {
-    let mut archive = Archive::new(package);
+    let allowance = Cell::new(HEADER_BYTES_MAX);
+    let mut archive = Archive::new(Metered {
+        input: package,
+        allowance: &allowance,
+    });
     let mut seen = BTreeSet::new();
+    let mut names_bytes = 0;
     for entry in archive.entries_with_seek()? {
         let mut entry = entry?;
         let name = String::from_utf8(entry.path_bytes().into_owned()).map_err(io::Error::other)?;
@@ -122,7 +133,8 @@ fn visit(
             || !seen.insert(name.clone())
         {
             return Err(io::Error::other(format!(
-                "{name:?} is not a regular file or symbolic link with a relative path of its own"
+                "{:?} is not a regular file or symbolic link with a relative path of its own",
+                &name[..name.floor_char_boundary(PATH_BYTES_MAX)]
             )));
         }
         if seen.len() > FILES_MAX {
@@ -131,9 +143,16 @@ fn visit(
             )));
         }
 
+        names_bytes += name.len() + entry.link_name_bytes().map_or(0, |target| target.len());
+        if names_bytes > NAMES_BYTES_MAX {
+            return Err(io::Error::other("its paths exceed 32 MiB in total"));
+        }
+
+        allowance.set(entry.size());
         if !visitor(name, &mut entry)? {
             break;
         }
+        allowance.set(HEADER_BYTES_MAX);
     }
 
     Ok(())
@@ -234,4 +253,91 @@ fn create_public_dir(dir: &Path) -> io::Result<()> {
     }
 
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An archive that is generated while it is read. `block` returns the 512 bytes with the given number.
+    struct Generated<F> {
+        block: F,
+        position: usize,
+    }
+
+    impl<F: Fn(usize) -> [u8; 512]> Read for Generated<F> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            let block = (self.block)(self.position / 512);
+            let length = (&block[self.position % 512..]).read(buffer)?;
+            self.position += length;
+            Ok(length)
+        }
+    }
+
+    impl<F> Seek for Generated<F> {
+        fn seek(&mut self, position: io::SeekFrom) -> io::Result<u64> {
+            if let io::SeekFrom::Current(offset) = position {
+                self.position += usize::try_from(offset).unwrap();
+            }
+            Ok(self.position as u64)
+        }
+    }
+
+    fn block(name: &str, kind: EntryType, size: u64) -> [u8; 512] {
+        let mut header = header(kind, size, 0);
+        header.set_path(name).unwrap();
+        header.as_gnu_mut().unwrap().set_is_extended(true);
+        header.set_cksum();
+        *header.as_bytes()
+    }
+
+    #[test]
+    fn stops_reading_an_oversized_header() {
+        // This block continues a name, a PAX record and a sparse map alike.
+        let mut filler = [0; 512];
+        filler[504] = 1;
+
+        for kind in [
+            EntryType::GNULongName,
+            EntryType::GNULongLink,
+            EntryType::XHeader,
+            EntryType::GNUSparse,
+        ] {
+            let first = block("a", kind, 150 << 20);
+            let mut package = Generated {
+                block: |number| if number == 0 { first } else { filler },
+                position: 0,
+            };
+
+            let error = visit(&mut package, |_, _| Ok(true)).unwrap_err();
+            assert!(error.to_string().contains("16 KiB"), "{kind:?}: {error}");
+            assert_eq!(package.position as u64, HEADER_BYTES_MAX);
+        }
+    }
+
+    #[test]
+    fn bounds_the_sum_of_link_targets() {
+        let target = block("a", EntryType::GNULongLink, 28 * 512);
+        let endless = Generated {
+            block: |number: usize| match number % 30 {
+                0 => target,
+                29 => block(&number.to_string(), EntryType::Symlink, 0),
+                _ => [b'a'; 512],
+            },
+            position: 0,
+        };
+
+        let error = visit(endless, |_, _| Ok(true)).unwrap_err();
+        assert!(error.to_string().contains("32 MiB"), "{error}");
+    }
+
+    #[test]
+    fn refuses_large_metadata_before_reading() {
+        let package = tempfile::NamedTempFile::new().unwrap();
+        let first = block(".dujiang/a", EntryType::Regular, METADATA_BYTES_MAX + 1);
+        fs::write(&package, first).unwrap();
+
+        let error = read_metadata(package.path()).unwrap_err();
+        assert!(error.to_string().contains("32 MiB"), "{error}");
+    }
 }

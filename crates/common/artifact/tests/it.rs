@@ -178,3 +178,17 @@ fn nothing_is_written_through_a_symbolic_link() {
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "{entries:?}");
     }
 }
+
+#[test]
+fn yaml_aliases_have_a_budget() {
+    use std::fmt::Write as _;
+
+    // The aliases would expand 64 KiB to 128 MiB. The other anchors keep the ratio of aliases to anchors low.
+    let mut text = format!("name: a\ncommand:\n- &long {}\n", "a".repeat(64 << 10));
+    for number in 0..2_048 {
+        writeln!(text, "- &short{number} a\n- *long").unwrap();
+    }
+
+    let (_, cause) = Project::parse(&text).map(drop).unwrap_err();
+    assert!(cause.contains("budget"), "{cause:.200}");
+}

@@ -40,6 +40,7 @@ mod uds;
 
 pub mod jwt;
 pub mod postgres;
+mod postgres_frames;
 pub mod testing;
 
 pub use acceptor::{Acceptor, Peer};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use dujiang_service::http::{Connection, Handshake, Listener};
+use dujiang_service::http::{Client, Connection, Handshake, Listener};
 use tokio::net::TcpListener;
 
 use crate::acceptor::Acceptor;
@@ -94,6 +94,10 @@ impl Listener for TlsListener {
                         connection.revocation =
                             Box::pin(acceptor.identity.retirement_of(peer.issuer));
                     }
+                    connection.client = match (peer.name.role(), peer.name.subject()) {
+                        (Role::Application, Some(id)) => Client::Application(id.to_owned()),
+                        _ => Client::Platform,
+                    };
                     connection.extensions.insert(peer);
                 }
             }

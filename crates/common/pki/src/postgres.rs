@@ -7,7 +7,7 @@ use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use dujiang_api::DcId;
 use rustls::pki_types::ServerName;
@@ -21,6 +21,7 @@ use tokio_rustls::client::TlsStream;
 use crate::clients::Connector;
 use crate::error::Error;
 use crate::identity::Identity;
+use crate::postgres_frames::FrameCheck;
 
 /// The future that drives a database connection.
 pub type Connection<S = Socket> = tokio_postgres::Connection<S, Stream<S>>;
@@ -28,17 +29,37 @@ pub type Connection<S = Socket> = tokio_postgres::Connection<S, Stream<S>>;
 /// TLS connector for the databases of one data center. Cheap to clone; always presents the current
 /// certificate.
 #[derive(Debug, Clone)]
-pub struct Tls(Connector);
+pub struct Tls {
+    connector: Connector,
+    limits_messages: bool,
+}
 
 impl Tls {
     /// Presents `identity` and accepts only databases in `dc`.
     pub fn new(identity: &Identity, dc: &DcId) -> Result<Self, Error> {
-        Ok(Self(Connector::to_database(identity, dc)?))
+        Connector::to_database(identity, dc).map(Self::unlimited)
     }
 
     /// Presents no certificate, and accepts a server outside the platform that one of these CAs (PEM) has certified.
     pub fn external(ca_certificates: &str) -> Result<Self, Error> {
-        Connector::anonymous(ca_certificates).map(Self)
+        Connector::anonymous(ca_certificates).map(Self::unlimited)
+    }
+
+    fn unlimited(connector: Connector) -> Self {
+        Self {
+            connector,
+            limits_messages: false,
+        }
+    }
+
+    /// A connector for sessions that run a tenant's SQL. Its connections close at an error or notice of more than 64 MiB, or a
+    /// row of more than 256 MiB, before the driver buffers that message.
+    #[must_use]
+    pub fn with_message_limits(&self) -> Self {
+        Self {
+            limits_messages: true,
+            ..self.clone()
+        }
     }
 }
 
@@ -63,7 +84,7 @@ pub async fn connect_over(
     config.ssl_mode(SslMode::Require);
 
     let handshake = Handshake {
-        connector: tls.0.clone(),
+        tls: tls.clone(),
         server: ServerName::IpAddress(address.into()),
     };
     config.connect_raw(stream, handshake).await
@@ -72,13 +93,13 @@ pub async fn connect_over(
 /// A pending TLS handshake.
 #[derive(Debug)]
 pub struct Handshake {
-    connector: Connector,
+    tls: Tls,
     server: ServerName<'static>,
 }
 
 /// An established TLS stream.
 #[derive(Debug)]
-pub struct Stream<S>(TlsStream<S>);
+pub struct Stream<S>(TlsStream<S>, Option<FrameCheck>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for Tls {
     type Stream = Stream<S>;
@@ -93,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for T
             )
         };
         Ok(Handshake {
-            connector: self.0.clone(),
+            tls: self.clone(),
             server: ServerName::try_from(host.to_owned()).map_err(invalid)?,
         })
     }
@@ -106,11 +127,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Hands
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            self.connector
-                .0
-                .connect(self.server, stream)
-                .await
-                .map(Stream)
+            let stream = self.tls.connector.0.connect(self.server, stream).await?;
+            let check = self.tls.limits_messages.then(FrameCheck::default);
+            Ok(Stream(stream, check))
         })
     }
 }
@@ -128,7 +147,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        let start = buf.filled().len();
+        ready!(Pin::new(&mut self.0).poll_read(cx, buf))?;
+
+        Poll::Ready(match &mut self.1 {
+            Some(check) => check.advance(&buf.filled()[start..]),
+            None => Ok(()),
+        })
     }
 }
 

@@ -22,6 +22,14 @@ pub enum Error {
     /// A limit of the relay is exceeded.
     #[error("a command, a reply, a transaction or the subscriptions exceed 64 MiB")]
     TooLarge,
+    /// A command exceeds the limits of a client that has not authenticated, or has too many arguments.
+    #[error("a command has over a million arguments, or exceeds 16 KiB before authentication")]
+    CommandTooLarge,
+    /// The relay's memory is exhausted.
+    #[error(
+        "the commands and replies of all connections exceed 128 MiB; send fewer large values at once"
+    )]
+    BudgetExceeded,
     /// The primary was lost before it replied.
     #[error("the primary was lost during a command, which may have been executed")]
     OutcomeUnknown,

@@ -8,6 +8,7 @@ mod config;
 mod connection;
 mod credentials;
 mod error;
+mod memory;
 mod observation;
 mod relay;
 mod resp;
@@ -18,6 +19,7 @@ mod volatile;
 
 pub use config::{IDENTITY_FILE, durable_config, executable};
 pub use error::Error;
+pub use memory::MemoryBudget;
 pub use relay::Relay;
 pub use server::{Directive, Server};
 pub use volatile::VolatileCache;

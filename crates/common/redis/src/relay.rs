@@ -18,7 +18,8 @@ use crate::command::Command;
 use crate::connection::Connection;
 use crate::credentials::Login;
 use crate::error::Error;
-use crate::resp::{BYTES_MAX, Framer};
+use crate::memory::MemoryBudget;
+use crate::resp::{BYTES_MAX, CommandLimits, Framer};
 use crate::session::{Flow, Session};
 
 /// How long commands wait for a primary.
@@ -40,6 +41,8 @@ pub struct Relay {
     pub cache_key: Arc<dyn Fn() -> Option<ApplicationKey> + Send + Sync>,
     /// The current primary. The sender must outlive the relay.
     pub routes: watch::Receiver<Option<CacheRoute>>,
+    /// Shared by all connections of the endpoint.
+    pub memory: MemoryBudget,
 }
 
 impl fmt::Debug for Relay {
@@ -112,6 +115,28 @@ impl Upstream {
     }
 }
 
+/// Moves complete commands from `input` to the session. Returns whether `input` may hold more.
+///
+/// Before authentication it moves only one command, because the limits for the next command depend on the outcome.
+fn enqueue_commands(input: &mut Framer, session: &mut Session) -> Result<bool, Error> {
+    let limits = if session.is_authenticated() {
+        CommandLimits::AUTHENTICATED
+    } else {
+        CommandLimits::UNAUTHENTICATED
+    };
+
+    while let Some(message) = input.pop_command(limits)? {
+        if let Some(command) = Command::parse(&message)? {
+            session.enqueue(command);
+        }
+        if !session.is_authenticated() {
+            return Ok(true);
+        }
+    }
+
+    Ok(false)
+}
+
 async fn expiry(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -138,9 +163,15 @@ impl Relay {
         client.set_nodelay(true)?;
         let (mut reader, mut writer) = client.split();
         let mut input = Framer::default();
+        input.charge = self.memory.charge();
+        let mut session_charge = self.memory.charge();
         let mut upstream = Upstream::Absent;
 
         loop {
+            let has_more = enqueue_commands(&mut input, session)?;
+            session.shrink();
+            session_charge.set(session.size())?;
+
             match session.reply_locally(&self.key) {
                 Flow::Continue => self.forward(&mut upstream, session).await,
                 Flow::Close => return Ok(()),
@@ -148,6 +179,10 @@ impl Relay {
                     upstream.leave(session)?;
                     continue;
                 }
+            }
+
+            if has_more {
+                continue;
             }
 
             // Clients send a whole pipeline before they read, so neither direction may wait for the other.
@@ -161,11 +196,6 @@ impl Relay {
                 read = reader.read_buf(input.buffer()), if has_capacity => {
                     if read? == 0 {
                         return Ok(());
-                    }
-                    while let Some(message) = input.pop()? {
-                        if let Some(command) = Command::parse(&message)? {
-                            session.enqueue(command);
-                        }
                     }
                 }
                 changed = self.routes.changed() => changed.map_err(|_| Error::NoPrimary)?,
@@ -220,7 +250,8 @@ impl Relay {
                 };
 
                 match Connection::open(&self.identity, &key, route.address, login).await {
-                    Ok(connection) => {
+                    Ok(mut connection) => {
+                        connection.input.charge = self.memory.charge();
                         return Ok(Link {
                             connection,
                             route,

@@ -3,12 +3,33 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::error::Error;
+use crate::memory::{Charge, SMALL_BYTES};
 
 /// Bounds a message, and each buffer of a connection.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 /// The server's own limit for a line.
 const LINE_BYTES_MAX: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 10;
+
+/// The limits of one command. They are checked against the declared sizes, before the content has arrived.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CommandLimits {
+    bytes: usize,
+    /// A parsed argument takes about 40 bytes, however short it is.
+    elements: usize,
+}
+
+impl CommandLimits {
+    /// Enough for `AUTH` and `HELLO`. Redis has similar limits.
+    pub(crate) const UNAUTHENTICATED: Self = Self {
+        bytes: 16 << 10,
+        elements: 16,
+    };
+    pub(crate) const AUTHENTICATED: Self = Self {
+        bytes: BYTES_MAX,
+        elements: 1 << 20,
+    };
+}
 
 /// A scalar, or the header of an aggregate.
 struct Element<'a> {
@@ -18,7 +39,7 @@ struct Element<'a> {
     encoded_len: usize,
 }
 
-/// The element at the start of `input`; `None` if it is incomplete.
+/// The element at the start of `input`; `None` if its first line is incomplete. Its content may still be missing.
 fn element(input: &[u8]) -> Result<Option<Element<'_>>, Error> {
     let Some(end) = input
         .iter()
@@ -57,7 +78,7 @@ fn element(input: &[u8]) -> Result<Option<Element<'_>>, Error> {
         _ => element.text = Some(line),
     }
 
-    Ok((element.encoded_len <= input.len()).then_some(element))
+    Ok(Some(element))
 }
 
 pub(crate) fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
@@ -68,7 +89,7 @@ pub(crate) fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 pub(crate) fn scalars(mut message: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let element = element(message).ok()??;
-        message = &message[element.encoded_len..];
+        message = message.get(element.encoded_len..)?;
         Some(element.text)
     })
     .flatten()
@@ -85,6 +106,9 @@ pub(crate) struct Framer {
     scanned: usize,
     /// The elements that the current message has after the next one.
     remaining: usize,
+    /// The elements that the current message has declared so far.
+    declared: usize,
+    pub(crate) charge: Charge,
 }
 
 impl Framer {
@@ -94,23 +118,60 @@ impl Framer {
         &mut self.buffer
     }
 
-    /// Removes the next message, if it is complete.
+    /// Removes the next reply of a server, if it is complete.
     pub(crate) fn pop(&mut self) -> Result<Option<Bytes>, Error> {
+        self.pop_within(None)
+    }
+
+    /// Removes the next command of a client, if it is complete.
+    pub(crate) fn pop_command(&mut self, limits: CommandLimits) -> Result<Option<Bytes>, Error> {
+        self.pop_within(Some(limits))
+    }
+
+    fn pop_within(&mut self, limits: Option<CommandLimits>) -> Result<Option<Bytes>, Error> {
+        let check = |bytes: usize, elements: usize| {
+            if bytes > BYTES_MAX {
+                Err(Error::TooLarge)
+            } else if limits.is_some_and(|max| bytes > max.bytes || elements > max.elements) {
+                Err(Error::CommandTooLarge)
+            } else {
+                Ok(())
+            }
+        };
+
         while let Some(element) = element(&self.buffer[self.scanned..])? {
-            self.scanned += element.encoded_len;
-            self.remaining += element.children;
-            if self.scanned > BYTES_MAX {
-                return Err(Error::TooLarge);
+            let end = self.scanned + element.encoded_len;
+            check(end, self.declared + element.children)?;
+            if end > self.buffer.len() {
+                break;
             }
 
+            self.scanned = end;
+            self.declared += element.children;
+            self.remaining += element.children;
             if self.remaining == 0 {
-                let length = std::mem::take(&mut self.scanned);
-                return Ok(Some(self.buffer.split_to(length).freeze()));
+                return self.take_scanned().map(Some);
             }
             self.remaining -= 1;
         }
 
+        // The whole buffer belongs to the incomplete message.
+        check(self.buffer.len(), self.declared)?;
+        self.charge.set(self.buffer.len())?;
         Ok(None)
+    }
+
+    fn take_scanned(&mut self) -> Result<Bytes, Error> {
+        let message = self.buffer.split_to(std::mem::take(&mut self.scanned));
+        self.declared = 0;
+
+        // The rest of the buffer would keep the allocation of a large message alive for as long as the connection.
+        if message.len() > SMALL_BYTES {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+
+        self.charge.set(self.buffer.len())?;
+        Ok(message.freeze())
     }
 }
 
@@ -144,6 +205,22 @@ mod tests {
             let mut framer = Framer::default();
             framer.buffer().extend_from_slice(header.as_bytes());
             assert!(framer.pop().is_err(), "{header}");
+        }
+    }
+
+    #[test]
+    fn refuses_a_large_command_by_its_header() {
+        let endless_line = "a".repeat(17 << 10);
+        for (start, limits) in [
+            ("*1\r\n$66000000\r\n", CommandLimits::UNAUTHENTICATED),
+            ("*9\r\n*9\r\n", CommandLimits::UNAUTHENTICATED),
+            (endless_line.as_str(), CommandLimits::UNAUTHENTICATED),
+            ("*30000000\r\n", CommandLimits::AUTHENTICATED),
+        ] {
+            let mut framer = Framer::default();
+            framer.buffer().extend_from_slice(start.as_bytes());
+            let result = framer.pop_command(limits);
+            assert!(matches!(result, Err(Error::CommandTooLarge)), "{start:.20}");
         }
     }
 }

@@ -11,6 +11,7 @@ use dujiang_pki::ApplicationKey;
 
 use crate::command::Command;
 use crate::error::Error;
+use crate::memory::SMALL_BYTES;
 use crate::resp::{BYTES_MAX, is_error};
 use crate::session_state::SessionState;
 
@@ -88,7 +89,34 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn has_capacity(&self) -> bool {
-        self.backlog_bytes.max(self.output.len()) < BYTES_MAX
+        let bytes_max = if self.is_authenticated {
+            BYTES_MAX
+        } else {
+            SMALL_BYTES
+        };
+        self.backlog_bytes.max(self.output.len()) < bytes_max
+    }
+
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.is_authenticated
+    }
+
+    /// The bytes that the session buffers.
+    pub(crate) fn size(&self) -> usize {
+        self.backlog_bytes + self.output.len() + self.state.size()
+    }
+
+    /// Frees the memory of empty buffers, which [`Self::size`] does not count.
+    pub(crate) fn shrink(&mut self) {
+        const REQUESTS_KEPT: usize = 64;
+
+        if self.output.is_empty() {
+            self.output = BytesMut::new();
+        }
+        if self.backlog_bytes == 0 {
+            self.unsent.shrink_to(REQUESTS_KEPT);
+            self.in_flight.shrink_to(REQUESTS_KEPT);
+        }
     }
 
     /// Whether the server has replied to every command.

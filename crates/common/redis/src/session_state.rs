@@ -44,6 +44,12 @@ impl SessionState {
         !self.subscriptions.is_empty()
     }
 
+    /// The bytes that are kept to restore the state.
+    pub(crate) fn size(&self) -> usize {
+        let settings: usize = self.settings.values().map(Command::size).sum();
+        settings + self.script_bytes + self.subscription_bytes + self.transaction_bytes
+    }
+
     /// Whether a message is not the reply to any command.
     pub(crate) fn is_push(&self, message: &[u8]) -> bool {
         let may_be_push = if self.is_resp3 {

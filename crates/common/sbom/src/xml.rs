@@ -75,3 +75,18 @@ impl Element {
         Some(self.all(path).into_iter().next()?.text.trim())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_depth_and_expands_no_entity() {
+        let nested = |depth| "<a>".repeat(depth) + &"</a>".repeat(depth);
+        assert!(Element::parse(&nested(DEPTH_MAX)).is_ok());
+        assert!(Element::parse(&nested(DEPTH_MAX + 1)).is_err());
+
+        let entity = Element::parse(r#"<!DOCTYPE a [<!ENTITY e "long">]><a>&e;</a>"#);
+        assert_eq!(entity.unwrap().text, "&");
+    }
+}

@@ -77,3 +77,22 @@ pub(crate) fn entries(archive: &[u8]) -> Option<Vec<Entry<'_>>> {
 
     directory.is_empty().then_some(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inflates_no_more_than_the_budget() {
+        let bomb = miniz_oxide::deflate::compress_to_vec(&vec![0; 64 << 10], 6);
+        let entry = Entry {
+            name: "a".into(),
+            method: DEFLATED,
+            data: &bomb,
+        };
+
+        let mut budget = 100 << 10;
+        assert!(entry.content(&mut budget).is_some());
+        assert!(entry.content(&mut budget).is_none());
+    }
+}

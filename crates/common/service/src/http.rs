@@ -1,9 +1,10 @@
 //! The HTTP/1.1 serve loop: connection limits, timeouts and graceful shutdown, over any [`Listener`].
 
+use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -24,13 +25,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
+use crate::eviction::{self, Candidate};
+use crate::sync::lock;
+
 /// Keeps the loop from spinning when `accept` fails, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Resource limits of a server.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Concurrent connections. Further ones wait in the listen backlog.
+    /// Concurrent connections. A full server [evicts](crate::eviction) some, or else lets new ones wait in the listen backlog.
     pub connections: usize,
     /// Time for the handshake, for a request's headers, and between requests.
     pub header_timeout: Duration,
@@ -73,10 +77,25 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
+/// Whose connection it is, for the purpose of [eviction](crate::eviction).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Client {
+    /// A process or an operator of the platform, whose connections are never evicted.
+    Platform,
+    /// Any client that has not finished its handshake.
+    Handshaking,
+    /// A client without a certificate.
+    Address(IpAddr),
+    /// All instances of the application with this id.
+    Application(String),
+}
+
 /// An established connection.
 pub struct Connection {
     /// The transport, after any TLS handshake.
     pub stream: Box<dyn Stream>,
+    /// Who is charged for the connection.
+    pub client: Client,
     /// Values that are added to each request.
     pub extensions: Extensions,
     /// Lowers [`Limits::max_age`] for this connection.
@@ -86,10 +105,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection without extensions.
+    /// A connection of the platform, without extensions.
     pub fn new(stream: impl Stream + 'static) -> Self {
         Self {
             stream: Box::new(stream),
+            client: Client::Platform,
             extensions: Extensions::new(),
             max_age: None,
             revocation: Box::pin(std::future::pending()),
@@ -112,9 +132,9 @@ impl Listener for TcpListener {
         Ok(Box::pin(async move {
             stream.set_nodelay(true)?;
             let mut connection = Connection::new(stream);
-            connection
-                .extensions
-                .insert(ClientAddr(address.ip().to_canonical()));
+            let address = address.ip().to_canonical();
+            connection.client = Client::Address(address);
+            connection.extensions.insert(ClientAddr(address));
             Ok(connection)
         }))
     }
@@ -125,6 +145,8 @@ pub struct Server {
     select_router: Box<dyn Fn(&mut Extensions) -> Router + Send + Sync>,
     limits: Limits,
     open_connections: Gauge,
+    /// The connections that can be evicted, by their serial numbers.
+    untrusted: Mutex<HashMap<u64, (Client, Disconnect)>>,
 }
 
 impl Server {
@@ -144,6 +166,7 @@ impl Server {
             select_router: Box::new(select_router),
             limits,
             open_connections: Gauge::default(),
+            untrusted: Mutex::default(),
         }
     }
 
@@ -162,7 +185,12 @@ impl Server {
         let drain = watch::Sender::new(());
         let mut shutdown = pin!(shutdown);
         let mut connections = JoinSet::new();
+        let mut serial = 0;
         loop {
+            if connections.len() >= server.limits.connections {
+                server.evict();
+            }
+
             let accepted = tokio::select! {
                 accepted = listener.next_connection(), if connections.len() < server.limits.connections => accepted,
                 Some(_) = connections.join_next() => {
@@ -173,7 +201,13 @@ impl Server {
             };
             match accepted {
                 Ok(handshake) => {
-                    Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe());
+                    serial += 1;
+                    Arc::clone(&server).spawn(
+                        &mut connections,
+                        serial,
+                        handshake,
+                        drain.subscribe(),
+                    );
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -188,29 +222,67 @@ impl Server {
         }
     }
 
+    /// Closes the oldest connections of the untrusted client that has the most.
+    fn evict(&self) {
+        let untrusted = lock(&self.untrusted);
+        let candidates = untrusted
+            .iter()
+            .map(|(serial, (client, disconnect))| Candidate {
+                client,
+                rank: serial,
+                handle: disconnect,
+            });
+
+        for disconnect in eviction::select(candidates, self.limits.connections) {
+            disconnect.now();
+        }
+    }
+
+    fn set_client(&self, serial: u64, client: Client, disconnect: &Disconnect) {
+        let mut untrusted = lock(&self.untrusted);
+        if client == Client::Platform {
+            untrusted.remove(&serial);
+        } else {
+            untrusted.insert(serial, (client, disconnect.clone()));
+        }
+    }
+
     /// Not generic, so that hyper is instantiated once instead of in every calling crate.
     fn spawn(
         self: Arc<Self>,
         tasks: &mut JoinSet<()>,
+        serial: u64,
         handshake: Handshake,
         drain: watch::Receiver<()>,
     ) {
         self.open_connections.inc();
+        let disconnect = Disconnect::default();
+        self.set_client(serial, Client::Handshaking, &disconnect);
+
         tasks.spawn(async move {
-            if let Err(error) = self.serve_connection(handshake, drain).await {
-                tracing::debug!(%error, "connection closed with an error");
+            let _registration = Registration(&self, serial);
+            tokio::select! {
+                result = self.serve_connection(serial, handshake, &disconnect, drain) => {
+                    if let Err(error) = result {
+                        tracing::debug!(%error, "connection closed with an error");
+                    }
+                }
+                () = disconnect.0.notified() => {}
             }
         });
     }
 
     async fn serve_connection(
         &self,
+        serial: u64,
         handshake: Handshake,
+        disconnect: &Disconnect,
         mut drain: watch::Receiver<()>,
     ) -> io::Result<()> {
         let limits = self.limits;
         let Connection {
             stream,
+            client,
             mut extensions,
             max_age,
             revocation,
@@ -219,7 +291,7 @@ impl Server {
             _ = drain.changed() => return Ok(()),
         };
 
-        let disconnect = Disconnect::default();
+        self.set_client(serial, client, disconnect);
         extensions.insert(disconnect.clone());
 
         let router = (self.select_router)(&mut extensions);
@@ -241,7 +313,6 @@ impl Server {
         let max_age = max_age.into_iter().chain(limits.max_age).min();
         tokio::select! {
             result = connection.as_mut() => return result.map_err(io::Error::other),
-            () = disconnect.0.notified() => return Ok(()),
             () = sleep(max_age.unwrap_or_default()), if max_age.is_some() => {}
             () = revocation => {}
             _ = drain.changed() => {}
@@ -251,6 +322,15 @@ impl Server {
         timeout(limits.drain_timeout, connection)
             .await?
             .map_err(io::Error::other)
+    }
+}
+
+/// Removes a connection from the server's candidates for eviction when its task ends, even by a panic.
+struct Registration<'a>(&'a Server, u64);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.untrusted).remove(&self.1);
     }
 }
 

@@ -5,6 +5,7 @@ pub mod build;
 pub mod clock;
 pub mod control_servers;
 pub mod disk_space;
+pub mod eviction;
 pub mod files;
 pub mod handlers;
 pub mod http;
@@ -17,6 +18,7 @@ pub mod ports;
 pub mod proc;
 pub mod process;
 pub mod sandbox;
+pub mod shares;
 mod sync;
 pub mod trash;
 

@@ -23,9 +23,11 @@ use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::keys::{self, KeyConsumer};
 use crate::operations::{self, Workflows};
+use crate::proxy::FailedCollectors;
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::settings::SettingsAdmission;
+use crate::shares::ServerShares;
 use crate::state::App;
 use crate::{
     audit, audit_history, handlers, host_keys, join_tokens, status, store_resumption, store_size,
@@ -74,6 +76,8 @@ impl Default for Extensions {
         declare_records(&mut extensions);
         extensions.state(record_types());
         extensions.state(FlowControl::default());
+        extensions.state(ServerShares::default());
+        extensions.state(FailedCollectors::default());
         extensions.state(handlers::DiscoveryCache::default());
         extensions.state(handlers::ReportCache::default());
         extensions.state(handlers::RoutingEvents::default());

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, MatchedPath, Path, Request, State};
-use axum::http::header;
 use axum::http::request::Parts;
+use axum::http::{Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_access::audit::{AuditEvent, STARTED, redact};
@@ -20,10 +20,11 @@ use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, ProblemCode, chain};
 use crate::flow_control::FlowControl;
-use crate::router::{Endpoint, Endpoints, Mode};
+use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
 use crate::scopes::{self, RequestScope};
+use crate::shares::{Activity, hold_during};
 use crate::state::App;
-use crate::{operations, proxy};
+use crate::{operations, proxy, upload_pace};
 
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
 const FOLLOWER_ACTIONS: &[Action] = &[
@@ -87,12 +88,7 @@ pub(crate) async fn filter(
         drop(response);
         return Err(flow.refuse_stream().await);
     };
-    Ok(response.map(|body| {
-        Body::from_stream(body.into_data_stream().map(move |chunk| {
-            let _held = &permit;
-            chunk
-        }))
-    }))
+    Ok(response.map(|body| hold_during(body, permit)))
 }
 
 fn is_stream(response: &Response) -> bool {
@@ -154,6 +150,15 @@ async fn handle(
             }
             return Err(error);
         }
+    };
+
+    // An upload is charged to the scope of its target, which the request's `scope` parameter need not name.
+    let is_upload = parts.method == Method::PUT && route.as_str().ends_with(UPLOAD_SUFFIX);
+    let _upload_slot = if is_upload && caller.machine.is_none() {
+        body = upload_pace::enforce(body);
+        Some(Activity::Upload.try_start(&app, &scope)?)
+    } else {
+        None
     };
 
     // A deferred request may still be an outsider's, whose name the scope's users must not learn.

@@ -65,10 +65,7 @@ struct Flows {
 impl FlowControl {
     /// The flow of a tenant, one of whose users has authenticated with `token`.
     pub(crate) fn flow(&self, tenant: &str, token: &str) -> Arc<Flow> {
-        let create = || {
-            let labels = vec![("tenant", tenant.to_owned())];
-            Arc::new(Flow::new(self.refusals.get_or_create(&labels).clone()))
-        };
+        let create = || Arc::new(Flow::new(self.refusals_of(tenant)));
         let mut flows = lock(&self.flows);
         let flow = Arc::clone(
             flows
@@ -83,6 +80,12 @@ impl FlowControl {
         flows.by_credential.insert(digest(token), Arc::clone(&flow));
 
         flow
+    }
+
+    /// The counter of a tenant's refused requests.
+    pub(crate) fn refusals_of(&self, tenant: &str) -> Counter {
+        let labels = vec![("tenant", tenant.to_owned())];
+        self.refusals.get_or_create(&labels).clone()
     }
 
     /// Refuses a known credential of an overloaded flow before authentication, which reads the store. It charges the

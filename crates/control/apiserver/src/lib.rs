@@ -36,12 +36,14 @@ pub mod router;
 pub mod scopes;
 mod server;
 mod settings;
+pub mod shares;
 pub mod state;
 mod status;
 mod store_resumption;
 mod store_size;
 pub mod stream;
 mod tasks;
+mod upload_pace;
 mod user_changes;
 pub mod visibility;
 

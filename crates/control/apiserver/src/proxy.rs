@@ -1,15 +1,18 @@
 //! Reverse proxy to other platform services: the leader, telemetry collectors and agents.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request};
-use axum::http::{HeaderMap, HeaderName, Method};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::protocol::LEADER_HINT;
 use dujiang_api::{Code, Problem};
+use dujiang_service::lock;
 
 use crate::body;
 use crate::error::{ApiError, ApiResult, chain, not_leader};
@@ -20,6 +23,8 @@ use crate::state::App;
 pub(crate) const FROM: &str = "dujiang-from";
 /// Time to a collector's response headers. It leaves time to try a second collector.
 const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(9);
+/// How long a collector that has failed a request is tried last.
+const DEMOTION_TIME: Duration = Duration::from_secs(30);
 const LEADER_HEADERS: &[&str] = &[
     "authorization",
     "content-type",
@@ -122,7 +127,33 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
         .into_response())
 }
 
-/// Forwards a query to the first collector that can serve it. Every collector has all data.
+/// When each collector has last failed a request that it had received, by the name of its host.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FailedCollectors(Arc<Mutex<BTreeMap<String, Instant>>>);
+
+impl FailedCollectors {
+    fn record(&self, host: &str) {
+        lock(&self.0).insert(host.to_owned(), Instant::now());
+    }
+
+    fn contains(&self, host: &str) -> bool {
+        let mut failures = lock(&self.0);
+        failures.retain(|_, failed_at| failed_at.elapsed() < DEMOTION_TIME);
+        failures.contains_key(host)
+    }
+}
+
+/// Why a collector has not served a request.
+enum CollectorFailure {
+    /// The request has not reached a running engine.
+    NotDelivered,
+    /// The engine has timed out or crashed, possibly because of this request.
+    Aborted,
+}
+
+/// Forwards a request to the first collector that can serve it. Every collector has all data.
+///
+/// A request that has reached one Prometheus is never sent to another, because it may be the reason why the first has failed.
 pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
@@ -135,6 +166,9 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let collectors: Vec<&str> = collectors.map(Host::name).collect();
     hosts.retain(|host| collectors.contains(&host.name()));
 
+    let failed = app.extension::<FailedCollectors>();
+    hosts.sort_by_cached_key(|host| failed.contains(host.name()));
+
     for host in hosts {
         let address = host.spec.telemetry_address();
         let request = app.collectors.request(
@@ -145,19 +179,19 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
             .headers(select(&parts.headers, COLLECTOR_HEADERS))
             .body(body.clone());
 
-        match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
-            Ok(Ok(response)) if response.status() == Code::MetricsUnavailable.status() => {}
-            Ok(Ok(response)) => {
-                let status = response.status();
-                let headers = select(response.headers(), RESPONSE_HEADERS);
-                return Ok(
-                    (status, headers, Body::from_stream(response.bytes_stream())).into_response(),
-                );
-            }
-            Ok(Err(error)) => {
-                tracing::debug!(%address, error = chain(&error), "telemetry collector unreachable");
-            }
-            Err(_) => tracing::warn!(%address, "telemetry collector timed out"),
+        match ask_collector(request).await {
+            Ok(response) => return Ok(response),
+            Err(CollectorFailure::NotDelivered) => continue,
+            Err(CollectorFailure::Aborted) => failed.record(host.name()),
+        }
+
+        tracing::warn!(%address, "telemetry collector failed or timed out");
+        if parts.uri.path().starts_with("/api/v1/") {
+            // The status is not 503, at which clients would try the next control server.
+            return Err(ApiError::new(
+                Code::EngineFailed,
+                "Prometheus timed out or failed during the query; narrow the query, or try again later",
+            ));
         }
     }
 
@@ -165,6 +199,30 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
         Code::MetricsUnavailable,
         "no telemetry collector is reachable; see `dujiang logs telemetry`",
     ))
+}
+
+async fn ask_collector(request: reqwest::RequestBuilder) -> Result<Response, CollectorFailure> {
+    let response = match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(error)) if error.is_connect() => {
+            tracing::debug!(error = chain(&error), "telemetry collector unreachable");
+            return Err(CollectorFailure::NotDelivered);
+        }
+        Ok(Err(_)) | Err(_) => return Err(CollectorFailure::Aborted),
+    };
+
+    // Prometheus reports a query's timeout as 503 with plain JSON. A collector without Prometheus responds with problem
+    // details, and a Prometheus that is still starting with text.
+    let media_type = response.headers().get(header::CONTENT_TYPE);
+    let is_json = media_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
+    match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE if !is_json => Err(CollectorFailure::NotDelivered),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY => Err(CollectorFailure::Aborted),
+        status => {
+            let headers = select(response.headers(), RESPONSE_HEADERS);
+            Ok((status, headers, Body::from_stream(response.bytes_stream())).into_response())
+        }
+    }
 }
 
 /// Lets a controller query metrics, without access to the rest of the server.

@@ -39,7 +39,6 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
     offers::routes(&mut extensions.routes);
     terminal::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
-    extensions.state(terminal::Terminals::default());
     extensions.state(incus::Engines::new(keys));
     extensions
         .key_consumers

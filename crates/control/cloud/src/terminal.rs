@@ -2,20 +2,17 @@
 //!
 //! Incus speaks the protocol. The server passes the client's handshake on to it, and then copies bytes.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU16;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
-use dujiang_service::lock;
+use dujiang_apiserver::shares::Activity;
 use dujiang_service::routes;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -23,7 +20,6 @@ use reqwest::{Method, Upgraded};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::IntoParams;
 
 use crate::handlers::running_machine;
@@ -34,31 +30,9 @@ const SHELL: &str = "command -v bash >/dev/null && exec bash -l; exec sh -l";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds the time for which a changed policy or an expired certificate has no effect.
 const DURATION_MAX: Duration = Duration::from_secs(3600);
-const PER_TENANT_MAX: usize = 32;
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::MachinesExec, routes!(open_terminal));
-}
-
-/// Limits the terminals that are open on this server, by the tenant of the machine.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Terminals(Arc<Mutex<BTreeMap<String, Arc<Semaphore>>>>);
-
-impl Terminals {
-    fn acquire(&self, tenant: &str) -> ApiResult<OwnedSemaphorePermit> {
-        let mut tenants = lock(&self.0);
-        let permits = tenants
-            .entry(tenant.to_owned())
-            .or_insert_with(|| Arc::new(Semaphore::new(PER_TENANT_MAX)));
-
-        Arc::clone(permits).try_acquire_owned().map_err(|_| {
-            ApiError::retry_after(
-                1,
-                Code::TooManyRequests,
-                "too many open terminals; close one",
-            )
-        })
-    }
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -92,8 +66,7 @@ async fn open_terminal(
         .ok_or_else(|| ApiError::invalid("this endpoint needs a WebSocket client"))?;
 
     let (machine, incus) = running_machine(&app, &name).await?;
-    let tenant = machine.scope().tenant().unwrap_or_default();
-    let permit = app.extension::<Terminals>().acquire(tenant)?;
+    let slot = Activity::Terminal.try_start(&app, machine.scope())?;
     let start = Box::pin(Shell::start(&incus, &name, &size, &key));
     let (shell, accept) = tokio::time::timeout(HANDSHAKE_TIMEOUT, start)
         .await
@@ -105,7 +78,7 @@ async fn open_terminal(
             () = caller.access_ended(app) => {}
             () = tokio::time::sleep(DURATION_MAX) => {}
         }
-        drop(permit);
+        drop(slot);
     });
 
     let mut headers = upgrade_headers();

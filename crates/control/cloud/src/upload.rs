@@ -17,20 +17,19 @@ use dujiang_apiserver::approval::{works_alone, zone_has_approval};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::shares::Activity;
 use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType, PoolSpec};
 use dujiang_service::routes;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use reqwest::Method;
 use serde::Deserialize;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use utoipa::IntoParams;
 use uuid::Uuid;
 
 use crate::incus::{self, Incus, text};
 
-/// Concurrent uploads per server, which bounds the temporary space on the engines.
-static UPLOADS: Semaphore = Semaphore::const_new(4);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_GIB_MAX: u64 = 64;
 /// The size of a tar header, which also covers a qcow2 header.
@@ -89,6 +88,7 @@ async fn upload_image(
         return Err(ApiError::new(Code::Rejected, detail));
     }
 
+    let _slot = Activity::DiskImport.try_start(&app, image.scope())?;
     let incus = Incus::connect(&app, &pool.incus)?;
     let fingerprint = upload(&incus, image.spec.kind, true, IMAGE_GIB_MAX, body).await?;
     commit::<ImageSpec>(&app, &incus, &image, &fingerprint, |image| {
@@ -122,6 +122,7 @@ async fn upload_disk(
     let machine = app.require::<MachineSpec>(&name).await?;
     check(&machine)?;
 
+    let _slot = Activity::DiskImport.try_start(&app, machine.scope())?;
     let incus = Incus::of_pool(&app, &machine.status.pool).await?;
     let fingerprint = upload(
         &incus,
@@ -188,13 +189,6 @@ async fn upload(
     gib_max: u64,
     body: Body,
 ) -> ApiResult<String> {
-    let busy = |_| {
-        ApiError(
-            dujiang_api::Problem::new(Code::TooManyRequests, "too many uploads are in progress")
-                .with_retry_after(10),
-        )
-    };
-    let _permit = UPLOADS.try_acquire().map_err(busy)?;
     let server = incus.get("").await?;
     let boundary = Uuid::new_v4().simple().to_string();
     let part = |name: &str| {

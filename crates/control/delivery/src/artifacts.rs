@@ -315,12 +315,18 @@ fn check_free_space(dir: &Path) -> ApiResult<()> {
     Ok(())
 }
 
-/// Keeps a tenant from taking the space of all others: its packages may be as large as what is still free.
-fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
+/// Keeps a tenant from taking the space of all others: its packages, and the sources that wait for a build, may together be
+/// as large as what is still free.
+pub(crate) fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
     let store = store(cluster);
     let tenant = scope.truncate(ScopeLevel::Tenant);
-    let used: u64 = cluster
-        .cache()
+    let cache = cluster.cache();
+    let sources = cache
+        .operations
+        .values()
+        .filter(|operation| tenant.contains(operation.scope()))
+        .map(|operation| store.source(operation.id()));
+    let used: u64 = cache
         .list::<ReleaseSpec>()
         .filter(|release| tenant.contains(release.scope()))
         .map(|release| {
@@ -328,6 +334,7 @@ fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
                 .layout(&release.spec.digest)
                 .blob(&release.spec.package_sha256)
         })
+        .chain(sources)
         .flat_map(fs::metadata)
         .map(|package| package.len())
         .sum();

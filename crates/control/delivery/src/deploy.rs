@@ -51,7 +51,8 @@ pub(crate) async fn start(
     store.keep_source(&staging, run.id())?;
     let committed = transaction(|| async {
         let mut txn = ensure_pipeline(app, &pipeline, application, environment).await?;
-        source::check_queue(app, &pipeline)?;
+        source::check_queue(app, &pipeline, environment)?;
+        artifacts::check_share(app, environment)?;
         txn.save(&run)?;
         app.commit(txn).await
     })

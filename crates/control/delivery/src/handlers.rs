@@ -1,8 +1,5 @@
 //! HTTP handlers for webhooks, packages, run logs, the control of rollouts and delivery metrics.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, Request, State};
@@ -17,18 +14,17 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::scopes::RequestScope;
+use dujiang_apiserver::shares::Activity;
 use dujiang_apiserver::{App, body, proxy};
 use dujiang_release::build::{BuildLog, BuildProgress};
 use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
-use dujiang_service::lock;
 use dujiang_service::routes;
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::support::{rejected, result_of, send_package};
@@ -38,13 +34,6 @@ use crate::{artifacts, copies, deploy, source};
 const SIGNATURE_HEADER: &str = "x-hub-signature-256";
 /// Attempts of a write that races with a workflow.
 const ATTEMPTS: usize = 8;
-
-/// Concurrent uploads of one tenant, which bounds their temporary space.
-const UPLOADS_MAX: usize = 4;
-
-static UPLOADS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
-/// Bounds the processes that replayed webhooks can start.
-static WEBHOOKS: Semaphore = Semaphore::const_new(8);
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::WebhooksReceive, routes!(receive_webhook));
@@ -97,15 +86,10 @@ async fn receive_webhook(
         ));
     }
 
-    let _permit = WEBHOOKS.try_acquire().map_err(|_| busy())?;
+    // The slot bounds the processes that replayed webhooks can start.
+    let pipeline = app.require::<PipelineSpec>(&name).await?;
+    let _slot = Activity::Webhook.try_start(&app, pipeline.scope())?;
     Ok(Json(json!({"run": source::poll(&app, &name).await?})).into_response())
-}
-
-fn busy() -> ApiError {
-    ApiError(
-        dujiang_api::Problem::new(Code::TooManyRequests, "too many are in progress; try again")
-            .with_retry_after(5),
-    )
 }
 
 /// Creates an unverified release from a package, as `dujiang release create` builds it. The pipeline must allow uploads.
@@ -125,7 +109,6 @@ async fn upload_release(
         )));
     }
 
-    let _permit = upload_permit(pipeline.scope())?;
     let staging = artifacts::receive(&app, body.into_data_stream()).await?;
     let release = artifacts::create(
         &app,
@@ -161,22 +144,9 @@ async fn upload_source(
     body: Body,
 ) -> ApiResult<(StatusCode, Json<Operation>)> {
     let environment = scope.unwrap_or_else(Scope::built_in);
-    let _permit = upload_permit(&environment)?;
     let run = deploy::start(&app, &caller, &name, &environment, body).await?;
 
     Ok((StatusCode::CREATED, Json(run)))
-}
-
-/// Counts an upload against the limit of the scope's tenant, until the permit is dropped.
-fn upload_permit(scope: &Scope) -> ApiResult<OwnedSemaphorePermit> {
-    let mut uploads = lock(&UPLOADS);
-    uploads.retain(|_, permits| Arc::strong_count(permits) > 1);
-
-    let tenant = scope.tenant().unwrap_or_default().to_owned();
-    let permits = uploads
-        .entry(tenant)
-        .or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX)));
-    Arc::clone(permits).try_acquire_owned().map_err(|_| busy())
 }
 
 async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(

@@ -111,6 +111,7 @@ async fn build_request(
         secrets,
         rulebook: json!(rulebook),
         environment,
+        scope: pipeline.scope().clone(),
     })
 }
 

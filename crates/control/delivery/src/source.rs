@@ -8,7 +8,7 @@ use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::protocol::Secret;
 use dujiang_api::scope::name_of;
-use dujiang_api::{Code, HostId};
+use dujiang_api::{Code, HostId, Scope};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_apiserver::{App, proxy};
@@ -21,12 +21,17 @@ use dujiang_release::build::Repository;
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_service::files::SYSTEM_ROOTS;
+use dujiang_service::shares::charged_tenant;
 use dujiang_store::Txn;
 use serde_json::json;
 
 use crate::support::{has_isolation, pipeline_key, rejected};
 
+/// Unfinished runs of one pipeline.
 const QUEUED_RUNS_MAX: usize = 10;
+/// Unfinished runs of all pipelines of one tenant. Each can keep an uploaded source tree on the control host's disk.
+const TENANT_RUNS_MAX: usize = 20;
+const RETRY_AFTER_S: u32 = 30;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lets a controller contact Git servers, without access to the key that protects their tokens.
@@ -149,8 +154,25 @@ pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String>
     }
 }
 
-/// Fails if the pipeline has too many unfinished runs.
-pub(crate) fn check_queue(app: &App, pipeline: &str) -> ApiResult<()> {
+/// Fails if the pipeline, which is in `scope`, or its tenant has too many unfinished runs.
+pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult<()> {
+    if let Some(tenant) = charged_tenant(scope) {
+        let owner = tenant.to_owned();
+        let is_tenants_run = move |operation: &Operation| {
+            operation.spec.is::<RunPipeline>()
+                && charged_tenant(operation.scope()) == Some(owner.as_str())
+        };
+
+        let queued = app.cache.reader().unfinished(is_tenants_run).len();
+        if queued >= TENANT_RUNS_MAX {
+            return Err(ApiError::retry_after(
+                RETRY_AFTER_S,
+                Code::TooManyRequests,
+                format!("{tenant} has {queued} unfinished runs; wait for them, or cancel some"),
+            ));
+        }
+    }
+
     let target = pipeline.to_owned();
     let is_run = move |operation: &Operation| {
         operation.spec.is::<RunPipeline>() && operation.spec.target.name == target
@@ -170,7 +192,7 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
     let seen = app.require::<PipelineSpec>(name).await?;
     let head = resolve(app, &seen)
         .await
-        .and_then(|commit| check_queue(app, name).map(|()| commit));
+        .and_then(|commit| check_queue(app, name, seen.scope()).map(|()| commit));
     transaction(|| async {
         let mut pipeline = app.require::<PipelineSpec>(name).await?;
         let mut txn = Txn::new();

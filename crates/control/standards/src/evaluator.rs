@@ -10,13 +10,18 @@ use dujiang_apiserver::request;
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cluster::Cluster;
 use dujiang_service::lock;
+use dujiang_service::shares::{Capacity, Shares};
 use dujiang_standards::{
     AdvisorySetSpec, Budget, Content, Finding, Input, Job, Report, Rulebook, SandboxError,
 };
-use tokio::sync::{OwnedMutexGuard, Semaphore};
+use tokio::sync::OwnedMutexGuard;
 
-/// Subprocesses of all tenants together, which bounds their memory at 2 GiB.
-const TENANT_PROCESSES_MAX: usize = 4;
+/// Concurrent subprocesses. Those of all tenants together take at most 2 GiB of memory.
+const PROCESSES: Capacity = Capacity {
+    per_tenant: 1,
+    shared: 4,
+    reserved: 1,
+};
 
 /// One lock for each tenant, and one for the platform.
 #[derive(Debug, Default)]
@@ -32,17 +37,15 @@ impl Turns {
 /// Each tenant runs one subprocess at a time, so tenants take turns for the shared ones.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    jobs: Turns,
+    jobs: Shares,
     scans: Turns,
-    shared: Semaphore,
 }
 
 impl Default for Queues {
     fn default() -> Self {
         Self {
-            jobs: Turns::default(),
+            jobs: Shares::new(PROCESSES),
             scans: Turns::default(),
-            shared: Semaphore::new(TENANT_PROCESSES_MAX),
         }
     }
 }
@@ -61,13 +64,7 @@ impl Queues {
             return budget.run(job).await;
         }
 
-        // The platform and the built-in scopes wait for no tenant.
-        let tenant = scope.tenant().filter(|_| !scope.is_built_in());
-        let _turn = self.jobs.wait(tenant).await;
-        let _process = match tenant {
-            Some(_) => Some(self.shared.acquire().await),
-            None => None,
-        };
+        let _slot = self.jobs.acquire(scope).await;
         budget.run(job).await
     }
 }

@@ -15,6 +15,7 @@ pub mod member;
 pub mod password;
 pub mod policy;
 pub mod promql;
+pub mod query_cost;
 pub mod quota;
 pub mod role;
 pub mod totp;

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::excerpt::shorten;
 use crate::validation::FieldError;
 
 /// The media type of problem details.
@@ -159,8 +160,11 @@ pub struct Problem {
     pub errors: Box<[FieldError]>,
 }
 
+const DETAIL_BYTES_MAX: usize = 16 << 10;
+const FIELD_ERRORS_MAX: usize = 100;
+
 impl Problem {
-    /// Creates a problem. `detail` states what failed and the remedy.
+    /// Creates a problem. `detail` states what failed and the remedy. It may quote input, and is shortened to 16 KiB.
     pub fn new(code: impl ErrorCode, detail: impl Into<String>) -> Self {
         let (code, status, title) = code.definition();
         Self {
@@ -168,7 +172,7 @@ impl Problem {
             kind: format!("/problems/{code}").into(),
             title: title.into(),
             status,
-            detail: detail.into(),
+            detail: shorten(detail.into(), DETAIL_BYTES_MAX),
             retry_after: None,
             errors: Box::default(),
         }
@@ -205,7 +209,8 @@ impl Problem {
 }
 
 impl From<Vec<FieldError>> for Problem {
-    fn from(errors: Vec<FieldError>) -> Self {
+    fn from(mut errors: Vec<FieldError>) -> Self {
+        errors.truncate(FIELD_ERRORS_MAX);
         let detail = errors
             .iter()
             .map(ToString::to_string)
@@ -306,5 +311,15 @@ mod tests {
         assert_eq!(json["type"], "/problems/order.out_of_stock");
         assert_eq!(json["code"], "order.out_of_stock");
         assert_eq!(serde_json::from_value::<Problem>(json).unwrap(), problem);
+    }
+
+    #[test]
+    fn problem_quotes_a_bounded_part_of_its_input() {
+        let input = "中".repeat(10_000);
+        let detail = Problem::new(Code::RequestInvalid, format!("{input} is too long")).detail;
+        assert!(detail.len() <= DETAIL_BYTES_MAX && detail.ends_with("中 is too long"));
+
+        let problem = Problem::from(vec![FieldError::new(&input, &input); 1_000]);
+        assert!(serde_json::to_vec(&problem).unwrap().len() < 1 << 20);
     }
 }

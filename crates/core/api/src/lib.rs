@@ -27,6 +27,7 @@ pub mod dns;
 pub mod domain;
 pub mod drill;
 pub mod error;
+mod excerpt;
 pub mod health;
 pub mod hooks;
 pub mod host;

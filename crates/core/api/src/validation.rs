@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::excerpt::shorten;
+
 /// Why text is not an HTTP or HTTPS URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -30,12 +32,14 @@ pub struct FieldError {
     pub message: String,
 }
 
+const TEXT_BYTES_MAX: usize = 4 << 10;
+
 impl FieldError {
-    /// Creates an error.
+    /// Creates an error. The field and the message may quote input, and are shortened to 4 KiB each.
     pub fn new(field: &str, message: impl Into<String>) -> Self {
         Self {
-            field: field.to_owned(),
-            message: message.into(),
+            field: shorten(field.to_owned(), TEXT_BYTES_MAX),
+            message: shorten(message.into(), TEXT_BYTES_MAX),
         }
     }
 

@@ -48,6 +48,9 @@ pub struct BuildRequest {
     pub rulebook: Value,
     /// The environment whose tenant's standards also apply.
     pub environment: Option<Scope>,
+    /// The scope of the pipeline, whose share of the host's build slots the run uses.
+    #[serde(default)]
+    pub scope: Scope,
 }
 
 /// The progress of a run, which is the result of its operation.

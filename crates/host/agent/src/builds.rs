@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use dujiang_service::http::problem_response;
 use dujiang_tasks::{TaskError, TaskHandle};
 use serde_json::{Value, to_value};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::io::ReaderStream;
 
 use crate::download::download;
@@ -74,6 +75,21 @@ pub(crate) async fn build(
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
     let request: BuildRequest = tolerant::from_value(&input(shared, task).await?)?;
+
+    // The source is downloaded only with a slot, so that waiting runs take no disk space.
+    let scope = request.scope.clone();
+    let mut turn = pin!(shared.builds.wait_for_slot(pipeline, run, &scope));
+    let _slot = loop {
+        match timeout(PROGRESS_INTERVAL, &mut turn).await {
+            Ok(slot) => break slot,
+            Err(_) if task.is_assigned() => task.set_blocked(
+                "the run waits for a build slot; each tenant runs one build at a time on a host"
+                    .to_owned(),
+            ),
+            Err(_) => return Err("the run was cancelled".into()),
+        }
+    };
+
     if request.repository.is_some() {
         return supervise(shared, pipeline, run, task, request, None).await;
     }

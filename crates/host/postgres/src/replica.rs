@@ -219,7 +219,8 @@ impl Replica {
     /// Opens a connection that has the application's privileges and cannot gain others.
     pub(crate) async fn maintenance_session(&self) -> Result<Session, PostgresError> {
         let settings = &self.settings;
-        let endpoint = Endpoint::Network(&self.tls, settings.address);
+        let tls = self.tls.with_message_limits();
+        let endpoint = Endpoint::Network(&tls, settings.address);
         let (session, _) = settings
             .log_in(endpoint, ROLE_MAINTENANCE, settings.application.as_str())
             .await?;

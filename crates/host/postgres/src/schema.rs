@@ -199,7 +199,7 @@ impl Replica {
 
         for statement in drops.iter().map(String::as_str).chain([sql]) {
             session
-                .rows_within(MIGRATION_TIMEOUT, "apply the migration", statement)
+                .execute_within(MIGRATION_TIMEOUT, "apply the migration", statement)
                 .await?;
         }
 

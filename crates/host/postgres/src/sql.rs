@@ -181,6 +181,19 @@ impl Session {
         self.rows_within(STATEMENT_TIMEOUT, operation, sql).await
     }
 
+    /// Runs a tenant's statements, and discards their rows instead of collecting them.
+    pub(crate) async fn execute_within(
+        &self,
+        limit: Duration,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<(), PostgresError> {
+        timeout(limit, self.client.batch_execute(sql))
+            .await
+            .map_err(|_| PostgresError::Timeout(operation))?
+            .map_err(|source| PostgresError::Sql { operation, source })
+    }
+
     /// Like [`Session::rows`] with another limit.
     pub(crate) async fn rows_within(
         &self,

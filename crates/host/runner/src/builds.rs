@@ -1,4 +1,4 @@
-//! The agent's side: starts each run once, and reads its progress, log and package. All methods block.
+//! The agent's side: starts each run once, and reads its progress, log and package. The synchronous methods block.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,9 +9,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use dujiang_api::{AppId, OperationId};
+use dujiang_api::{AppId, OperationId, Scope};
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
 use dujiang_service::sandbox::Sandbox;
+use dujiang_service::shares::{Capacity, Shares, Slot};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
 use nix::sys::signal::{Signal, killpg};
@@ -23,7 +24,12 @@ use crate::sandbox;
 /// Pipelines get user IDs from here, above those of applications.
 const UID_BASE: u32 = 600_000;
 const UID_COUNT: u32 = 100_000;
-const CONCURRENT_MAX: usize = 2;
+/// Concurrent runs on one host.
+const CAPACITY: Capacity = Capacity {
+    per_tenant: 1,
+    shared: 2,
+    reserved: 2,
+};
 /// Runs per pipeline whose logs are kept.
 const RETAINED: usize = 30;
 const LOG_PART_BYTES: u64 = 256 << 10;
@@ -39,6 +45,7 @@ pub struct Builds {
     env: BTreeMap<String, String>,
     /// The pipeline and the process group of each run in progress.
     running: Arc<Mutex<BTreeMap<OperationId, (AppId, u32)>>>,
+    slots: Shares,
 }
 
 impl Builds {
@@ -58,6 +65,7 @@ impl Builds {
             program,
             env,
             running: Arc::default(),
+            slots: Shares::new(CAPACITY),
         }
     }
 
@@ -126,7 +134,23 @@ impl Builds {
         finish(spawn(command, &job)?)
     }
 
-    /// Starts a run unless it has been started before. Returns `false` if it must wait for others.
+    /// Waits until a run of a pipeline in `scope` may start. Keep the slot until the run has ended.
+    ///
+    /// Returns `None` at once for a run that was started before the agent restarted, because only its outcome is left to report.
+    pub async fn wait_for_slot(
+        &self,
+        pipeline: &AppId,
+        run: &OperationId,
+        scope: &Scope,
+    ) -> Option<Slot> {
+        if self.run_dir(pipeline, run).exists() {
+            return None;
+        }
+
+        Some(self.slots.acquire(scope).await)
+    }
+
+    /// Starts a run unless it has been started before. Returns `false` while another run of the pipeline is in progress.
     ///
     /// `source` is the upload to build, which is moved into the run's directory.
     pub fn start(
@@ -138,10 +162,7 @@ impl Builds {
     ) -> io::Result<bool> {
         let dir = self.run_dir(pipeline, run);
         let mut running = lock(&self.running);
-        if dir.exists()
-            || running.len() >= CONCURRENT_MAX
-            || running.values().any(|(other, _)| other == pipeline)
-        {
+        if dir.exists() || running.values().any(|(other, _)| other == pipeline) {
             return Ok(dir.exists());
         }
 

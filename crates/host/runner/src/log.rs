@@ -103,4 +103,17 @@ mod tests {
             "a *** b *** ***MjIK ***"
         );
     }
+
+    #[test]
+    fn omits_a_long_line() {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let file = File::from(std::os::fd::OwnedFd::from(writer));
+        let log = Log::new(file, Mask::new([].into_iter()));
+        let long = std::io::repeat(b'a').take(4 * LINE_BYTES_MAX);
+        log.copy(long.chain(&b"\nnext\n"[..]));
+        drop(log);
+
+        let text = std::io::read_to_string(reader).unwrap();
+        assert_eq!(text, "[a line of more than 64 KiB is omitted]\nnext\n");
+    }
 }

@@ -371,6 +371,14 @@ async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -
                 return (status, headers, Body::from_stream(response.bytes_stream()))
                     .into_response();
             }
+            // The query may be what has crashed this backend, so no other backend gets it.
+            Err(error) if !error.is_connect() && parts.uri.path().starts_with("/api/v1/query") => {
+                tracing::warn!(%error, base, "the metrics backend failed during a query");
+                return problem_response(&Problem::new(
+                    Code::EngineFailed,
+                    "Prometheus timed out or failed during the query; narrow the query, or try again later",
+                ));
+            }
             Err(error) => tracing::warn!(%error, base, "the metrics backend is unreachable"),
         }
     }

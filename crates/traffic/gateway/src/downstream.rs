@@ -21,6 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use crate::calls::StreamGrant;
+use crate::holder::Holder;
 use crate::options::Limits;
 use crate::problem;
 use crate::upstream::Connection;
@@ -68,6 +69,7 @@ pub(crate) struct ClientState {
     pub(crate) stall_max: Cell<Option<Duration>>,
     /// Ends the current response when it is revoked.
     pub(crate) grant: RefCell<Option<Box<StreamGrant>>>,
+    pub(crate) holder: Cell<Holder>,
     gateway: Cell<bool>,
     dmz_gateway: Cell<bool>,
     phase: Cell<Phase>,
@@ -92,6 +94,7 @@ impl ClientState {
             tunnel: RefCell::default(),
             stall_max: Cell::default(),
             grant: RefCell::default(),
+            holder: Cell::new(Holder::Unrouted),
             gateway: Cell::new(false),
             dmz_gateway: Cell::new(false),
             // A new connection gets the header timeout, not the longer idle timeout.
@@ -143,6 +146,7 @@ impl ClientState {
     pub(crate) fn on_request(&self) {
         self.stall_max.set(None);
         self.grant.replace(None);
+        self.holder.set(Holder::Unrouted);
         self.enter(Phase::Serving);
     }
 
@@ -239,9 +243,7 @@ impl ClientState {
     /// Closes the connection gracefully and returns true; a second call aborts its task.
     pub(crate) fn close(&self) -> bool {
         if self.expired.replace(true) {
-            if let Some(task) = &*self.task.borrow() {
-                task.abort();
-            }
+            self.abort();
             return false;
         }
 
@@ -253,6 +255,16 @@ impl ClientState {
         }
 
         true
+    }
+
+    /// Closes the connection at once, in any phase.
+    pub(crate) fn abort(&self) {
+        if matches!(self.phase.get(), Phase::Responding(_)) {
+            self.reset.set(true);
+        }
+        if let Some(task) = &*self.task.borrow() {
+            task.abort();
+        }
     }
 
     fn register_waker(&self, waker: &Waker) {

@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::downstream::ClientState;
 use crate::grpc::LocalExecutor;
+use crate::holder::Holder;
 use crate::limits::{HEAD_BYTES_MAX, STREAMS_MAX};
 use crate::response_body::{ResponseBody, problem_response};
 use crate::worker::{ConnectionGuard, Worker};
@@ -36,6 +37,8 @@ pub(crate) async fn serve(
         state.share_identity(client);
         state.share_task(client);
         client.on_request();
+        // While the connection has streams, they are the candidates for eviction.
+        client.holder.set(Holder::BuiltIn);
         open_streams.update(|count| count + 1);
         serve_stream(
             Stream {
@@ -73,6 +76,7 @@ impl Drop for Stream {
     fn drop(&mut self) {
         self.open_streams.update(|count| count - 1);
         if self.open_streams.get() == 0 {
+            self.connection.holder.set(self.state.holder.get());
             self.connection.on_idle();
         }
     }

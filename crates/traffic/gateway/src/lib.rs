@@ -36,6 +36,7 @@ mod gateway;
 mod grpc;
 mod health;
 mod hold;
+mod holder;
 mod http2;
 pub mod limits;
 mod listen;

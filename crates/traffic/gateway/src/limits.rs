@@ -12,7 +12,7 @@ pub const SIDECAR_HOLD_MAX: Duration = Duration::from_secs(30);
 /// Held requests per unit across all threads: about 30 s at 300 requests/s.
 pub const HELD_PER_UNIT_MAX: u64 = 10_000;
 /// Memory for buffered request bodies across all threads. Beyond it, bodies are streamed and cannot be
-/// retried.
+/// retried. The built-in environment has the same amount again for itself.
 pub const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// Largest body that is buffered, which enables retries and shields instances from slow clients.
 pub const REPLAY_BODY_BYTES_MAX: usize = 64 << 10;

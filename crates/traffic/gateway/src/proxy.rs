@@ -23,6 +23,7 @@ use crate::calls::StreamGrant;
 use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
 use crate::downstream::ClientState;
 use crate::forward::AttemptResult;
+use crate::holder::Holder;
 use crate::limits::SLOW;
 use crate::payload::{Payload, PayloadError};
 use crate::response_body::{ResponseBody, Undecided, problem_response};
@@ -176,12 +177,25 @@ impl RequestContext<'_> {
         route: &Route,
         body: Incoming,
     ) -> Response<ResponseBody> {
+        // A service call is charged to its caller, and any other request to the application that serves it.
+        let caller = self.client.application.get().map(String::as_str);
+        let callee = route
+            .application()
+            .map(|application| application.id.as_str());
+        let holder = caller.or(callee).map_or(Holder::Unrouted, Holder::of);
+
         if request.is_grpc() {
+            self.client.holder.set(holder);
             return Box::pin(self.forward_grpc(request, route, body)).await;
         }
 
-        match self.read_payload(route, body).await {
+        match self.read_payload(route, holder, body).await {
             Ok(payload) => {
+                // A client that is still sending its body could otherwise keep a protected connection by sending slowly.
+                if holder != Holder::BuiltIn || !matches!(payload, Payload::Stream(_)) {
+                    self.client.holder.set(holder);
+                }
+
                 self.forward(&mut self.outgoing(request, route, payload))
                     .await
             }
@@ -204,11 +218,21 @@ impl RequestContext<'_> {
         }
     }
 
-    async fn read_payload(&self, route: &Route, body: Incoming) -> Result<Payload, PayloadError> {
+    async fn read_payload(
+        &self,
+        route: &Route,
+        holder: Holder,
+        body: Incoming,
+    ) -> Result<Payload, PayloadError> {
         let worker = self.worker;
+        let budget = if holder == Holder::BuiltIn {
+            &worker.reserved_budget
+        } else {
+            &worker.budget
+        };
         let payload = Payload::read(
             body,
-            &worker.budget,
+            budget,
             self.body_bytes_max(),
             worker.limits.body_read_max,
         )

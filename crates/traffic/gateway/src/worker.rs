@@ -14,6 +14,7 @@ use dujiang_api::rate_limit::RateLimiter;
 use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
 use dujiang_routing::decision::CompiledTable;
+use dujiang_service::eviction::{self, Candidate};
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLogQueue;
@@ -22,6 +23,7 @@ use crate::canary::CanaryCounts;
 use crate::cutover;
 use crate::downstream::{ClientState, Clock};
 use crate::health::HealthRegistry;
+use crate::holder::Holder;
 use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK};
 use crate::options::Limits;
 use crate::payload::BufferBudget;
@@ -68,6 +70,8 @@ pub(crate) struct Worker {
     pub(crate) limits: Limits,
     pub(crate) tls: TlsConfig,
     pub(crate) budget: BufferBudget,
+    /// For the request bodies of the built-in environment, whose retries no tenant may prevent.
+    pub(crate) reserved_budget: BufferBudget,
     pub(crate) spool_budget: BufferBudget,
     pub(crate) spool_dir: PathBuf,
     /// Whether this is a DMZ gateway.
@@ -156,6 +160,7 @@ impl Worker {
         let now = Instant::now();
         Rc::new(Self {
             budget: BufferBudget::new(per_thread(config.limits.buffered_bytes_max)),
+            reserved_budget: BufferBudget::new(per_thread(config.limits.buffered_bytes_max)),
             spool_budget: BufferBudget::new(SPOOLED_BYTES_MAX),
             spool_dir: config.spool_dir,
             is_dmz: config.is_dmz,
@@ -374,7 +379,13 @@ impl Worker {
 
     /// Whether another HTTP/2 stream may be registered. Streams may double the connection limit.
     pub(crate) fn has_room_for_stream(&self) -> bool {
-        self.clients.borrow().len() < 2 * self.connections_max
+        let open = self.clients.borrow().len();
+        // Eviction takes effect later, so it begins before the room is used up.
+        if open > self.connections_max + self.connections_max / 2 {
+            self.evict_largest_holder();
+        }
+
+        open < 2 * self.connections_max
     }
 
     /// Enforces connection timeouts, and ends the streams of revoked grants; called every tick.
@@ -410,8 +421,36 @@ impl Worker {
         self.counts.pool_idle.set(idle as u64);
     }
 
+    /// Closes connections of the untrusted holder that has the most, idle ones if it has any. Returns whether it has closed one.
+    fn evict_largest_holder(&self) -> bool {
+        let clients = self.clients.borrow();
+        let candidates = clients
+            .iter()
+            .filter(|(_, client)| client.holder.get() != Holder::BuiltIn)
+            .map(|(number, client)| Candidate {
+                client: client.holder.get(),
+                rank: (!client.is_idle(), client.since(), number),
+                handle: client,
+            });
+
+        let mut victims = eviction::select(candidates, self.connections_max);
+        if victims.iter().any(|client| client.is_idle()) {
+            victims.retain(|client| client.is_idle());
+        }
+
+        for client in &victims {
+            if client.is_idle() {
+                client.close();
+            } else {
+                client.abort();
+            }
+        }
+
+        !victims.is_empty()
+    }
+
     /// Closes the connection that has been idle longest.
-    fn evict(&self) {
+    fn evict_idle(&self) {
         let clients = self.clients.borrow();
         if let Some(client) = clients
             .values()
@@ -422,10 +461,13 @@ impl Worker {
         }
     }
 
-    /// Waits until the thread is below its connection limit, evicting idle connections.
+    /// Waits until the thread is below its connection limit, and evicts connections to get there.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.clients.borrow().len() >= self.connections_max {
-            self.evict();
+            if !self.evict_largest_holder() {
+                self.evict_idle();
+            }
+
             // Check again periodically: a connection may become idle without closing.
             let _ = tokio::time::timeout(TICK, self.connection_closed.notified()).await;
         }

@@ -231,8 +231,8 @@ fn range_length(range: &str) -> Option<u64> {
         .checked_add(1)
 }
 
-/// Deletes each object by itself, so that the store cannot read other keys from the document than the gateway has checked.
-async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Result<Response, Error> {
+/// The keys in a `DeleteObjects` request, and whether it asks for a quiet response.
+async fn read_deletions(body: Body) -> Result<(Vec<String>, bool), Error> {
     const MALFORMED: &str = "the body must list 1 to 1000 objects, each with only a key";
 
     let bytes = to_bytes(body, DOCUMENT_BYTES_MAX)
@@ -247,6 +247,13 @@ async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Resul
     let keys = keys
         .filter(|keys| (1..=DELETIONS_MAX).contains(&keys.len()))
         .ok_or(Error::Invalid(MALFORMED))?;
+
+    Ok((keys, is_quiet))
+}
+
+/// Deletes each object by itself, so that the store cannot read other keys from the document than the gateway has checked.
+async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Result<Response, Error> {
+    let (keys, is_quiet) = read_deletions(body).await?;
 
     let _change = bucket.track_change();
     let mut entries = Vec::new();
@@ -281,4 +288,18 @@ async fn delete_object(gateway: &Gateway, bucket: &Bucket, key: &str) -> Result<
         .call(&bucket.uid, S3Request::new(Method::DELETE, key))
         .await
         .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stops_reading_an_endless_document() {
+        let object = "<Object><Key>a</Key></Object>";
+        assert!(read_deletions(Body::from(object)).await.is_ok());
+
+        let endless = futures_util::stream::repeat(Ok::<_, BoxError>(object));
+        assert!(read_deletions(Body::from_stream(endless)).await.is_err());
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dujiang_api::bindings::cache_generation;
 use dujiang_pki::{AllowedPeers, ApplicationKey, Connector, Role};
-use dujiang_redis::Relay;
+use dujiang_redis::{MemoryBudget, Relay};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -22,7 +22,10 @@ use crate::context::{Context, RETRY_DELAY, Routes, accept};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
+    let memory = MemoryBudget::default();
+
     accept(listener, |mut client| {
+        let memory = memory.clone();
         let context = context.clone();
         async move {
             // The bindings of a Pod can be older than its routes.
@@ -36,6 +39,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
                     identity: context.identity.clone(),
                     key: context.key.clone(),
                     routes: context.cache_route.subscribe(),
+                    memory,
                     cache_key: Arc::new(move || {
                         Some(ApplicationKey(context.bindings().ok()?.cache_key))
                     }),

@@ -169,6 +169,37 @@ fn crates_have_at_most_one_integration_test_binary() {
     }
 }
 
+/// A table cell cites tests as "`first`, `second` in `PATH`".
+#[test]
+fn cited_tests_exist() {
+    let mut missing = Vec::new();
+    for page in ["invariants", "input-limits"] {
+        let text = read(&format!("docs/reference/{page}.md"));
+        let cells = text.lines().filter_map(|row| row.rsplit('|').nth(1));
+
+        for citation in cells.flat_map(|cell| cell.split("<br>")) {
+            let mut names = Vec::new();
+            for span in citation.split('`').skip(1).step_by(2) {
+                if !span.contains('/') {
+                    names.push(span);
+                    continue;
+                }
+
+                let source = read(span);
+                let is_missing = |name: &&str| !source.contains(name);
+                missing.extend(
+                    names
+                        .drain(..)
+                        .filter(is_missing)
+                        .map(|name| format!("{page}.md: {name} in {span}")),
+                );
+            }
+        }
+    }
+
+    assert_none("cite a test that exists", missing);
+}
+
 #[test]
 fn documentation_links_and_paths_exist() {
     let mut broken = Vec::new();

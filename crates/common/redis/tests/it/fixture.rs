@@ -136,6 +136,7 @@ impl Fixture {
             identity: ca.identity("dc/b/application/shop"),
             key,
             routes: cache.routes.subscribe(),
+            memory: dujiang_redis::MemoryBudget::default(),
         };
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {

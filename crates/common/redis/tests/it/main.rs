@@ -5,10 +5,13 @@
 mod fixture;
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use dujiang_api::cache::REPLICATED;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use crate::fixture::{Fixture, version};
 
@@ -132,4 +135,18 @@ async fn isolated_primary_fences_itself() {
     cache.step().await;
     cache.wait_for_primary(0).await;
     assert_eq!(cache.send(&["INCR count"]).await, [":1"]);
+}
+
+#[tokio::test]
+async fn large_command_needs_authentication() {
+    let cache = Fixture::start().await;
+    let mut stranger = TcpStream::connect(("127.0.0.1", cache.port)).await.unwrap();
+    stranger.write_all(b"*1\r\n$66000000\r\n").await.unwrap();
+    let closed = timeout(Duration::from_secs(60), stranger.read(&mut [0])).await;
+    assert_eq!(closed.unwrap().unwrap(), 0);
+
+    // The command directly follows `AUTH`, in the same write.
+    let value = "a".repeat(1 << 20);
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len());
+    assert_eq!(cache.send(&[&set, "STRLEN k"]).await, [":1048576"]);
 }

@@ -21,12 +21,15 @@ use reqwest::Url;
 use super::app_tokens;
 use crate::error::{ApiError, ApiResult, chain};
 use crate::proxy;
+use crate::shares::Activity;
 use crate::state::{App, CONNECT_TIMEOUT};
 
 /// Longer than a gateway's own timeout, whose error is more specific.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The TTL as a multiple of the query's duration.
 const TTL_FACTOR: u32 = 20;
+/// The application chooses the size of a report, and this server keeps the report in memory.
+const REPORT_BYTES_MAX: usize = 8 << 20;
 
 type Parameters = BTreeMap<String, String>;
 type Report = (StatusCode, HeaderMap, Bytes);
@@ -111,6 +114,7 @@ pub(super) async fn get(
     let cached = if let Some(cached) = slot.take().filter(|cached| cached.is_fresh(requested_at)) {
         slot.insert(cached)
     } else {
+        let _turn = Activity::Report.start(&app, application.scope()).await?;
         let token = token(&app, &application, reports).await?;
         let started = Instant::now();
         let result = fetch(&app, &token, &item.path, &parameters).await;
@@ -152,6 +156,17 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
         .map_err(|error| unavailable(&chain(&error)))
 }
 
+async fn read_report(response: reqwest::Response) -> ApiResult<Bytes> {
+    let body = axum::body::Body::from_stream(response.bytes_stream());
+
+    axum::body::to_bytes(body, REPORT_BYTES_MAX)
+        .await
+        .map_err(|error| {
+            let detail = format!("the report is incomplete, or exceeds 8 MiB: {error}");
+            ApiError::new(Code::EngineFailed, detail)
+        })
+}
+
 /// Requests the report from the first gateway that accepts a connection.
 async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Report> {
     let client = anonymous_http_client(app.trust.ca().certificate())
@@ -185,9 +200,7 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
                     StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
                 ) =>
             {
-                let cause = response
-                    .json::<Problem>()
-                    .await
+                let cause = serde_json::from_slice::<Problem>(&read_report(response).await?)
                     .map(|problem| problem.detail)
                     .unwrap_or_default();
                 let detail = format!(
@@ -198,11 +211,7 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
             Ok(response) => {
                 let status = response.status();
                 let headers = proxy::select(response.headers(), &["content-type"]);
-                return Ok((
-                    status,
-                    headers,
-                    response.bytes().await.map_err(unavailable)?,
-                ));
+                return Ok((status, headers, read_report(response).await?));
             }
             Err(error) if error.is_connect() => {
                 tracing::debug!(error = chain(&error), "gateway unreachable");
@@ -215,4 +224,19 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
         Code::UnitUnavailable,
         "no gateway is reachable; see `dujiang status`",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stops_reading_an_endless_report() {
+        let chunk = Bytes::from(vec![b' '; 1 << 20]);
+        let chunks = futures_util::stream::repeat(Ok::<_, std::convert::Infallible>(chunk));
+        let response = axum::http::Response::new(reqwest::Body::wrap_stream(chunks));
+
+        let error = read_report(response.into()).await.unwrap_err();
+        assert!(error.0.detail.contains("8 MiB"), "{}", error.0);
+    }
 }

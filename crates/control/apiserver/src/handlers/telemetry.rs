@@ -1,24 +1,36 @@
 //! Log queries and the Prometheus and Alertmanager HTTP APIs, proxied to the telemetry collectors.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use dujiang_api::Code;
+use dujiang_access::query_cost;
 use dujiang_api::telemetry::LogQuery;
+use dujiang_api::{Code, Scope};
+use dujiang_service::shares::Slot;
+use futures_util::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::telemetry_filter::TelemetryFilter;
 use crate::body::read;
-use crate::caller::Operator;
+use crate::caller::{Caller, Operator};
 use crate::error::{ApiError, ApiResult};
 use crate::proxy;
+use crate::shares::{Activity, hold_during};
 use crate::state::App;
 use crate::visibility::Visibility;
 
 /// Maximum duration of a silence: a week, plus an hour for clock skew.
 const SILENCE_MAX: SignedDuration = SignedDuration::from_hours(7 * 24 + 1);
+/// Time for a client to read a response. Prometheus keeps the whole response in memory until then.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(20);
+const PARAMETERS_MAX: usize = 1_000;
+const TAIL_PATH: &str = "/v1/logs/tail";
 
 /// An Alertmanager silence. It is re-serialized, so that alternative field spellings cannot bypass
 /// validation.
@@ -67,15 +79,85 @@ impl Silence {
     }
 }
 
-/// Forwards a query, restricted to what the caller may see.
-async fn read_visible(app: &App, mut request: Request) -> ApiResult<Response> {
-    match request.extensions_mut().remove() {
-        Some(Visibility::All) => proxy::to_collector(app, request).await,
-        Some(Visibility::Scopes(scopes)) => {
-            Box::pin(TelemetryFilter::new(app, &scopes).serve(app, request)).await
-        }
-        None => Err(ApiError::new(Code::Internal, "the route is not filtered")),
+/// Forwards a query within its tenant's share, restricted to what the caller may see.
+async fn read_visible(app: &App, request: Request) -> ApiResult<Response> {
+    let (mut parts, form) = request.into_parts();
+    let visibility: Visibility = parts
+        .extensions
+        .remove()
+        .ok_or_else(|| ApiError::new(Code::Internal, "the route is not filtered"))?;
+
+    let form = read(form).await?;
+    let query = parts.uri.query().unwrap_or_default().as_bytes();
+    let parameters: Vec<(String, String)> = form_urlencoded::parse(&form)
+        .chain(form_urlencoded::parse(query))
+        .take(PARAMETERS_MAX + 1)
+        .map(|(name, value)| (name.into_owned(), value.into_owned()))
+        .collect();
+    if parameters.len() > PARAMETERS_MAX {
+        return Err(ApiError::invalid(format!(
+            "the request has more than {PARAMETERS_MAX} parameters"
+        )));
     }
+    if parts.uri.path().starts_with("/api/v1/") {
+        query_cost::check_request(&parameters)
+            .map_err(|error| ApiError::invalid(error.to_string()))?;
+    }
+
+    // An operator who investigates a tenant must not wait behind that tenant's queries.
+    let is_staff = parts.extensions.get().is_some_and(Caller::is_staff);
+    let scope = match &visibility {
+        Visibility::Scopes(scopes) if !is_staff => scopes.first().cloned().unwrap_or_default(),
+        _ => Scope::PLATFORM,
+    };
+    let is_tail = parts.uri.path() == TAIL_PATH;
+    let slot = if is_tail {
+        Activity::LogTail.try_start(app, &scope)?
+    } else {
+        Activity::TelemetryQuery.start(app, &scope).await?
+    };
+
+    let response = match visibility {
+        Visibility::All => {
+            proxy::to_collector(app, Request::from_parts(parts, form.into())).await?
+        }
+        Visibility::Scopes(scopes) => {
+            let filter = TelemetryFilter::new(app, &scopes);
+            Box::pin(filter.serve(app, parts.uri.path(), parameters)).await?
+        }
+    };
+
+    Ok(response.map(|body| {
+        if is_tail {
+            hold_during(body, slot)
+        } else {
+            transfer(body, slot, TRANSFER_TIME_MAX)
+        }
+    }))
+}
+
+/// Passes a response on, and frees the slot when that is done or has taken `time_max`.
+///
+/// The copying needs a task of its own, because nothing polls the body while the client does not read.
+fn transfer(body: Body, slot: Slot, time_max: Duration) -> Body {
+    let (sender, mut receiver) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let copy = async {
+            let mut chunks = body.into_data_stream();
+            while let Some(chunk) = chunks.next().await
+                && sender.send(chunk).await.is_ok()
+            {}
+        };
+        let result = timeout(time_max, copy).await;
+        drop(slot);
+
+        // Without an error, the truncated response would look complete.
+        if let Err(elapsed) = result {
+            let _ = sender.send(Err(axum::Error::new(elapsed))).await;
+        }
+    });
+
+    Body::from_stream(stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
 /// Searches the logs of all data centers, newest first. Pass a page's `next` as `before` to continue.
@@ -164,4 +246,28 @@ pub(super) async fn silence(
     responses((status = 200)))]
 pub(super) async fn end_silence(State(app): State<App>, request: Request) -> ApiResult<Response> {
     proxy::to_collector(&app, request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use dujiang_service::shares::{Capacity, Shares};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn client_that_does_not_read_loses_its_slot() {
+        let shares = Shares::new(Capacity {
+            per_tenant: 1,
+            shared: 2,
+            reserved: 1,
+        });
+        let slot = shares.acquire(&Scope::PLATFORM).await;
+        let endless = Body::from_stream(stream::repeat(Ok::<_, Infallible>("a")));
+        let unread = transfer(endless, slot, Duration::ZERO);
+
+        shares.acquire(&Scope::PLATFORM).await;
+        assert!(axum::body::to_bytes(unread, usize::MAX).await.is_err());
+    }
 }

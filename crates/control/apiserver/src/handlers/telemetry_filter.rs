@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::promql::{self, PromqlError};
+use dujiang_access::query_cost;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::telemetry::{LogSources, OWNER_LABEL, RESOURCE_LABELS};
 use dujiang_api::unit::UnitSpec;
@@ -15,8 +16,8 @@ use dujiang_api::{Code, Scope};
 use serde_json::Value;
 
 use crate::error::{ApiError, ApiResult};
+use crate::proxy;
 use crate::state::App;
-use crate::{body, proxy};
 
 /// The kinds about which the platform has series.
 const OWNER_KINDS: [&str; 6] = [
@@ -76,16 +77,12 @@ impl TelemetryFilter {
     }
 
     /// Serves a request from a collector. Fails with 403 for an endpoint that cannot be restricted.
-    pub(super) async fn serve(&self, app: &App, request: Request) -> ApiResult<Response> {
-        let (parts, form) = request.into_parts();
-        let form = body::read(form).await?;
-        let query = parts.uri.query().unwrap_or_default().as_bytes();
-        let parameters: Vec<(String, String)> = form_urlencoded::parse(&form)
-            .chain(form_urlencoded::parse(query))
-            .map(|(name, value)| (name.into_owned(), value.into_owned()))
-            .collect();
-
-        let path = parts.uri.path();
+    pub(super) async fn serve(
+        &self,
+        app: &App,
+        path: &str,
+        parameters: Vec<(String, String)>,
+    ) -> ApiResult<Response> {
         let segments: Vec<&str> = path.split('/').skip(1).collect();
         let is_label = |name: &str| {
             name.bytes()
@@ -188,9 +185,16 @@ impl TelemetryFilter {
     }
 }
 
-/// Restricts PromQL that the platform evaluates for a resource to the series within `scope`.
-pub fn restrict_query(app: &App, scope: &Scope, expression: &str) -> Result<String, PromqlError> {
-    TelemetryFilter::new(app, std::slice::from_ref(scope)).restrict_expression(expression)
+/// Restricts an instant query that the platform evaluates for a resource to the series within `scope`.
+///
+/// Fails if the expression cannot be restricted, or is too expensive.
+pub fn restrict_query(app: &App, scope: &Scope, expression: &str) -> ApiResult<String> {
+    query_cost::check_expression(expression, 0.0)
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
+
+    TelemetryFilter::new(app, std::slice::from_ref(scope))
+        .restrict_expression(expression)
+        .map_err(|error| ApiError::invalid(error.to_string()))
 }
 
 /// A matcher for ids, store keys or UIDs, none of which has a character that is special in a regular expression.

@@ -7,6 +7,8 @@ use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::release::{ReleaseOrigin, ReleaseSpec};
+use futures_util::future::select_all;
+use futures_util::stream;
 use nix::unistd::geteuid;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -310,4 +312,47 @@ async fn protected_zone_needs_approval_and_a_member_gains_no_privilege() {
         .await;
     platform.complete(approved.unwrap()).await;
     assert_eq!(platform.running(PRODUCTION), Some(release));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_and_queued_runs_are_charged_to_the_authorized_tenant() {
+    const OTHER: &str = "emeishan/web/dev";
+
+    let mut server = TestServer::paused().await;
+    make_cloud(&server).await;
+    let console = server.open_console().await;
+    let member = signed_in(&server, console, "li", &[&format!("member@{DEV}")]).await;
+    let path = |target: &str, scope: &str| {
+        let application = id(&format!("{target}/web"));
+        format!("/v1/applications/{application}/content?scope={scope}")
+    };
+    let upload = async |path: &str| {
+        let request = server.request(Method::PUT, path).body("source");
+        request.send().await.unwrap()
+    };
+
+    // Five uploads stall. They go to the member's own application, but name the other tenant's scope.
+    let stalled = (0..5).map(|_| {
+        let request = if geteuid().is_root() {
+            member.request(Method::PUT, &path(DEV, OTHER))
+        } else {
+            server.request(Method::PUT, &path(DEV, OTHER))
+        };
+        let endless = stream::pending::<std::io::Result<Vec<u8>>>();
+        Box::pin(request.body(reqwest::Body::wrap_stream(endless)).send())
+    });
+    let (first, _, _others) = select_all(stalled).await;
+    let refusal = first.unwrap();
+    assert!(refusal.headers().contains_key("retry-after"));
+    assert_eq!(problem(refusal).await.code, Code::TooManyRequests);
+
+    assert_eq!(upload(&path(DEV, DEV)).await.status(), 429);
+    assert_eq!(upload("/v1/applications/web/content").await.status(), 201);
+
+    // No host builds anything, so the runs accumulate, although no single pipeline has too many.
+    for number in 0..=20 {
+        let path = format!("/v1/applications/web{}/content?scope={OTHER}", number % 3);
+        let expected = if number < 20 { 201 } else { 429 };
+        assert_eq!(upload(&path).await.status(), expected, "{number}");
+    }
 }

@@ -1,11 +1,11 @@
 //! Proxying of telemetry queries to a reachable collector.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use axum::http::{Method, Request, Response};
 use dujiang_access::api::AccessTokenResponse;
 use dujiang_api::Code;
+use dujiang_apiserver::shares::Activity;
 use dujiang_pki::{Acceptor, AllowedPeers, Identity};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -24,7 +24,7 @@ use crate::tenants::{id, make_cloud, send};
 /// Media type of queries that are too long for a URL.
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// A fake collector that echoes the request, or hangs.
+/// A fake collector that echoes the request, or hangs. The collector of `fragile` fails at some queries.
 async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bool) {
     let name = server.ca.name(&format!("dc/{dc}/telemetry"));
     let identity = server.ca.ca().issue(&name, &[address.ip()]).unwrap();
@@ -34,9 +34,22 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
     )
     .unwrap();
     let listener = TcpListener::bind(address).await.unwrap();
+    let is_fragile = dc == "fragile";
     let echo = move |request: Request<Incoming>| async move {
         if hangs {
             std::future::pending::<()>().await;
+        }
+
+        // These queries make Prometheus time out, and the collector fail.
+        match request.uri().query().filter(|_| is_fragile) {
+            Some("query=slow") => {
+                let timed_out = Response::builder()
+                    .status(503)
+                    .header("content-type", "application/json");
+                return Ok(timed_out.body(String::new()).unwrap());
+            }
+            Some("query=fatal") => return Err(std::io::Error::other("out of memory")),
+            _ => {}
         }
 
         if request.uri().path() == "/api/v2/alerts" {
@@ -59,7 +72,7 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
         let echoed =
             json!({"request": requested, "is_form": form, "body": String::from_utf8_lossy(&body)});
 
-        Ok::<_, Infallible>(Response::new(echoed.to_string()))
+        Ok(Response::new(echoed.to_string()))
     };
 
     tokio::spawn(async move {
@@ -299,6 +312,26 @@ async fn restricts_queries_to_the_tenant() {
     }
 
     let environment = "emei/web/dev".parse().unwrap();
+
+    let bomb = "count_over_time(vector(time())[200d:1ms])";
+    let path = format!("/api/v1/query?query={bomb}");
+    let (status, refusal) = send(&li, Method::GET, &path, &Value::Null).await;
+    assert!(status == 400 && refusal.contains("steps"), "{refusal}");
+    assert!(dujiang_apiserver::restrict_query(server.app(), &environment, bomb).is_err());
+
+    // The tenant has used up its share, which affects neither another tenant nor an operator.
+    let start = || Activity::LogTail.try_start(server.app(), &environment).ok();
+    let tails: Vec<_> = std::iter::from_fn(start).collect();
+    let query = Activity::TelemetryQuery.start(server.app(), &environment);
+    let query = query.await.unwrap();
+    let zhao = signed_in(&server, console, "zhao", &["member@emeishan"]).await;
+    assert_eq!(li.get("/v1/logs/tail").await, 429);
+    for path in ["/v1/logs/tail", "/v1/logs", "/api/v1/query?query=up"] {
+        assert_eq!(zhao.get(path).await, 200, "{path}");
+    }
+    server.get("/api/v1/query?query=up&scope=emei").await;
+    drop((tails, query));
+
     let check = dujiang_apiserver::restrict_query(server.app(), &environment, "sum(up)").unwrap();
     assert!(check.contains(uid) && !check.contains(&foreign), "{check}");
 
@@ -314,5 +347,35 @@ async fn restricts_queries_to_the_tenant() {
         "/metrics",
     ] {
         assert_eq!(li.get(path).await, 403, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_query_is_not_sent_to_another_prometheus() {
+    let pid = std::process::id();
+
+    for (index, query) in [(0, "slow"), (2, "fatal")] {
+        let server = TestServer::paused().await;
+        for (offset, name) in [(0, "fragile"), (1, "sound")] {
+            // An address unique to this process.
+            let network = format!("127.{}.{}", 104 + index + offset, pid % 256);
+            let mut dc = crate::server::data_center(0);
+            dc["spec"]["network"] = format!("{network}.0/24").into();
+            server.put(&format!("/v1/datacenters/{name}"), &dc).await;
+
+            let address = format!("{network}.1");
+            let path = format!("/v1/hosts/{name}");
+            server.put(&path, &host(name, &address, false)).await;
+            let port = format!("{address}:7300").parse().unwrap();
+            collector(&server, name, port, false).await;
+        }
+        server.settle().await;
+
+        let path = format!("/api/v1/query?query={query}");
+        let response = server.request(Method::GET, &path).send().await.unwrap();
+        assert_eq!(problem(response).await.code, Code::EngineFailed, "{query}");
+
+        // The next request avoids the collector that has failed.
+        server.get(&path).await;
     }
 }

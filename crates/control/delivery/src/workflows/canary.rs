@@ -15,6 +15,7 @@ use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
+use dujiang_apiserver::shares::Activity;
 use dujiang_apiserver::{App, admission, proxy, restrict_query};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
@@ -324,6 +325,12 @@ async fn observe(
             );
             // An invalid query is missing data, as it is when Prometheus rejects it.
             let Ok(query) = restrict_query(app, &records.environment(), &query) else {
+                continue;
+            };
+            let Ok(_slot) = Activity::TelemetryQuery
+                .start(app, &records.environment())
+                .await
+            else {
                 continue;
             };
             *value = proxy::query(app, &query)

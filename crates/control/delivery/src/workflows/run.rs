@@ -60,12 +60,9 @@ impl Workflow for RunWorkflow {
             ));
         }
 
-        let repository = source::repository(
-            &ctx.app,
-            &ctx.app.require::<PipelineSpec>(&params.pipeline).await?,
-        )
-        .await?;
-        source::check_queue(&ctx.app, &params.pipeline)?;
+        let pipeline = ctx.app.require::<PipelineSpec>(&params.pipeline).await?;
+        let repository = source::repository(&ctx.app, &pipeline).await?;
+        source::check_queue(&ctx.app, &params.pipeline, pipeline.scope())?;
         Ok(Admission::harmless(format!(
             "build the head of {}",
             repository.source.branch

@@ -312,4 +312,11 @@ mod tests {
         let result = split(&format!("SELECT 1;\n\\! id\n{TRAILER}")).await;
         assert!(matches!(result, Err(DumpError::PsqlCommand { line: 2 })));
     }
+
+    #[tokio::test]
+    async fn stops_reading_an_endless_statement() {
+        let mut reader = DumpReader::new(Box::new(tokio::io::repeat(b'a')));
+        let result = reader.statement().await;
+        assert!(matches!(result, Err(DumpError::TooLong { line: 1 })));
+    }
 }

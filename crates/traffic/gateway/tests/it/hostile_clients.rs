@@ -1,11 +1,16 @@
 //! Tests with hostile clients: request smuggling, invalid input, slowloris and oversized requests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_api::{AppId, Code, Scope};
+use dujiang_routing::table::ApplicationRoute;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::Semaphore;
 
-use crate::support::{Fixture, Instance, RawClient, get, post, table, wait_until};
+use crate::support::{
+    Action, Fixture, Instance, RawClient, get, host, plain_rule, post, table, wait_until,
+};
 
 /// Requests that must get a 400 problem and never reach an instance.
 const AMBIGUOUS: &[(&str, &str)] = &[
@@ -424,6 +429,52 @@ async fn evicts_idle_connections_at_limit() {
         .metric_reaches("dujiang_gateway_client_connections_accepted_total", 20.0)
         .await;
     assert!(fixture.metric("dujiang_gateway_client_connections").await <= 10.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_and_slow_connections_displace_only_their_own() {
+    const LIMIT: usize = 12;
+
+    let instance = Instance::ok().await;
+    let hanging = Instance::start(|_, _| Action::Wait(Arc::new(Semaphore::new(0)))).await;
+    let environment: Scope = "emei/web/dev".parse().unwrap();
+    let mut routes = table(1, &[instance.address]);
+    routes.applications.insert(
+        AppId::new(environment.id_of("hang").as_str()).unwrap(),
+        ApplicationRoute {
+            routes: vec![plain_rule("/hang/")],
+            instances: [(host("a"), vec![hanging.address])].into(),
+            ..ApplicationRoute::default()
+        },
+    );
+    let fixture = Fixture::start_with(routes, |options| {
+        options.threads = 1;
+        options.limits.connections_max = LIMIT;
+        options.limits.header_read_max = Duration::from_secs(600);
+        options.limits.first_byte_max = Duration::from_secs(600);
+    })
+    .await;
+
+    // An idle connection of the built-in environment, which is older than all others.
+    let mut established = RawClient::connect(fixture.clients()).await;
+    assert_eq!(established.request(&get("/x", "c1")).await.status, 200);
+
+    let mut flood = Vec::new();
+    for count in 1..=2 * LIMIT {
+        let mut client = RawClient::connect(fixture.clients()).await;
+        client.send(get("/hang/x", "c1")).await;
+        wait_until("the request", || hanging.requests().len() >= count).await;
+        flood.push(client);
+    }
+    for _ in 0..2 * LIMIT {
+        let mut client = RawClient::connect(fixture.clients()).await;
+        client.send("GET /x HTTP/1.1\r\nhost").await;
+        flood.push(client);
+    }
+
+    let mut newcomer = RawClient::connect(fixture.clients()).await;
+    assert_eq!(newcomer.request(&get("/x", "c1")).await.status, 200);
+    assert_eq!(established.request(&get("/x", "c1")).await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

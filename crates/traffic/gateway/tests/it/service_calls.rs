@@ -318,6 +318,13 @@ async fn direct_calls_keep_the_rules_of_the_gateway() {
         }
         let indirect = services.grpc("idempotency-key").await;
         assert!(!is_direct(indirect.headers()));
+
+        // HTTP/2 has the same limit for headers as HTTP/1.1.
+        let oversized = services
+            .open_stream("/shop.Orders/Add", &"x".repeat(20_000))
+            .await;
+        assert!(!oversized.is_ok_and(|response| response.status() != 431));
+
         services.check_authorization().await;
         while !is_direct(services.post("/").await.headers()) {}
         services.check_cutover().await;

@@ -1,0 +1,80 @@
+//! Checks the declared length of each message from a PostgreSQL server (PostgreSQL manual, "Message Formats").
+//!
+//! The driver buffers a whole message, which can have 1 GiB. A tenant's SQL decides the size of errors, notices and rows, for
+//! example with `RAISE NOTICE '%', repeat('x', 1000000000)` in a migration.
+
+use std::io;
+
+/// An error can quote a statement of a dump, which has up to 16 MiB, several times.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// A row of 64 MiB, which is the sidecar's limit, in hexadecimal and with escapes.
+const ROW_BYTES_MAX: usize = 256 << 20;
+/// `DataRow` and `CopyData`.
+const ROW_TYPES: [u8; 2] = [b'D', b'd'];
+/// The length counts itself, but not the type.
+const LENGTH_BYTES: usize = 4;
+
+/// The position within the stream of a server's messages.
+#[derive(Debug, Default)]
+pub(crate) struct FrameCheck {
+    /// The part of the current message's type and length that has arrived.
+    header: Vec<u8>,
+    /// The bytes of the current message's body that have not arrived.
+    remaining: usize,
+}
+
+impl FrameCheck {
+    /// Follows the next bytes of the stream. Fails at the header of a message that is too large.
+    pub(crate) fn advance(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        loop {
+            let skipped = self.remaining.min(bytes.len());
+            self.remaining -= skipped;
+            let Some((byte, rest)) = bytes[skipped..].split_first() else {
+                return Ok(());
+            };
+            self.header.push(*byte);
+            bytes = rest;
+
+            if let Some((kind, length)) = self.header.split_first()
+                && let Ok(length) = <[u8; LENGTH_BYTES]>::try_from(length)
+            {
+                let length = u32::from_be_bytes(length) as usize;
+                let length_max = if ROW_TYPES.contains(kind) {
+                    ROW_BYTES_MAX
+                } else {
+                    MESSAGE_BYTES_MAX
+                };
+                if length > length_max {
+                    tracing::warn!(
+                        length,
+                        "closing a database session because of an oversized row, error or notice"
+                    );
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
+
+                self.remaining = length.saturating_sub(LENGTH_BYTES);
+                self.header.clear();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_an_oversized_message_by_its_header() {
+        // The body of the first message looks like an oversized header.
+        let accepted = b"N\0\0\0\x09N\x7f\0\0\0I\0\0\0\x04D\x08\0\0\0";
+        let refused = b"I\0\0\0\x04N\x08\0\0\0";
+
+        for size in 1..=accepted.len() {
+            let scan = |stream: &[u8]| {
+                let mut check = FrameCheck::default();
+                stream.chunks(size).try_for_each(|part| check.advance(part))
+            };
+            assert!(scan(accepted).is_ok() && scan(refused).is_err(), "{size}");
+        }
+    }
+}

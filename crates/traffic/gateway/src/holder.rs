@@ -1,0 +1,30 @@
+//! Who is charged for a client connection when the gateway has reached its connection limit (ADR 0132).
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use dujiang_api::scope::ID_SEPARATOR;
+
+/// The party that keeps a connection or an HTTP/2 stream busy, or that has used it last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Holder {
+    /// Any client whose request has not arrived completely, or has no application.
+    Unrouted,
+    /// An application of the built-in environment. Such a connection is closed only while it is idle.
+    BuiltIn,
+    /// Another application. The value is a hash of its id, which saves an allocation per request.
+    Application(u64),
+}
+
+impl Holder {
+    /// The holder for the application with this id.
+    pub(crate) fn of(application: &str) -> Self {
+        // Only in the built-in environment does an id have no scope tag.
+        if !application.contains(ID_SEPARATOR) {
+            return Self::BuiltIn;
+        }
+
+        let mut hasher = DefaultHasher::new();
+        application.hash(&mut hasher);
+        Self::Application(hasher.finish())
+    }
+}
