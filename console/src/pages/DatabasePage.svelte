@@ -27,7 +27,10 @@
 
   const view = $derived(live.status?.units[unit]);
   const replica = $derived(view?.replicas[dc]);
-  const { replay, damage, remedy, quarantine } = $derived<Partial<ReplicaHealth>>((replica?.reporting && replica.report?.health) || {});
+  const { replay, damage, remedy, quarantine, repair } = $derived<Partial<ReplicaHealth>>((replica?.reporting && replica.report?.health) || {});
+  const progress = $derived(
+    [repair?.done_bytes, repair?.total_bytes].flatMap((bytes) => (bytes == null ? [] : formatBytes(bytes))).join(' / '),
+  );
 </script>
 
 {#if view && replica}
@@ -58,6 +61,8 @@
         t().fields.replay_lag,
         replay && `${formatBytes(replay.lag_bytes)}, ${t().duration(replay.lag_ms)} (${t().databases.replay[replay.mode]})`,
       ],
+      [t().databases.repair, repair && `${t().databases.repairSteps[repair.step ?? 'prepare']}, ${progress}`],
+      [t().databases.repairCause, repair?.cause && serverText(repair.cause)],
       [t().databases.damage, damage && serverText(damage)],
       [t().databases.remedy, remedy && serverText(remedy)],
       [t().databases.quarantine, quarantine && `${quarantine.path} (${serverText(quarantine.cause)})`],

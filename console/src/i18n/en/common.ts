@@ -381,6 +381,7 @@ export const messages = {
     shares: 'Application shares (%)',
     since: 'Last transition',
     size_gib: 'Size (GiB)',
+    size_mib: 'Size limit (MiB)',
     slo: 'SLO',
     slots: 'Slots',
     snapshot: 'Snapshot',

@@ -381,6 +381,7 @@ export const messages = {
     shares: '应用分摊比例（%）',
     since: '状态变更时间',
     size_gib: '容量（GiB）',
+    size_mib: '容量上限（MiB）',
     slo: 'SLO',
     slots: '槽位',
     snapshot: '快照',

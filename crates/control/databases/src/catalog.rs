@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::unit::{FENCE_MATCHES, Phase, Unit, UnitSpec};
+use dujiang_api::unit::{FENCE_MATCHES, Phase, SPACE_AVAILABLE, Unit, UnitSpec};
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::deletion::PURGE_FINALIZER;
@@ -15,6 +15,7 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::ResourceCache;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::fence::FenceMismatch;
 use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
@@ -85,6 +86,7 @@ impl Controller for Catalog {
 
         fence_senders(cluster, id).await?;
         let is_reconciling = reconciliation::track(cluster, id).await?;
+        show_write_restrictions(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
         Ok(if is_reconciling {
@@ -273,6 +275,25 @@ async fn fence_senders(cluster: &Cluster, application: &str) -> ApiResult<()> {
         let is_steady = unit.status.phase == Phase::Serving && !unit.status.holds();
         if is_steady && sender_epochs::enforce(&mut unit.status, &epochs) {
             cluster.save(unit).await?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Sets the condition `SpaceAvailable` of an application's units from the reports of their primaries.
+async fn show_write_restrictions(cluster: &Cluster, application: &str) -> ApiResult<()> {
+    for unit in lineage::units(&cluster.cache(), application) {
+        // A workflow or a failover is writing the records of the other units.
+        if unit.status.phase != Phase::Serving {
+            continue;
+        }
+
+        let restriction = ObservedState::of(cluster, &unit)
+            .fresh_report(&unit.status.home)
+            .map(|report| report.health.write_restriction.clone());
+        if let Some(reason) = restriction {
+            conditions::set_fault(cluster, &unit, SPACE_AVAILABLE, reason.as_deref()).await?;
         }
     }
 

@@ -1,4 +1,4 @@
-//! What an application declares about its databases: locale, extensions and roles (ADR 0085).
+//! What an application declares about its databases: locale, extensions, roles (ADR 0085) and size limit (ADR 0130).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -38,6 +38,10 @@ const RESERVED_ROLE_PREFIXES: [&str; 2] = ["dujiang", "pg_"];
 const ROLES_MAX: usize = 32;
 /// PostgreSQL truncates longer identifiers.
 const NAME_BYTES_MAX: usize = 63;
+/// The size limit of a tenant's new database that declares none, in MiB.
+pub const SIZE_MIB_DEFAULT: u32 = 1024;
+/// PostgreSQL's own catalogs take about 30 MiB.
+const SIZE_MIB_MIN: u32 = 64;
 
 /// The options of every database of an application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -52,6 +56,9 @@ pub struct DatabaseOptions {
     /// Roles without login, to which the application can grant privileges and switch. Removing an entry does not drop the role.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,
+    /// The size limit of each unit's database, in MiB. A tenant's new database gets 1024. Omitting the field keeps a tenant's limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_mib: Option<u32>,
 }
 
 impl DatabaseOptions {
@@ -88,6 +95,12 @@ impl DatabaseOptions {
             );
         }
 
+        errors.require(
+            self.size_mib.is_none_or(|size| size >= SIZE_MIB_MIN),
+            &format!("{field}.size_mib"),
+            format!("must be at least {SIZE_MIB_MIN}"),
+        );
+
         let roles = format!("{field}.roles");
         errors.length(&roles, self.roles.len(), 0..=ROLES_MAX);
         for name in self.roles.iter().take(ROLES_MAX) {
@@ -114,7 +127,7 @@ impl<'de> Visitor<'de> for Shorthand {
     type Value = Option<DatabaseOptions>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("true, false, or a map with locale, extensions and roles")
+        formatter.write_str("true, false, or a map with locale, extensions, roles and size_mib")
     }
 
     fn visit_bool<E: Error>(self, is_wanted: bool) -> Result<Self::Value, E> {

@@ -1,4 +1,4 @@
-//! File damage, WAL replay and rebuilds of a replica.
+//! File damage, WAL replay, repairs and size of a replica.
 
 use std::fmt;
 
@@ -33,6 +33,51 @@ pub struct ReplicaHealth {
     pub quarantine: Option<Quarantine>,
     /// The outcome of the last rebuild that an operator requested.
     pub last_request: Option<RebuildOutcome>,
+    /// The rewind, clone or rebuild that is in progress.
+    pub repair: Option<Repair>,
+    /// Whether the replica is a primary whose database has reached its size limit.
+    pub size_limit_reached: bool,
+    /// Why a primary refuses new data, with the remedy: its size limit, or a full disk.
+    pub write_restriction: Option<String>,
+}
+
+/// A rewind, clone or rebuild that is in progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Repair {
+    /// Why the replica needs the repair.
+    pub cause: String,
+    /// The current step.
+    pub step: RepairStep,
+    /// Bytes that the step has copied or replayed.
+    pub done_bytes: u64,
+    /// Bytes that the step must copy or replay; `None` if that is not known.
+    pub total_bytes: Option<u64>,
+}
+
+/// A step of a repair.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RepairStep {
+    /// Connecting to the primary, or saving the WAL that has diverged.
+    #[default]
+    Prepare,
+    /// Replaying the replica's own WAL after a crash.
+    Recover,
+    /// Fetching the WAL that the primary no longer retains.
+    FetchWal,
+    /// Copying the changed blocks with `pg_rewind`.
+    Rewind,
+    /// Replaying the primary's WAL until the rewound data is consistent.
+    Replay,
+    /// Copying the whole database with `pg_basebackup`.
+    Copy,
+}
+
+impl fmt::Display for RepairStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// What a running server fails to do in time.

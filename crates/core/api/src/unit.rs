@@ -34,6 +34,8 @@ pub const WAVES_MATCH: &str = "WavesMatch";
 pub const FENCE_MATCHES: &str = "FenceMatches";
 /// Likewise, while a promotion without proof awaits its reconciliation, or the application has discrepancies to correct.
 pub const RECONCILED: &str = "Reconciled";
+/// The condition that a unit has, as `False`, while its database is at its size limit or its primary's disk is full.
+pub const SPACE_AVAILABLE: &str = "SpaceAvailable";
 /// Likewise, while the unit's logical replication is not known to work.
 pub const LOGICAL_REPLICATION: &str = "LogicalReplication";
 

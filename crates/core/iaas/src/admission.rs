@@ -192,7 +192,7 @@ type Rule<'a, K> = fn(&mut Plan<'a>, &mut Object<K>, Option<&Object<K>>) -> Resu
 impl<'a> Plan<'a> {
     fn add(&mut self, mut new: Document, old: Option<&Document>) -> Result<Document, Problem> {
         self.set_metadata(&mut new, old)?;
-        applications::admit(&self.inventory, &mut new)?;
+        applications::admit(&self.inventory, &mut new, old)?;
         if old.is_none() {
             network_admission::endpoint_name(&self.inventory, &new)?;
         }

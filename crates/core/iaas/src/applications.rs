@@ -1,5 +1,6 @@
 //! The rules that tie applications and their subscriptions to environments and zones.
 
+use dujiang_api::database_options::SIZE_MIB_DEFAULT;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::{Document, FieldError, Kind as _, Problem};
@@ -19,7 +20,11 @@ fn require(is_valid: bool, field: &str, message: &str) -> Result<(), Problem> {
 }
 
 /// Checks an application against its environment and labels it, or an environment against its applications.
-pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Problem> {
+pub(crate) fn admit(
+    inventory: &Inventory,
+    new: &mut Document,
+    old: Option<&Document>,
+) -> Result<(), Problem> {
     if new.kind == EnvironmentSpec::KIND {
         let is_valid = new.spec["expires_at"].is_null()
             || inventory
@@ -75,10 +80,31 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         )?;
     }
 
+    default_database_size(inventory, new, old);
+
     let zone = inventory.zone_name(new.scope()).to_owned();
     new.metadata.labels.insert("zone".to_owned(), zone);
 
     Ok(())
+}
+
+/// Gives a tenant's new database a size limit, and keeps the limit if an update omits it.
+///
+/// A database from before size limits existed stays unlimited, because it may already be larger than the default.
+fn default_database_size(inventory: &Inventory, new: &mut Document, old: Option<&Document>) {
+    let size_of = |document: &Document| document.spec["database_options"]["size_mib"].as_u64();
+    if size_of(new).is_some() {
+        return;
+    }
+
+    let had_database = old.is_some_and(|old| old.spec["database"] == true)
+        || inventory.units_of(new.scope(), new.id()).next().is_some();
+    let is_new_database = new.spec["database"] == true && !had_database;
+    let default = is_new_database.then_some(SIZE_MIB_DEFAULT.into());
+
+    if let Some(size_mib) = old.and_then(size_of).or(default) {
+        new.spec["database_options"]["size_mib"] = size_mib.into();
+    }
 }
 
 /// Checks that an API may be published, or that `consumer` may subscribe to it. Returns whether that needs approval.

@@ -262,6 +262,7 @@ impl Inventory {
     pub fn used(&self, scope: &Scope) -> Allocation {
         let mut cpu_millis = 0_u64;
         let mut memory_mib = 0;
+        let mut database_mib = 0;
 
         for application in self.applications_in(scope) {
             let spec = &application.spec;
@@ -271,6 +272,7 @@ impl Inventory {
 
             memory_mib += processes * u64::from(spec.memory_mib.unwrap_or_default());
             memory_mib += self.cache_mib(application);
+            database_mib += self.database_storage_mib(application);
         }
 
         let databases = self.database_count(scope);
@@ -289,6 +291,7 @@ impl Inventory {
             .chain([Allocation {
                 cpu: cpu_millis.div_ceil(1_000),
                 memory_mib,
+                storage_gib: database_mib.div_ceil(1_024),
                 databases,
                 networks: within(&self.networks, scope).count() as u64,
                 floating_addresses: within(&self.floating_addresses, scope).count() as u64,
@@ -296,6 +299,34 @@ impl Inventory {
                 ..Allocation::default()
             }])
             .sum()
+    }
+
+    /// The units of the application with the id `application`.
+    pub(crate) fn units_of<'a>(
+        &'a self,
+        scope: &'a Scope,
+        application: &'a str,
+    ) -> impl Iterator<Item = &'a Object<UnitSpec>> {
+        within(&self.units, scope).filter(move |unit| unit.spec.application.as_str() == application)
+    }
+
+    /// The storage that an application's databases reserve, in MiB: the size limit, once for each replica of each unit.
+    fn database_storage_mib(&self, application: &Object<ApplicationSpec>) -> u64 {
+        let spec = &application.spec;
+        let Some(size_mib) = spec.database_options.size_mib else {
+            return 0;
+        };
+
+        let mut replicas: usize = self
+            .units_of(application.scope(), application.id())
+            .map(|unit| unit.spec.replicas.len())
+            .sum();
+        if replicas == 0 && spec.database {
+            // The unit is about to be created.
+            replicas = spec.data_centers.len();
+        }
+
+        replicas as u64 * u64::from(size_mib)
     }
 
     /// What the bucket of an application reserves, from its declaration until it is purged.
@@ -327,9 +358,7 @@ impl Inventory {
     /// The units of a scope, those about to be created, and those of other applications in which a tenant has a share.
     fn database_count(&self, scope: &Scope) -> u64 {
         let unit_count = |application: &Object<ApplicationSpec>| {
-            within(&self.units, application.scope())
-                .filter(|unit| unit.spec.application.as_str() == application.id())
-                .count()
+            self.units_of(application.scope(), application.id()).count()
         };
 
         let own = within(&self.units, scope).count();

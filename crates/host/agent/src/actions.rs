@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::OperationId;
+use dujiang_api::{DcId, OperationId};
+use dujiang_postgres::backup::Repository;
 use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
@@ -25,6 +26,23 @@ pub(crate) enum ActionOutcome {
     Followed(WalCompatibility),
     /// The primary was not sealed for this move, because a transaction is still open.
     Declined(OperationId),
+}
+
+/// What lets a former primary find the WAL for its rewind.
+#[derive(Debug, Default)]
+pub(crate) struct RejoinSupport {
+    /// The member names of the unit's other replicas, for which a new primary retains WAL.
+    pub(crate) peers: Vec<DcId>,
+    /// The unit's backup repository, which has the WAL that the primary no longer retains.
+    pub(crate) archive: Option<Repository>,
+}
+
+/// Whether the action replaces or rewinds the data, and reports its progress.
+pub(crate) fn is_repair(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Clone { .. } | Action::Rewind { .. } | Action::Rebuild { .. }
+    )
 }
 
 /// The action's name, for logs and notes.
@@ -93,6 +111,7 @@ pub(crate) async fn execute(
     until_ms: u64,
     planned_move: Option<OperationId>,
     unproven: Option<UnprovenPromotion>,
+    rejoin: RejoinSupport,
 ) -> Result<ActionOutcome, PostgresError> {
     let source = || {
         upstream
@@ -102,7 +121,9 @@ pub(crate) async fn execute(
     match action {
         Action::Init => replica.init().await?,
         Action::Clone { .. } => replica.copy_from(&source()?).await?,
-        Action::Rewind { .. } => replica.rewind(&source()?).await?,
+        Action::Rewind { .. } => {
+            Box::pin(replica.rewind_with_archive(&source()?, rejoin.archive.as_ref())).await?;
+        }
         Action::Rebuild { request, .. } => replica.rebuild(&source()?, request).await?,
         Action::ResumeReplay => replica.resume_replay().await?,
         Action::Start => replica.start().await?,
@@ -117,6 +138,11 @@ pub(crate) async fn execute(
         Action::Promote { epoch, set } => {
             if planned_move.is_none() {
                 replica.end_warm_sessions().await?;
+
+                // Without the slots, the former primary needs the archive or a clone. That must not prevent the failover.
+                if let Err(error) = replica.reserve_wal(&rejoin.peers).await {
+                    tracing::warn!(unit = %replica.settings().unit, error = error.chain(), "cannot retain WAL for the other replicas");
+                }
             }
 
             replica.lease(until_ms).await?;

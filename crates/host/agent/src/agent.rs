@@ -32,7 +32,8 @@ use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
 use crate::{
-    cache_file, commands, executor, faults, host_key, host_stats, jwks, purge, server, trust,
+    cache_file, commands, executor, faults, host_key, host_stats, jwks, purge, reserve, server,
+    trust,
 };
 
 /// Time for all replicas to stop when the host shuts down.
@@ -61,6 +62,11 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let probe_client = mtls_client(&options.identity, local_peers)?;
     let mut shared = Shared::new(options.clone())?;
     let mut shutdown = pin!(shutdown);
+
+    // The reserve comes first, because an agent that starts on a full disk cannot write anything.
+    let mut background = JoinSet::new();
+    let (disk_state, is_disk_full) = watch::channel(false);
+    background.spawn(reserve::run(options.dir(), disk_state));
     tokio::select! {
         () = faults::complete_power_failure(&options, &shared.control) => {}
         () = &mut shutdown => return Ok(()),
@@ -71,7 +77,6 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let member = Member::start(&options, &shared.member, &resources)?;
     let (renewed, renewals) = watch::channel(0);
     let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
-    let mut background = JoinSet::new();
     background.spawn(cache::sync(
         shared.control.clone(),
         options.host.clone(),
@@ -114,6 +119,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         resources: resources.clone(),
         report_now,
         stopping,
+        is_disk_full,
     };
     let releases = Releases::new(shared.control.clone(), options.host.clone());
     let downloads = releases.completed.clone();

@@ -181,6 +181,18 @@ impl ReplicaHandle {
             report.unverified = replica.unverified();
             report.loss_history = replica.state().loss_history;
             report.unlogged_tables = replica.unlogged_tables();
+
+            match &report.state {
+                ReplicaState::Preparing { task } if task != "init" => {
+                    report.health.repair = Some(replica.repair());
+                }
+                ReplicaState::Primary { .. } => {
+                    let space = replica.space();
+                    report.health.size_limit_reached = space.is_limit_reached();
+                    report.health.write_restriction = space.restriction();
+                }
+                _ => {}
+            }
         }
 
         (report, renewal)

@@ -38,6 +38,7 @@ mod preflight;
 pub mod processes;
 mod purge;
 mod reporter;
+mod reserve;
 mod resync;
 mod runtime;
 mod server;

@@ -24,7 +24,7 @@ type UnitGauge = (
     fn(&ReplicaReport) -> Option<u64>,
 );
 
-const GAUGES: [UnitGauge; 7] = [
+const GAUGES: [UnitGauge; 8] = [
     (
         "dujiang_agent_primary",
         "1 if the local replica is the unit's primary",
@@ -59,6 +59,11 @@ const GAUGES: [UnitGauge; 7] = [
         "dujiang_agent_replay_lag_seconds",
         "Time for which received WAL has awaited replay",
         |report| Some(report.health.replay?.lag_ms / 1000),
+    ),
+    (
+        "dujiang_agent_database_full",
+        "1 if the primary refuses new data, because of its size limit or a full disk",
+        |report| Some(report.health.write_restriction.is_some().into()),
     ),
 ];
 
@@ -107,6 +112,32 @@ fn unresolved(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> MetricFamily {
     }
 
     family
+}
+
+/// The size and the size limit of each primary's database that has a limit.
+fn database_sizes(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> [MetricFamily; 2] {
+    let mut used = MetricFamily::gauge(
+        "dujiang_agent_database_used_bytes",
+        "Disk space that counts toward the database's size limit",
+    );
+    let mut limit = MetricFamily::gauge(
+        "dujiang_agent_database_limit_bytes",
+        "The database's size limit",
+    );
+
+    for (unit, handle) in handles {
+        let space = handle
+            .replica()
+            .map(|replica| replica.space())
+            .unwrap_or_default();
+        if let (Some(used_bytes), Some(limit_bytes)) = (space.used_bytes, space.limits.size_bytes())
+        {
+            used.add(vec![("unit", unit.to_string())], used_bytes as f64);
+            limit.add(vec![("unit", unit.to_string())], limit_bytes as f64);
+        }
+    }
+
+    [used, limit]
 }
 
 /// The counters that the reporter increments. All other values are read at scrape time.
@@ -213,6 +244,7 @@ impl Metrics {
             .into_iter()
             .chain(backups)
             .chain([unresolved(handles)])
+            .chain(database_sizes(handles))
             .chain([failing, lag, lease_lost, drift, drift_at, sent, failed])
             .collect()
     }

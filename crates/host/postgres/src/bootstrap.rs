@@ -1,7 +1,6 @@
-//! Creates a data directory with `initdb`, `pg_basebackup` or `pg_rewind`, archiving diverged WAL first.
+//! Creates a data directory with `initdb` or `pg_basebackup`, archiving diverged WAL first.
 //!
-//! New data is staged and renamed when complete, so a partial directory is never mistaken for a database. A
-//! rewind works in place and marks the data as broken until it completes.
+//! New data is staged and renamed when complete, so a partial directory is never mistaken for a database.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,22 +8,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dujiang_api::health::RepairStep;
 use dujiang_api::loss::LossManifest;
 use dujiang_api::{Lsn, Position};
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 use dujiang_unit::agent::{Data, Process};
 use jiff::Timestamp;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::config::{CLONING, REWINDING, conninfo, slot_name};
+use crate::config::{CLONING, conninfo, slot_name};
 use crate::error::{PostgresError, file_error};
 use crate::installation::{Installation, Invocation as Tool};
 use crate::lifecycle::POLL;
 use crate::losses::UNDECLARED;
 use crate::monitor::Monitor;
 use crate::origins;
-use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::repair::Sample;
 use crate::replica::Replica;
 use crate::settings::ROLE_AGENT;
 use crate::standby::wait_for_promotion;
@@ -33,15 +33,10 @@ use crate::{shared_memory, wal};
 
 /// `initdb` takes one or two seconds on a fast disk.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Bounds a stalled base backup without interrupting a large one.
-pub(crate) const CLONE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// A slower rewind is abandoned in favor of a clone.
-const REWIND_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A rewind or a clone is judged by its progress, so its program needs no timeout.
+pub(crate) const NO_TIMEOUT: Duration = Duration::MAX;
 /// Time for a fast shutdown before the data is replaced.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for WAL replay before a rewind, and for reaching consistency after it.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
-const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Replica {
     /// Creates the database, its roles and the fence; leaves it stopped.
@@ -137,7 +132,7 @@ impl Replica {
 
         let staging = self.create_staging_dir().await?;
         let slot = slot_name(&self.settings.member);
-        self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT)
+        self.base_backup(from, &staging, &["--slot", &slot], NO_TIMEOUT)
             .await?;
         self.stop_gracefully(STOP_TIMEOUT).await?;
         self.install_staging_dir(staging).await
@@ -175,109 +170,24 @@ impl Replica {
             extra_args,
         ]
         .concat();
-        self.run_tool("pg_basebackup", &args, String::new(), limit)
+        self.run_copy_tool(RepairStep::Copy, "pg_basebackup", &args, limit)
             .await
-            .map(drop)
-    }
-
-    /// Archives diverged WAL and rewinds to the history of `from`. After a failure the data stays marked as
-    /// broken and must be cloned.
-    pub async fn rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
-        self.archive_diverged(from).await?;
-        let source = self.connect_upstream(from).await?;
-
-        // Until its first checkpoint, a promoted server's control file names the old timeline.
-        source
-            .rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT")
-            .await?;
-        self.install_certificate()?;
-        self.files.write_tool_password(&self.settings, from)?;
-
-        let connection = conninfo(
-            &self.files,
-            from,
-            &self.files.tool_password(),
-            REWINDING,
-            Some("postgres"),
-        );
-        let data = self.pgdata().display().to_string();
-        let config = self.files.main().display().to_string();
-
-        let args = [
-            "--target-pgdata",
-            &data,
-            "--source-server",
-            &connection,
-            "--config-file",
-            &config,
-            "--no-ensure-shutdown",
-        ];
-        lock(&self.monitor).detector.rewind();
-        self.update_state(State::invalidate_data).await?;
-        self.ensure_slot(&source).await?;
-        self.run_tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT)
-            .await?;
-        self.catch_up(from).await?;
-
-        self.update_state(|state| state.broken = false).await
-    }
-
-    /// Streams WAL until the rewound data is consistent, then stops.
-    ///
-    /// Consistency requires the WAL that the source wrote during the rewind. A detached start would wait for
-    /// it forever.
-    async fn catch_up(&self, from: &Upstream) -> Result<(), PostgresError> {
-        let streaming = State {
-            upstream: Some(from.clone()),
-            target_timeline: None,
-            sync_set: None,
-            open: false,
-            ..self.state()
-        };
-        self.files.write_as(&self.settings, &streaming, REWINDING)?;
-
-        let consistent = match self.start_configured().await {
-            Ok(()) => self.wait_for_consistency(from).await,
-            Err(error) => Err(error),
-        };
-        self.stop_gracefully(STOP_TIMEOUT).await?;
-        consistent
-    }
-
-    async fn wait_for_consistency(&self, from: &Upstream) -> Result<(), PostgresError> {
-        let deadline = Instant::now() + REPLAY_TIMEOUT;
-        while self.session().await.is_err() {
-            if self.is_stopped().await? {
-                return Err(PostgresError::State(
-                    "PostgreSQL stopped before reaching consistency".to_owned(),
-                ));
-            }
-
-            if Instant::now() >= deadline {
-                return Err(PostgresError::Timeout("become consistent after a rewind"));
-            }
-
-            // Fails early if the upstream is down or has removed the WAL.
-            if !self
-                .ensure_slot(&self.connect_upstream(from).await?)
-                .await?
-            {
-                return Err(PostgresError::State(
-                    "the upstream has removed the required WAL".to_owned(),
-                ));
-            }
-
-            sleep(CATCH_UP_POLL).await;
-        }
-
-        Ok(())
     }
 
     /// Archives the WAL past the fork with a loss manifest, and shuts down cleanly as `pg_rewind` requires. A
-    /// stopped replica is started first, which completes crash recovery.
-    async fn archive_diverged(&self, from: &Upstream) -> Result<(), PostgresError> {
+    /// stopped replica is started first, which completes crash recovery. Returns the fork, if the WAL has diverged.
+    pub(crate) async fn archive_diverged(
+        &self,
+        from: &Upstream,
+    ) -> Result<Option<Lsn>, PostgresError> {
         self.start().await?;
-        let end = self.local_wal_end().await?;
+        let redo = self.control_data().await?.redo;
+        let measure = || self.measure_recovery(redo, None);
+        let end = self
+            .run_step(RepairStep::Recover, measure, self.local_wal_end())
+            .await?;
+
+        self.report_progress(RepairStep::Prepare, Sample::default());
         let source = self.connect_upstream(from).await?;
         let fork = self.fork(&source, end).await?;
         let losses = match fork {
@@ -292,15 +202,14 @@ impl Replica {
             ));
         }
 
-        match losses {
-            Some(losses) => self.archive(losses).await,
-            None => Ok(()),
+        if let Some(losses) = losses {
+            self.archive(losses).await?;
         }
+        Ok(fork)
     }
 
     /// Waits until all local WAL is replayed and returns its end.
     async fn local_wal_end(&self) -> Result<Position, PostgresError> {
-        let deadline = Instant::now() + REPLAY_TIMEOUT;
         loop {
             match self.observe().await? {
                 Process::Standby {
@@ -319,9 +228,6 @@ impl Replica {
                         "PostgreSQL stopped during WAL replay".to_owned(),
                     ));
                 }
-                _ if Instant::now() >= deadline => {
-                    return Err(PostgresError::Timeout("replay local WAL"));
-                }
                 _ => sleep(POLL).await,
             }
         }
@@ -331,7 +237,7 @@ impl Replica {
     /// only copy of a commit.
     async fn archive_before_clone(&self, from: &Upstream) -> Result<(), PostgresError> {
         match self.archive_diverged(from).await {
-            Ok(()) => Ok(()),
+            Ok(_) => Ok(()),
             // The upstream is unreachable, so the caller retries.
             Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => {
                 Err(error)
@@ -419,10 +325,6 @@ impl Replica {
     ) -> Result<String, PostgresError> {
         let args = args.iter().map(|&arg| arg.to_owned()).collect();
         let marker = self.tool_marker();
-        let priority = match program {
-            "pg_basebackup" | "pg_rewind" => Priority::Rebuild,
-            _ => Priority::Serving,
-        };
         self.settings
             .installation
             .run(Tool {
@@ -432,7 +334,7 @@ impl Replica {
                 input,
                 timeout: limit,
                 marker: &marker,
-                priority,
+                priority: Priority::Serving,
             })
             .await
     }

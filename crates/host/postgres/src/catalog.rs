@@ -17,6 +17,7 @@ use crate::settings::{
     ROLE_AGENT, ROLE_DBA, ROLE_DECLARED, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION,
 };
 use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
+use crate::write_restriction::IS_CLOSED;
 
 /// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
 const READ_UNPRIVILEGED: &str = "
@@ -86,13 +87,14 @@ impl Replica {
         [self.settings.application.as_str(), ROLE_DBA]
     }
 
-    /// SQL that lets the [`Self::writer_roles`] log in, unless the fence admits no slot or a promotion awaits its reconciliation.
+    /// SQL that lets the [`Self::writer_roles`] log in, unless the fence admits no slot, a promotion awaits its reconciliation,
+    /// or the database has kept growing past its size limit.
     pub(crate) fn login_sql(&self) -> String {
         let alter = |role| {
             let object = format!("ROLE {}", identifier(role));
             format!(
                 "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted))
-                    OR EXISTS (SELECT FROM dujiang.promotions WHERE is_pending) THEN ALTER {object} NOLOGIN;
+                    OR EXISTS (SELECT FROM dujiang.promotions WHERE is_pending) OR {IS_CLOSED} THEN ALTER {object} NOLOGIN;
                  ELSE ALTER {object} LOGIN; END IF; END $$; {}",
                 store_digest_sql(&object, &role_digest(role))
             )

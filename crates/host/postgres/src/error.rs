@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use dujiang_api::health::RepairStep;
 use tokio_postgres::error::SqlState;
 
 /// Why a replica operation failed.
@@ -63,6 +64,12 @@ pub enum PostgresError {
     /// The named operation timed out.
     #[error("timed out trying to {0}")]
     Timeout(&'static str),
+    /// A step of a repair has stopped making progress.
+    #[error("the step {step} made no progress for {seconds} s")]
+    Stalled { step: RepairStep, seconds: u32 },
+    /// The named WAL segment, which a rewind needs, exists nowhere.
+    #[error("the WAL segment {0} is neither on the primary nor in the archive")]
+    WalRemoved(String),
     /// The operation was cancelled.
     #[error("cancelled: {0}")]
     Cancelled(String),

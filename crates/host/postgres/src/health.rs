@@ -80,6 +80,10 @@ impl Replica {
             recent_rebuilds: state.rebuilds.recent().count(),
             quarantine: state.rebuilds.quarantine,
             last_request: state.rebuilds.last_request,
+            // These change between observations, so the agent adds them when it reports.
+            repair: None,
+            size_limit_reached: false,
+            write_restriction: None,
         }
     }
 

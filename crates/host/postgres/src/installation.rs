@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::environment::remove_libpq_variables;
 use crate::error::{PostgresError, file_error};
 use crate::guard::UserIds;
+use crate::tool_progress::{ToolProgress, without_progress_lines};
 
 /// Overrides the directory of the binaries.
 const ENV_BIN: &str = "DUJIANG_PG_BIN";
@@ -273,6 +274,16 @@ impl Installation {
 
     /// Runs a program to completion and returns its standard output.
     pub async fn run(&self, invocation: Invocation<'_>) -> Result<String, PostgresError> {
+        self.run_observed(invocation, &ToolProgress::default())
+            .await
+    }
+
+    /// Like [`Self::run`], and keeps `progress` up to date while the program runs.
+    pub(crate) async fn run_observed(
+        &self,
+        invocation: Invocation<'_>,
+        progress: &ToolProgress,
+    ) -> Result<String, PostgresError> {
         let program = invocation.program.to_owned();
         let failed = |source| PostgresError::Run {
             program: program.clone(),
@@ -304,6 +315,7 @@ impl Installation {
         let _group = KillOnDrop(group);
         if let Some(group) = group {
             invocation.priority.apply(group);
+            progress.started(group);
         }
 
         let stdin = child.stdin.take();
@@ -314,7 +326,7 @@ impl Installation {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let errors = read_tail(child.stderr.take());
+        let errors = read_tail(child.stderr.take(), progress);
         let all = async { tokio::join!(feed, errors, child.wait_with_output()) };
 
         let Ok(((), stderr, result)) = timeout(invocation.timeout, all).await else {
@@ -330,7 +342,7 @@ impl Installation {
         } else {
             Err(PostgresError::Tool {
                 program,
-                excerpt: format!("{status}: {}", excerpt(&stderr)),
+                excerpt: format!("{status}: {}", excerpt(&without_progress_lines(&stderr))),
             })
         }
     }
@@ -367,12 +379,13 @@ impl Drop for KillOnDrop {
 }
 
 /// Keeps only the last [`EXCERPT_BYTES`], because a client prints every notice that its server sends.
-async fn read_tail(stderr: Option<ChildStderr>) -> Vec<u8> {
+async fn read_tail(stderr: Option<ChildStderr>, progress: &ToolProgress) -> Vec<u8> {
     let mut tail = Vec::with_capacity(2 * EXCERPT_BYTES);
     if let Some(mut stderr) = stderr {
         while matches!(stderr.read_buf(&mut tail).await, Ok(1..)) {
             let excess = tail.len().saturating_sub(EXCERPT_BYTES);
             tail.drain(..excess);
+            progress.read(&tail);
         }
     }
     tail

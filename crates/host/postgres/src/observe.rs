@@ -247,7 +247,9 @@ pub(crate) async fn standbys(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ControlData {
     state: String,
-    checkpoint: Position,
+    pub(crate) checkpoint: Position,
+    /// Where replay from that checkpoint begins.
+    pub(crate) redo: Lsn,
     /// Timeline of the minimum recovery point; 0 if there is none.
     min_recovery_timeline: u32,
 }
@@ -266,6 +268,7 @@ impl ControlData {
                 timeline: value("Latest checkpoint's TimeLineID")?.parse().ok()?,
                 flushed: value("Latest checkpoint location")?.parse().ok()?,
             },
+            redo: value("Latest checkpoint's REDO location")?.parse().ok()?,
             min_recovery_timeline: value("Min recovery ending loc's timeline")?.parse().ok()?,
         })
     }
@@ -295,6 +298,7 @@ mod tests {
             format!(
                 "Database cluster state:               {state}\nLatest checkpoint location:           0/3000028\n\
                  Latest checkpoint's TimeLineID:       2\nLatest checkpoint's PrevTimeLineID:   1\n\
+                 Latest checkpoint's REDO location:    0/2000028\n\
                  Min recovery ending loc's timeline:   3\n"
             )
         };

@@ -12,7 +12,7 @@ use dujiang_service::files;
 use dujiang_unit::agent::Data;
 use jiff::Timestamp;
 
-use crate::bootstrap::{CLONE_TIMEOUT, install};
+use crate::bootstrap::{NO_TIMEOUT, install};
 use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
@@ -112,7 +112,7 @@ impl Replica {
             from,
             &copy,
             &["--slot", &slot_name(&self.settings.member)],
-            CLONE_TIMEOUT,
+            NO_TIMEOUT,
         )
         .await?;
 

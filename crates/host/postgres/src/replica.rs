@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
+use dujiang_api::health::Repair;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LossHistory, SyncSet};
 use dujiang_api::{Epoch, Position};
@@ -20,6 +21,7 @@ use crate::error::{PostgresError, file_error};
 use crate::guard::client::Client;
 use crate::monitor::Monitor;
 use crate::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
+use crate::space::SpaceStatus;
 use crate::sql::{Endpoint, Session};
 use crate::state::{self, State, StateFile, Upstream};
 
@@ -45,6 +47,12 @@ pub struct Replica {
     pub(crate) lease_lost: Mutex<Option<SystemTime>>,
     /// What the last configuration check has found.
     pub(crate) unlogged_tables: Mutex<Vec<String>>,
+    /// The progress of the current or last rewind, clone or rebuild.
+    pub(crate) repair: Mutex<Repair>,
+    /// What the last check of a primary's size has found.
+    pub(crate) space: Mutex<SpaceStatus>,
+    /// For the check of the size, whose statements may wait for locks.
+    pub(crate) space_session: tokio::sync::Mutex<Option<Session>>,
     /// Cached shutdown checkpoint of the stopped server.
     pub(crate) sealed: Mutex<SealCache>,
     /// Shared by observations and actions.
@@ -85,6 +93,9 @@ impl Replica {
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
             unlogged_tables: Mutex::default(),
+            repair: Mutex::default(),
+            space: Mutex::default(),
+            space_session: tokio::sync::Mutex::new(None),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
             next_upstream: Mutex::default(),

@@ -104,6 +104,14 @@ impl Replica {
         migration: &Migration,
         lock_timeout_ms: u32,
     ) -> Result<(), PostgresError> {
+        // A migration is the application's own SQL, and could go on growing the database.
+        let space = self.space();
+        if space.is_closed {
+            return Err(PostgresError::State(
+                space.restriction().unwrap_or_default(),
+            ));
+        }
+
         for _ in 0..LOCK_ATTEMPTS {
             match self.try_migrate(migration, lock_timeout_ms).await {
                 Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {

@@ -98,7 +98,7 @@ pub enum ListenMode {
     Socket,
 }
 
-/// Sizes of a PostgreSQL server, in MiB.
+/// Sizes of a PostgreSQL server in MiB, and the patience with its repairs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tuning {
     /// `shared_buffers`.
@@ -107,6 +107,8 @@ pub struct Tuning {
     pub wal_keep_mb: u32,
     /// `max_slot_wal_keep_size`.
     pub slot_keep_mb: u32,
+    /// Seconds without progress after which a step of a rewind or a clone is abandoned.
+    pub repair_stall_s: u32,
 }
 
 impl Tuning {
@@ -116,10 +118,13 @@ impl Tuning {
 
     /// The sizes for a unit.
     pub fn of(spec: &UnitSpec) -> Self {
+        let shared_buffers_mb = u32::from(spec.buffers_mb);
         Self {
-            shared_buffers_mb: spec.buffers_mb.into(),
+            shared_buffers_mb,
             wal_keep_mb: 128,
-            slot_keep_mb: 1024,
+            // A rewind replays from a checkpoint that can be `max_wal_size` before the failover.
+            slot_keep_mb: (2 * shared_buffers_mb * Self::WAL_PER_BUFFERS).max(1024),
+            repair_stall_s: 60,
         }
     }
 
@@ -132,5 +137,10 @@ impl Tuning {
     /// `max_wal_size`.
     pub(crate) fn max_wal_mb(self) -> u32 {
         self.shared_buffers_mb.saturating_mul(Self::WAL_PER_BUFFERS)
+    }
+
+    /// The WAL that checkpoints and absent standbys can make the server retain, whatever the application does.
+    pub(crate) fn wal_allowance_bytes(self) -> u64 {
+        (u64::from(self.max_wal_mb()) + u64::from(self.slot_keep_mb)) << 20
     }
 }

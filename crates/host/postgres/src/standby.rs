@@ -403,7 +403,7 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
 
 /// Reads the upstream's timeline history. Waits for its promotion, because standbys arrive early and the
 /// first commit needs one of them.
-async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> {
+pub(crate) async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> {
     let sql = include_str!("timeline_history.sql");
     let Some(row) = upstream
         .rows("read the upstream's history", sql)

@@ -176,7 +176,7 @@ pub(crate) fn recycled_segments(pg_wal: &Path) -> io::Result<Vec<String>> {
 
 /// True if the page containing `byte` has its own address in its header, and so is not recycled content. Zero
 /// pages after a WAL switch are skipped backwards.
-fn is_written(file: &Path, byte: Lsn) -> io::Result<bool> {
+pub(crate) fn is_written(file: &Path, byte: Lsn) -> io::Result<bool> {
     let file = File::open(file)?;
     let mut page = byte.0 - byte.0 % PAGE_BYTES;
     loop {

@@ -242,6 +242,30 @@ tests:
               summary: "WAL replay of unit u in c is paused, delayed or lagging"
               runbook_url: docs/runbooks/ReplayLagHigh.md
 
+  - name: a database grows to its size limit
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_database_used_bytes{unit="u",dc="a"}', values: "95x4 101x5" }
+      - { series: 'dujiang_agent_database_limit_bytes{unit="u",dc="a"}', values: "100x10" }
+      - { series: 'dujiang_agent_database_full{unit="u",dc="a"}', values: "0x4 1x5" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DatabaseAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "The database of unit u is close to its size limit"
+              runbook_url: docs/runbooks/DatabaseAlmostFull.md
+      - { eval_time: 3m, alertname: DatabaseFull, exp_alerts: [] }
+      - { eval_time: 8m, alertname: DatabaseAlmostFull, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: DatabaseFull
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "The database of unit u is full and refuses new data"
+              runbook_url: docs/runbooks/DatabaseFull.md
+
   - name: the messages of one unit wait
     interval: 1m
     input_series:

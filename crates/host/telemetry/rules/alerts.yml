@@ -134,6 +134,20 @@ groups:
         annotations:
           summary: "The replica of unit {{ $labels.unit }} in {{ $labels.dc }} has damaged files"
           runbook_url: docs/runbooks/ReplicaDamaged.md
+      - alert: DatabaseFull
+        expr: max by (unit) (dujiang_agent_database_full) == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The database of unit {{ $labels.unit }} is full and refuses new data"
+          runbook_url: docs/runbooks/DatabaseFull.md
+      - alert: DatabaseAlmostFull
+        expr: max by (unit) (dujiang_agent_database_used_bytes / dujiang_agent_database_limit_bytes) > 0.9 < 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The database of unit {{ $labels.unit }} is close to its size limit"
+          runbook_url: docs/runbooks/DatabaseAlmostFull.md
 
   - name: backups
     interval: 30s

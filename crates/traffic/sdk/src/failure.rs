@@ -229,6 +229,11 @@ fn classify(state: &SqlState) -> ErrorClass {
     if *state == SqlState::READ_ONLY_SQL_TRANSACTION {
         return ErrorClass::Unavailable("the local database is a standby");
     }
+    if *state == SqlState::DISK_FULL {
+        return ErrorClass::Unavailable(
+            "the unit's database is at its size limit, or its disk is full; see the runbook DatabaseFull",
+        );
+    }
     if *state == SqlState::LOCK_NOT_AVAILABLE {
         return ErrorClass::LockTimeout;
     }

@@ -274,8 +274,14 @@ impl Plan {
             spec["data_centers"] = app.cache().datacenters.keys().map(DcId::as_str).collect();
             spec
         };
-        let spec: ApplicationSpec = decode("spec", &with_fields(base, &project.fields(&template)))
-            .map_err(|error| vec![error])?;
+        let mut spec: ApplicationSpec =
+            decode("spec", &with_fields(base, &project.fields(&template)))
+                .map_err(|error| vec![error])?;
+
+        // A release that declares no size limit for its database keeps the current one.
+        let current =
+            application.and_then(|application| application.spec.database_options.size_mib);
+        spec.database_options.size_mib = spec.database_options.size_mib.or(current);
 
         let grants = Grants {
             stage,

@@ -205,6 +205,7 @@ mod tests {
             [{"database_options": {"extensions": ["file_fdw"]}}, "spec.database_options.extensions"],
             [{"database_options": {"roles": ["pg_read_server_files"]}}, "spec.database_options.roles"],
             [{"database_options": {"roles": ["dujiang"]}}, "spec.database_options.roles"],
+            [{"database_options": {"size_mib": 8}}, "spec.database_options.size_mib"],
             [{"hosts_per_data_center": 0}, "spec.hosts_per_data_center"],
             [{"env": {"A=B": ""}}, "spec.env"],
             [{"env": {"DUJIANG_DC": ""}}, "spec.env"],

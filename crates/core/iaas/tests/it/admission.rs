@@ -236,6 +236,43 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
 }
 
 #[test]
+fn database_size_has_a_default_and_counts_toward_the_quota() {
+    const SHOP: &str = "emei/web/dev/shop";
+    let application = |database: bool, options| {
+        json!({"command": "shop", "data_centers": ["a", "b"], "instances": 1, "routes": [], "hostnames": ["shop.test"],
+            "cpu_millis": 100, "memory_mib": 64, "database": database, "database_options": options})
+    };
+    let size_mib = |cloud: &Cloud| {
+        cloud.document("Application", SHOP).spec["database_options"]["size_mib"].as_u64()
+    };
+
+    let mut cloud = Cloud::new();
+    cloud.put("Tenant", "emei", json!({"quota": {"storage_gib": 4}}));
+    cloud.put("Application", SHOP, application(false, json!({})));
+    assert_eq!(size_mib(&cloud), None);
+    cloud.put("Application", SHOP, application(true, json!({})));
+    assert_eq!(size_mib(&cloud), Some(1024));
+
+    // The limit counts once for each of the two replicas, and omitting it does not remove it.
+    cloud.put(
+        "Application",
+        SHOP,
+        application(true, json!({"size_mib": 2048})),
+    );
+    let larger = application(true, json!({"size_mib": 2049}));
+    cloud.assert_rejects("Application", SHOP, larger, "over quota for storage_gib");
+    cloud.put("Application", SHOP, application(true, json!({})));
+    assert_eq!(size_mib(&cloud), Some(2048));
+
+    // A database of version 0.1 stays unlimited.
+    cloud.edit("Application", SHOP, |stored| {
+        stored.spec["database_options"] = json!({});
+    });
+    cloud.put("Application", SHOP, application(true, json!({})));
+    assert_eq!(size_mib(&cloud), None);
+}
+
+#[test]
 fn shared_applications_count_toward_the_database_quota() {
     let mut cloud = Cloud::new();
     cloud.add_application();

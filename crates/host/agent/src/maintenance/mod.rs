@@ -5,6 +5,7 @@ mod import;
 mod jobs;
 mod move_preparation;
 mod options;
+mod space;
 mod state;
 mod tasks;
 mod transfer;

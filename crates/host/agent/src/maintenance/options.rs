@@ -22,7 +22,8 @@ impl Maintenance {
         let may_change = unit.status.link().is_none()
             && unit.status.closed.is_none()
             && !unit.spec.slots.is_empty();
-        (may_change && !options.is_empty()).then(|| (unit.status.epoch, options.clone()))
+        let has_objects = !options.extensions.is_empty() || !options.roles.is_empty();
+        (may_change && has_objects).then(|| (unit.status.epoch, options.clone()))
     }
 
     /// Runs until the agent's cache closes.

@@ -13,6 +13,7 @@ use dujiang_postgres::DivergenceMonitor;
 use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
 use dujiang_service::lock;
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,7 +46,7 @@ struct ArchiveTarget {
 
 impl Maintenance {
     /// Runs until it is aborted.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, is_disk_full: watch::Receiver<bool>) {
         tokio::join!(
             self.inspect_periodically(),
             self.archive_while_primary(),
@@ -54,6 +55,7 @@ impl Maintenance {
             self.observe_replication(),
             self.maintain_imports(),
             self.apply_options_while_primary(),
+            self.enforce_space_while_primary(is_disk_full),
             self.enforce_while_primary()
         );
     }
@@ -93,9 +95,11 @@ impl Maintenance {
         self.refresh_copies().await;
         loop {
             let unit = self.unit(&resources.borrow_and_update());
+            let size_mib = self.size_mib(&resources.borrow());
             let mut pause = INSPECTION_RETRY;
             if let Some(unit) = &unit {
-                match self.replica.apply_parameters(unit).await {
+                let unit = Self::with_temp_file_limit(unit, size_mib);
+                match self.replica.apply_parameters(&unit).await {
                     Ok(mut report) => {
                         if report.version.is_some() {
                             report.unresolved = self.count_unresolved().await;
@@ -119,7 +123,9 @@ impl Maintenance {
             let revision = unit.map(|unit| unit.metadata.revision);
             let is_changed = |resources: &ResourceCache| {
                 self.unit(resources).is_some_and(|unit| {
-                    Some(unit.metadata.revision) != revision && unit.status.phase == Phase::Serving
+                    let is_new = Some(unit.metadata.revision) != revision
+                        || self.size_mib(resources) != size_mib;
+                    is_new && unit.status.phase == Phase::Serving
                 })
             };
 

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dujiang_api::DcId;
 use dujiang_api::unit::{Phase, Unit};
+use dujiang_postgres::backup::Repository;
 use dujiang_postgres::reconciliation::UnprovenPromotion;
-use dujiang_postgres::{Upstream, WalCompatibility};
+use dujiang_postgres::{PostgresError, Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Action, Process};
 use jiff::Timestamp;
@@ -15,7 +16,7 @@ use super::state::{
     FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel,
 };
 use super::{clone_order, member_names};
-use crate::actions::{self, ActionOutcome};
+use crate::actions::{self, ActionOutcome, RejoinSupport};
 
 /// First retry delay; doubles with each failure of the same action.
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -149,6 +150,14 @@ impl ReplicaTask {
             tracing::info!(unit = %self.handle.unit, action = actions::name(&action), reason, "action started");
         }
 
+        if actions::is_repair(&action) {
+            // A clone that replaces a failed rewind is caused by that failure.
+            let failed_rewind = self.error.as_deref().filter(|error| {
+                matches!(action, Action::Clone { .. }) && error.starts_with("rewind failed")
+            });
+            self.replica.begin_repair(failed_rewind.unwrap_or(reason));
+        }
+
         self.local.busy = actions::busy(&action);
         if let Action::SetSync { set } = &action
             && self.confirmed.as_ref() != Some(set)
@@ -179,6 +188,10 @@ impl ReplicaTask {
         let unproven = unit
             .as_deref()
             .and_then(|unit| self.unproven_promotion(unit));
+        let rejoin = unit
+            .as_deref()
+            .map(|unit| self.rejoin_support(unit))
+            .unwrap_or_default();
         let planned_move = unit
             .filter(|unit| {
                 let is_planned = match unit.status.phase {
@@ -196,8 +209,24 @@ impl ReplicaTask {
             until_ms,
             planned_move,
             unproven,
+            rejoin,
         ));
         self.running = Some(RunningAction { action, task });
+    }
+
+    fn rejoin_support(&self, unit: &Unit) -> RejoinSupport {
+        let resources = self.context.resources.borrow();
+        let repository = resources.repositories.get(unit.spec.repository());
+        let placements = unit.status.placement.values();
+
+        RejoinSupport {
+            peers: placements
+                .filter(|placement| placement.host != self.handle.host)
+                .map(|placement| member_names::member_name(&placement.host))
+                .collect(),
+            archive: repository
+                .map(|repository| Repository::new(self.replica.clone(), repository.spec.clone())),
+        }
     }
 
     /// The last promotion without proof of the unit's current database.
@@ -339,7 +368,16 @@ impl ReplicaTask {
 
                 return;
             }
-            Ok(Err(error)) => (error.chain(), error.is_transient()),
+            Ok(Err(error)) => {
+                // Another attempt at the rewind would stall in the same way, so the next remedy is a clone.
+                if matches!(
+                    (&running.action, &error),
+                    (Action::Rewind { .. }, PostgresError::Stalled { .. })
+                ) {
+                    self.set_compatibility(WalCompatibility::NeedsClone);
+                }
+                (error.chain(), error.is_transient())
+            }
             Err(error) => (error.to_string(), false),
         };
 
@@ -451,6 +489,7 @@ mod tests {
             resources: watch::channel(cache.clone()).1,
             report_now: Arc::default(),
             stopping: watch::channel(false).1,
+            is_disk_full: watch::channel(false).1,
         };
 
         let handle = Arc::new(ReplicaHandle::new(settings.clone()));

@@ -109,7 +109,9 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
     let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
     handle.set_replica(&replica, &maintenance);
 
-    let mut maintaining = Some(tokio::spawn(maintenance.clone().run()));
+    let mut maintaining = Some(tokio::spawn(
+        maintenance.clone().run(context.is_disk_full.clone()),
+    ));
     let mut task = ReplicaTask::new(replica, context, handle);
     if let Some(lease) = task.adopted_lease().await {
         task.handle.record_lease(lease);

@@ -37,6 +37,8 @@ pub(crate) struct TaskContext {
     pub(crate) report_now: Arc<Notify>,
     /// True when the host shuts down.
     pub(crate) stopping: watch::Receiver<bool>,
+    /// True while the host has run out of disk space, and lives on its reserve.
+    pub(crate) is_disk_full: watch::Receiver<bool>,
 }
 
 /// The action in progress.

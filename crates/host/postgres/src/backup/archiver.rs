@@ -12,11 +12,10 @@ use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BackupSet, BackupType, Series};
-use dujiang_service::{files, lock};
+use dujiang_service::lock;
 use jiff::Timestamp;
 use tokio::sync::Notify;
 
-use super::copies::ACTIVATED_FILE;
 use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
 use super::stanzas::{parse_stanza_name, stanza_name};
@@ -352,11 +351,7 @@ impl Archiver {
         let (system, current) = field::<i64>(&row, 0).zip(current).ok_or_else(no_position)?;
         advance_slot(&session, 0).await?;
 
-        // An activated copy has the system identifier of the database that it replaced, but a history of its own.
-        let marker = replica.pgdata().join(ACTIVATED_FILE);
-        let activated = files::if_exists(std::fs::read_to_string(&marker))
-            .map_err(file_error("read", &marker))?;
-        let series = format!("{system}-{}", activated.as_deref().unwrap_or("0"));
+        let series = repository.own_series(system)?;
         let pg_wal = replica.pg_wal();
         let history =
             wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;

@@ -11,6 +11,7 @@ mod info;
 mod pgbackrest;
 mod restore;
 mod stanzas;
+mod wal_reader;
 mod writable;
 
 pub use archiver::{Archiver, drop_archive_slot};

@@ -191,7 +191,9 @@ impl Repository {
     }
 
     /// For each series, the versions of the platform secret for which it has a stanza.
-    async fn secret_versions(&self) -> Result<BTreeMap<String, BTreeSet<u32>>, PostgresError> {
+    pub(super) async fn secret_versions(
+        &self,
+    ) -> Result<BTreeMap<String, BTreeSet<u32>>, PostgresError> {
         let listing = self.run(None, &["repo-ls", "backup"]).await?;
         let mut all = BTreeMap::<String, BTreeSet<u32>>::new();
         for (series, version) in listing.lines().map(parse_stanza_name) {

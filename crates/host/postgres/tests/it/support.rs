@@ -81,6 +81,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
             shared_buffers_mb: 16,
             wal_keep_mb: 32,
             slot_keep_mb: 64,
+            repair_stall_s: 60,
         },
         parameters: BTreeMap::new(),
         options: DatabaseOptions::default(),

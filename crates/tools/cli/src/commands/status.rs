@@ -12,7 +12,8 @@ use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::unit::{
-    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED, WAVES_MATCH,
+    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED,
+    SPACE_AVAILABLE, WAVES_MATCH,
 };
 use dujiang_api::verdict::{Health, Part};
 use dujiang_api::{ConditionStatus, DcId};
@@ -418,7 +419,7 @@ fn notes(status: &Status) -> Vec<Cell> {
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
                 FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED
-                | WAVES_MATCH => {
+                | SPACE_AVAILABLE | WAVES_MATCH => {
                     add(Tone::Bad, format!("{unit}: {reason}"));
                 }
                 _ => {}
@@ -657,6 +658,21 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
     let Some(health) = replica.reporting.then_some(&report.health) else {
         return;
     };
+
+    if let Some(repair) = &health.repair {
+        let done = format::bytes(repair.done_bytes);
+        let progress = match repair.total_bytes {
+            Some(total) => format!("{done} of {}", format::bytes(total)),
+            None => done,
+        };
+        add(
+            Tone::Warning,
+            format!(
+                "repairing {name} (step {}, {progress}): {}",
+                repair.step, repair.cause
+            ),
+        );
+    }
 
     if let Some(cause) = &health.damage {
         add(Tone::Bad, format!("damaged {name}: {cause}"));

@@ -1,0 +1,459 @@
+//! Rewinds a former primary to the history of the new one (ADR 0130).
+//!
+//! `pg_rewind` returns the data to the last checkpoint that both servers share. The replica must then replay all WAL from
+//! that checkpoint's redo point up to the present, and `pg_rewind` copies only the WAL that the new primary still has.
+//!
+//! For example, the last common checkpoint began in segment 20, the histories fork in segment 45, and the former primary
+//! returns when the new primary writes segment 900. Segments 20 to 900 are needed:
+//!
+//! 1. The new primary has retained them, in a replication slot that it created before its promotion.
+//! 2. If that slot has exceeded `max_slot_wal_keep_size`, a new slot retains the segments from, say, 870. Segments 20 to 44
+//!    are taken from the replica's own `pg_wal`, and 45 to 869 from the primary or the archive.
+//! 3. If a segment exists nowhere, the rewind fails before `pg_rewind` runs, and the replica is cloned.
+//!
+//! A rewind works in place, and marks the data as broken until it completes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::health::RepairStep;
+use dujiang_api::{DcId, Lsn};
+use dujiang_service::{files, lock};
+use tokio::time::{sleep, timeout};
+
+use crate::backup::Repository;
+use crate::bootstrap::{NO_TIMEOUT, STOP_TIMEOUT};
+use crate::config::{REWINDING, conninfo, slot_name};
+use crate::error::{PostgresError, file_error};
+use crate::partial_segments::CHECK_TIMEOUT;
+use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::repair::Sample;
+use crate::replica::Replica;
+use crate::sql::{STATEMENT_TIMEOUT, Session, field, literal};
+use crate::standby::upstream_history;
+use crate::state::{State, Upstream};
+use crate::wal::{self, History, SEGMENT_BYTES};
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+/// More than the size of a checkpoint record, which may continue in the next segment.
+const RECORD_OVERLAP_BYTES: u64 = 1024;
+
+/// The places outside the replica that may have a WAL segment.
+struct WalSources<'a> {
+    primary: &'a Session,
+    archive: Option<&'a Repository>,
+    /// The primary's timeline history.
+    history: History,
+    /// The database's system identifier.
+    system: i64,
+}
+
+impl WalSources<'_> {
+    fn file_name(&self, segment: u64) -> String {
+        wal::file_name(self.history.timeline_of_segment(segment), segment)
+    }
+}
+
+impl Replica {
+    /// Creates a replication slot for each of the other replicas, named by `members`, on a standby that is about to be promoted.
+    ///
+    /// A slot retains the WAL from the standby's last restartpoint, which is what a rewind of the former primary replays.
+    pub async fn reserve_wal(&self, members: &[DcId]) -> Result<(), PostgresError> {
+        let names: Vec<String> = members
+            .iter()
+            .map(|member| literal(&slot_name(member)))
+            .collect();
+        let sql = format!(
+            "SELECT pg_create_physical_replication_slot(name, true) FROM unnest(ARRAY[{}]::name[]) AS name
+             WHERE name NOT IN (SELECT slot_name FROM pg_replication_slots)",
+            names.join(", ")
+        );
+
+        let session = self.session().await?;
+        session.rows("create the slots", &sql).await.map(drop)
+    }
+
+    /// [`Self::rewind_with_archive`] for a unit without a backup repository.
+    pub async fn rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
+        Box::pin(self.rewind_with_archive(from, None)).await
+    }
+
+    /// Archives diverged WAL and rewinds to the history of `from`. WAL that `from` has removed is read from `archive`.
+    ///
+    /// # Errors
+    /// If the WAL is gone, or anything fails once `pg_rewind` has started, the data is marked as broken and must be cloned.
+    pub async fn rewind_with_archive(
+        &self,
+        from: &Upstream,
+        archive: Option<&Repository>,
+    ) -> Result<(), PostgresError> {
+        let fork = Box::pin(self.archive_diverged(from)).await?;
+        let primary = self.connect_upstream(from).await?;
+
+        let result = Box::pin(self.rewind_stopped(from, &primary, archive, fork)).await;
+        self.remove_fetched_wal().await?;
+        result
+    }
+
+    async fn rewind_stopped(
+        &self,
+        from: &Upstream,
+        primary: &Session,
+        archive: Option<&Repository>,
+        fork: Option<Lsn>,
+    ) -> Result<(), PostgresError> {
+        self.ensure_slot(primary).await?;
+        let redo = match self.collect_wal(primary, archive, fork).await {
+            Ok(redo) => redo,
+            // The primary is unreachable. The data is intact, so the caller retries.
+            Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => {
+                return Err(error);
+            }
+            Err(error) => {
+                self.update_state(State::invalidate_data).await?;
+                return Err(error);
+            }
+        };
+
+        let copied_until = flush_lsn(primary).await?;
+        self.run_pg_rewind(from).await?;
+        self.install_fetched_wal().await?;
+
+        // The replica now has this WAL. Releasing it leaves the slot's whole limit for the time of the replay.
+        let advance = format!(
+            "SELECT pg_replication_slot_advance(slot_name, '{copied_until}') {} AND restart_lsn < '{copied_until}'",
+            self.own_slot_sql()
+        );
+        primary.rows("advance the slot", &advance).await?;
+
+        let consistent_at = flush_lsn(primary).await?;
+        self.catch_up(from, redo, consistent_at).await?;
+        self.update_state(|state| state.broken = false).await
+    }
+
+    fn own_slot_sql(&self) -> String {
+        let name = literal(&slot_name(&self.settings.member));
+        format!("FROM pg_replication_slots WHERE slot_name = {name}")
+    }
+
+    /// Outside the data directory, from which `pg_rewind` removes every file that the primary lacks.
+    fn fetched_wal_dir(&self) -> PathBuf {
+        self.settings.dir.join("fetched-wal")
+    }
+
+    /// Fetches the segments that the replay will need and that the primary's slot does not retain. Returns the redo point.
+    async fn collect_wal(
+        &self,
+        primary: &Session,
+        archive: Option<&Repository>,
+        fork: Option<Lsn>,
+    ) -> Result<Lsn, PostgresError> {
+        let Some(fork) = fork else {
+            return Ok(self.control_data().await?.redo);
+        };
+
+        let sql = "SELECT system_identifier, timeline_id FROM pg_control_system(), pg_control_checkpoint()";
+        let control = primary.row("read the upstream's control file", sql).await?;
+        let sources = WalSources {
+            primary,
+            archive,
+            history: upstream_history(primary).await?,
+            system: field(&control, 0).unwrap_or_default(),
+        };
+
+        // Until its first checkpoint, a promoted server's control file names the old timeline, which misleads `pg_rewind`.
+        if field(&control, 1) != Some(sources.history.timeline) {
+            primary
+                .rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT")
+                .await?;
+        }
+
+        self.remove_fetched_wal().await?;
+        self.settings
+            .installation
+            .create_dir(&self.fetched_wal_dir())?;
+
+        let redo = self.common_redo(&sources, fork).await?;
+        let first = redo.0 / SEGMENT_BYTES;
+        let mut next = first;
+
+        // The slot may exceed its limit while segments are fetched. Its replacement then begins later.
+        loop {
+            let retained = self.first_retained_segment(primary).await?;
+            if next >= retained {
+                return Ok(redo);
+            }
+
+            for segment in next..retained {
+                let sample = Sample {
+                    done_bytes: (segment - first) * SEGMENT_BYTES,
+                    total_bytes: Some((retained - first) * SEGMENT_BYTES),
+                    activity: 0,
+                };
+                self.report_progress(RepairStep::FetchWal, sample);
+
+                // From the fork's segment on, the replica's own files hold the diverged history.
+                let name = sources.file_name(segment);
+                if segment < fork.0 / SEGMENT_BYTES && self.pg_wal().join(&name).exists() {
+                    self.copy_own_segment(&name).await?;
+                } else {
+                    self.fetch_segment(&sources, segment).await?;
+                }
+            }
+            next = retained;
+        }
+    }
+
+    /// The number of the first segment that this replica's slot retains on the primary. Replaces a slot that was invalidated.
+    async fn first_retained_segment(&self, primary: &Session) -> Result<u64, PostgresError> {
+        // A slot that is over its limit would lose its WAL at the next checkpoint.
+        let slot = self.own_slot_sql();
+        let release = format!(
+            "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'unreserved' AND NOT active"
+        );
+        primary.rows("drop an old slot", &release).await?;
+        self.ensure_slot(primary).await?;
+
+        let row = primary
+            .row("read the slot", &format!("SELECT restart_lsn {slot}"))
+            .await?;
+        let restart: Lsn = field(&row, 0).ok_or_else(no_position)?;
+        Ok(restart.0 / SEGMENT_BYTES)
+    }
+
+    /// The redo point of the last checkpoint before the fork.
+    ///
+    /// Usually the control file names that checkpoint. But a former primary may have completed another checkpoint after the
+    /// fork, and removed its older WAL. `pg_rewind` reads that WAL, so the search restores the segments that it passes.
+    async fn common_redo(&self, sources: &WalSources<'_>, fork: Lsn) -> Result<Lsn, PostgresError> {
+        let control = self.control_data().await?;
+        if control.checkpoint.flushed < fork {
+            return Ok(control.redo);
+        }
+
+        let pg_wal = self.pg_wal();
+        let own = wal::read_history(&pg_wal, control.timeline())
+            .map_err(file_error("read the history in", &pg_wal))?;
+        let fork_segment = fork.0 / SEGMENT_BYTES;
+
+        // The replica may also have removed the segment of the fork, and later ones. Then no other copy of them exists.
+        for segment in (0..=fork_segment).rev() {
+            let timeline = own.timeline_of_segment(segment);
+            let name = wal::file_name(timeline, segment);
+            let path = pg_wal.join(&name);
+            if !path.exists() {
+                if segment == fork_segment {
+                    return Err(PostgresError::WalRemoved(name));
+                }
+
+                let fetched = self.fetch_segment(sources, segment).await?;
+                fs::rename(fetched, &path).map_err(file_error("rename to", &path))?;
+            }
+
+            let start = Lsn(segment * SEGMENT_BYTES);
+            let end = fork.min(Lsn(start.0 + SEGMENT_BYTES + RECORD_OVERLAP_BYTES));
+            if let Some(redo) = self.last_redo_between(timeline, start, end).await {
+                return Ok(redo);
+            }
+        }
+
+        Err(PostgresError::WalRemoved(sources.file_name(0)))
+    }
+
+    /// The redo point of the last checkpoint record in a range of the local WAL.
+    ///
+    /// `pg_waldump` fails for a range in which no record starts. Overlooking a checkpoint only makes the rewind keep more WAL.
+    async fn last_redo_between(&self, timeline: u32, start: Lsn, end: Lsn) -> Option<Lsn> {
+        let args = [
+            "--rmgr=XLOG",
+            &format!("--path={}", self.pg_wal().display()),
+            &format!("--timeline={timeline}"),
+            &format!("--start={start}"),
+            &format!("--end={end}"),
+        ];
+        let records = self
+            .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
+            .await
+            .ok()?;
+
+        // "... desc: CHECKPOINT_ONLINE redo 0/52C00028; tli 2; ..."
+        records.lines().rev().find_map(|record| {
+            let (_, checkpoint) = record.split_once("desc: CHECKPOINT_")?;
+            let (_, fields) = checkpoint.split_once(" redo ")?;
+            fields.split_once(';')?.0.parse().ok()
+        })
+    }
+
+    /// A hard link would not do, because `pg_rewind` overwrites files in place.
+    async fn copy_own_segment(&self, name: &str) -> Result<(), PostgresError> {
+        let own = self.pg_wal().join(name);
+        let copy = self.fetched_wal_dir().join(name);
+        let installation = self.settings.installation.clone();
+
+        self.run_blocking(move |_| {
+            fs::copy(&own, &copy).map_err(file_error("copy", &own))?;
+            installation.chown(&copy)
+        })
+        .await
+    }
+
+    /// Copies a complete segment from the primary, or else from the archive. Returns the new file.
+    async fn fetch_segment(
+        &self,
+        sources: &WalSources<'_>,
+        segment: u64,
+    ) -> Result<PathBuf, PostgresError> {
+        let name = sources.file_name(segment);
+        let path = self.fetched_wal_dir().join(&name);
+
+        if let Some(content) = read_segment(sources.primary, &name).await? {
+            let file = path.clone();
+            self.run_blocking(move |_| {
+                fs::write(&file, content).map_err(file_error("write", &file))
+            })
+            .await?;
+            self.settings.installation.chown(&path)?;
+
+            // The primary may have recycled the file while it was read.
+            if wal::is_written(&path, Lsn(segment * SEGMENT_BYTES)).unwrap_or(false) {
+                return Ok(path);
+            }
+        }
+
+        match sources.archive {
+            Some(archive) if archive.get_segment(sources.system, &name, &path).await? => Ok(path),
+            _ => Err(PostgresError::WalRemoved(name)),
+        }
+    }
+
+    /// Moves the fetched segments into `pg_wal`, durably.
+    async fn install_fetched_wal(&self) -> Result<(), PostgresError> {
+        let dir = self.fetched_wal_dir();
+        let pg_wal = self.pg_wal();
+        self.run_blocking(move |_| {
+            move_files(&dir, &pg_wal).map_err(file_error("move WAL into", &pg_wal))
+        })
+        .await
+    }
+
+    async fn remove_fetched_wal(&self) -> Result<(), PostgresError> {
+        let dir = self.fetched_wal_dir();
+        self.run_blocking(move |_| files::remove_dir(&dir).map_err(file_error("remove", &dir)))
+            .await
+    }
+
+    async fn run_pg_rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
+        self.install_certificate()?;
+        self.files.write_tool_password(&self.settings, from)?;
+
+        let connection = conninfo(
+            &self.files,
+            from,
+            &self.files.tool_password(),
+            REWINDING,
+            Some("postgres"),
+        );
+        let data = self.pgdata().display().to_string();
+        let config = self.files.main().display().to_string();
+        let args = [
+            "--target-pgdata",
+            &data,
+            "--source-server",
+            &connection,
+            "--config-file",
+            &config,
+            "--no-ensure-shutdown",
+        ];
+
+        lock(&self.monitor).detector.rewind();
+        self.update_state(State::invalidate_data).await?;
+        self.run_copy_tool(RepairStep::Rewind, "pg_rewind", &args, NO_TIMEOUT)
+            .await
+    }
+
+    /// Replays WAL from `redo` until the rewound data is consistent, which is at about `consistent_at`. Then stops.
+    ///
+    /// Consistency requires the WAL that the source wrote during the rewind. A detached start would wait for
+    /// it forever.
+    async fn catch_up(
+        &self,
+        from: &Upstream,
+        redo: Lsn,
+        consistent_at: Lsn,
+    ) -> Result<(), PostgresError> {
+        let streaming = State {
+            upstream: Some(from.clone()),
+            target_timeline: None,
+            sync_set: None,
+            open: false,
+            ..self.state()
+        };
+        self.files.write_as(&self.settings, &streaming, REWINDING)?;
+
+        let replay = async {
+            self.start_configured().await?;
+            self.wait_for_consistency(from).await
+        };
+        let measure = || self.measure_recovery(redo, Some(consistent_at));
+        let consistent = self.run_step(RepairStep::Replay, measure, replay).await;
+
+        self.stop_gracefully(STOP_TIMEOUT).await?;
+        consistent
+    }
+
+    async fn wait_for_consistency(&self, from: &Upstream) -> Result<(), PostgresError> {
+        let primary = self.connect_upstream(from).await?;
+        while self.session().await.is_err() {
+            if self.is_stopped().await? {
+                return Err(PostgresError::State(
+                    "PostgreSQL stopped before reaching consistency".to_owned(),
+                ));
+            }
+
+            // Fails early if the upstream is down or has removed the WAL.
+            if !self.ensure_slot(&primary).await? {
+                return Err(PostgresError::State(
+                    "the upstream has removed the required WAL".to_owned(),
+                ));
+            }
+
+            sleep(CATCH_UP_POLL).await;
+        }
+
+        Ok(())
+    }
+}
+
+async fn flush_lsn(primary: &Session) -> Result<Lsn, PostgresError> {
+    let row = primary
+        .row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
+        .await?;
+    field(&row, 0).ok_or_else(no_position)
+}
+
+/// The content of a segment in the primary's `pg_wal`; `None` if the primary has removed the file.
+async fn read_segment(primary: &Session, name: &str) -> Result<Option<Vec<u8>>, PostgresError> {
+    let operation = "read a WAL segment";
+    let sql = format!("SELECT pg_read_binary_file('pg_wal/{name}', 0, {SEGMENT_BYTES}, true)");
+
+    timeout(STATEMENT_TIMEOUT, primary.client().query_one(&sql, &[]))
+        .await
+        .map_err(|_| PostgresError::Timeout(operation))?
+        .and_then(|row| row.try_get(0))
+        .map_err(|source| PostgresError::Sql { operation, source })
+}
+
+fn move_files(from: &Path, to: &Path) -> std::io::Result<()> {
+    for entry in files::if_exists(fs::read_dir(from))?.into_iter().flatten() {
+        let entry = entry?;
+        fs::File::open(entry.path())?.sync_all()?;
+        fs::rename(entry.path(), to.join(entry.file_name()))?;
+    }
+
+    files::sync_dir(to)
+}
+
+fn no_position() -> PostgresError {
+    PostgresError::State("the server returned no WAL position".to_owned())
+}

@@ -1,0 +1,190 @@
+//! Keeps a primary's database within its size limit, and stops its growth when the host's disk is full (ADR 0130).
+//!
+//! PostgreSQL has no quota, so the agent measures the data directory and escalates. For example, with a limit of 1000 MiB,
+//! whose margin is 100 MiB:
+//!
+//! 1. A check finds 1020 MiB. The database is restricted: it refuses new data, but can be read and emptied.
+//! 2. The application gets around the triggers, for example with large objects. At 1120 MiB, every session that is writing
+//!    is terminated, which removes the files that it has not committed.
+//! 3. If the next check still finds more than 1120 MiB, the application may no longer log in.
+//!
+//! Each step is undone by the first check that finds the database small enough again.
+
+use dujiang_api::validation::join;
+use dujiang_service::lock;
+
+use crate::error::{PostgresError, file_error};
+use crate::replica::Replica;
+use crate::settings::ROLE_READ_ONLY;
+use crate::space::{SpaceLimits, SpaceStatus, Usage};
+use crate::sql::Session;
+use crate::write_restriction::{self, Installed, Restriction, terminate};
+
+/// How long a restriction waits for the running transactions of a table, before it terminates them.
+const CONFIGURE_SESSION: &str = "SET lock_timeout = '200ms'";
+
+impl Replica {
+    /// The result of the last [`Self::enforce_space`].
+    pub fn space(&self) -> SpaceStatus {
+        *lock(&self.space)
+    }
+
+    /// Forgets the result of the last check, because the replica is no longer the primary.
+    pub fn forget_space(&self) {
+        *lock(&self.space) = SpaceStatus::default();
+    }
+
+    /// Measures the database of a primary, and restricts it or lifts its restriction.
+    ///
+    /// The caller repeats this after [`SpaceStatus::check_interval`], after an error, and whenever the limits change.
+    pub async fn enforce_space(&self, limits: SpaceLimits) -> Result<SpaceStatus, PostgresError> {
+        // Most promotions find nothing to do, and a new connection would compete with the requests that were held.
+        if limits == SpaceLimits::default() {
+            let shared = self.session().await?;
+            if write_restriction::read(&shared).await? == Installed::Nothing {
+                self.forget_space();
+                return Ok(SpaceStatus::default());
+            }
+        }
+
+        let mut slot = self.space_session.lock().await;
+        let session = if let Some(session) = slot.take().filter(|session| !session.is_closed()) {
+            session
+        } else {
+            let session = self.new_session().await?;
+            session
+                .rows("configure the session", CONFIGURE_SESSION)
+                .await?;
+            session
+        };
+
+        let status = Box::pin(self.check_space(&session, limits)).await?;
+        *lock(&self.space) = status;
+        if status.check_interval().is_some() {
+            *slot = Some(session);
+        }
+
+        Ok(status)
+    }
+
+    async fn check_space(
+        &self,
+        session: &Session,
+        limits: SpaceLimits,
+    ) -> Result<SpaceStatus, PostgresError> {
+        let mut status = SpaceStatus {
+            limits,
+            ..SpaceStatus::default()
+        };
+        if limits != SpaceLimits::default() {
+            let usage = self.measure_usage().await?;
+            let used = self.counted_bytes(&usage);
+            status.used_bytes = Some(used);
+
+            // Temporary files get what the data leaves, so that one large sort does not stop all writes.
+            let limit = limits.size_bytes().filter(|_| !limits.is_disk_full);
+            let available = limit.unwrap_or_default().saturating_sub(used) + limits.margin_bytes();
+            let owners = usage.excess_temporary_owners(available);
+            if !owners.is_empty() {
+                terminate(session, &format!("pid IN ({})", join(owners))).await?;
+            }
+        }
+
+        let installed = write_restriction::read(session).await?;
+        if let Some(message) = status.restriction() {
+            self.restrict(session, installed, &message, &mut status)
+                .await?;
+        } else if installed != Installed::Nothing {
+            if installed != Installed::Remains || !self.space().needs_cleanup {
+                tracing::info!(unit = %self.settings.unit, "the database accepts new data again");
+                let lift = write_restriction::lift_sql() + &self.login_sql();
+                session.rows("lift the write restriction", &lift).await?;
+            }
+            status.needs_cleanup = !write_restriction::drop_triggers(session).await?;
+        }
+
+        Ok(status)
+    }
+
+    /// Refuses new data with `message`, and escalates if the database has grown nevertheless.
+    async fn restrict(
+        &self,
+        session: &Session,
+        installed: Installed,
+        message: &str,
+        status: &mut SpaceStatus,
+    ) -> Result<(), PostgresError> {
+        let previous = self.space();
+        let stored = match installed {
+            Installed::Active(restriction) => Some(restriction),
+            Installed::Nothing | Installed::Remains => None,
+        };
+
+        let is_same_cause = previous.limits == status.limits
+            && previous.is_limit_reached() == status.is_limit_reached();
+        if stored.is_none() || !is_same_cause {
+            tracing::warn!(unit = %self.settings.unit, reason = message, "the database refuses new data");
+            let refuse = write_restriction::refuse_sql(message);
+            session.rows("restrict writes", &refuse).await?;
+        }
+        write_restriction::add_triggers(session).await?;
+
+        // The statements that were running have grown the database until now, which is no offense.
+        let mut used = status.used_bytes.unwrap_or_default();
+        if stored.is_none() {
+            used = self.counted_bytes(&self.measure_usage().await?);
+        }
+
+        let margin = status.limits.margin_bytes();
+        let baseline_bytes = stored.map_or(used, |stored| stored.baseline_bytes.min(used));
+        // A higher limit gives a closed database a new chance to be emptied.
+        let limit = status
+            .limits
+            .size_bytes()
+            .filter(|_| !status.limits.is_disk_full);
+        let ceiling = baseline_bytes.max(limit.unwrap_or_default()) + margin;
+
+        status.is_over_margin = used > ceiling;
+        let was_closed = stored.is_some_and(|stored| stored.is_closed);
+        status.is_closed = status.is_over_margin && (previous.is_over_margin || was_closed);
+
+        // This comes first, because an open transaction that has altered the role would block the change of its login.
+        if status.is_over_margin {
+            terminate(session, "backend_xid IS NOT NULL").await?;
+        }
+
+        let restriction = Restriction {
+            baseline_bytes,
+            is_closed: status.is_closed,
+        };
+        if stored != Some(restriction) {
+            let mut sql = write_restriction::store_sql(restriction);
+            if status.is_closed != was_closed {
+                sql += &self.login_sql();
+            }
+            session.rows("store the write restriction", &sql).await?;
+        }
+
+        if status.is_closed {
+            terminate(session, &format!("usename <> '{ROLE_READ_ONLY}'")).await?;
+        }
+
+        Ok(())
+    }
+
+    async fn measure_usage(&self) -> Result<Usage, PostgresError> {
+        let pgdata = self.pgdata();
+        // Not `run_blocking`: a long measurement must not delay the replica's state file.
+        let measure = tokio::task::spawn_blocking(move || {
+            Usage::measure(&pgdata).map_err(file_error("measure", &pgdata))
+        });
+
+        measure
+            .await
+            .map_err(|error| PostgresError::State(format!("the blocking task failed: {error}")))?
+    }
+
+    fn counted_bytes(&self, usage: &Usage) -> u64 {
+        usage.counted_bytes(self.settings.tuning.wal_allowance_bytes())
+    }
+}

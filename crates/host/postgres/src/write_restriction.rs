@@ -1,0 +1,206 @@
+//! Makes a database refuse new data with SQLSTATE 53100, while it can still be read and emptied (ADR 0130).
+//!
+//! PostgreSQL's read-only mode would also refuse `DELETE` and `TRUNCATE`, and any session can leave it. Instead, every table
+//! gets a trigger that refuses `INSERT`, `UPDATE` and `COPY`, and an event trigger refuses all DDL except `DROP`. These objects
+//! exist only during a restriction, so other databases pay nothing. They are replicated, so a restriction outlasts a failover.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_postgres::error::SqlState;
+
+use crate::error::PostgresError;
+use crate::schema::IS_APPLICATION_SCHEMA;
+use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
+use crate::sql::{Session, field, literal};
+
+/// The function of the tables' triggers. Its comment stores the [`Restriction`].
+const FUNCTION: &str = "dujiang.refuse_growth()";
+const TRIGGER: &str = "dujiang_refuse_growth";
+/// How long one check adds or drops triggers. A database with very many tables takes several checks.
+const BATCH_TIME: Duration = Duration::from_millis(250);
+
+/// The state of a restriction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Restriction {
+    /// The smallest size that the database has had since its triggers were added, in bytes.
+    pub(crate) baseline_bytes: u64,
+    /// Whether the application may not log in.
+    pub(crate) is_closed: bool,
+}
+
+/// SQL condition: a restriction keeps the application from logging in.
+pub(crate) const IS_CLOSED: &str =
+    "obj_description(to_regprocedure('dujiang.refuse_growth()'), 'pg_proc') LIKE 'closed %'";
+
+/// What a database contains of a restriction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Installed {
+    Nothing,
+    /// Triggers of a restriction that has ended, or that has not been stored yet.
+    Remains,
+    /// A restriction in force.
+    Active(Restriction),
+}
+
+pub(crate) async fn read(session: &Session) -> Result<Installed, PostgresError> {
+    let sql = format!(
+        "SELECT obj_description(oid, 'pg_proc') FROM pg_proc WHERE oid = to_regprocedure('{FUNCTION}')"
+    );
+    let rows = session
+        .prepared_rows("read the write restriction", &sql)
+        .await?;
+    let Some(row) = rows.first() else {
+        return Ok(Installed::Nothing);
+    };
+
+    let parse = || {
+        let (state, bytes) = row.get(0)?.split_once(' ')?;
+        Some(Restriction {
+            baseline_bytes: bytes.parse().ok()?,
+            is_closed: state == "closed",
+        })
+    };
+    Ok(parse().map_or(Installed::Remains, Installed::Active))
+}
+
+/// SQL that stores the state of a restriction.
+pub(crate) fn store_sql(restriction: Restriction) -> String {
+    let state = if restriction.is_closed {
+        "closed"
+    } else {
+        "open"
+    };
+    format!(
+        "COMMENT ON FUNCTION {FUNCTION} IS '{state} {}';",
+        restriction.baseline_bytes
+    )
+}
+
+/// SQL that makes the triggers raise `message`, and refuses DDL.
+///
+/// Migrations and the cleanup after a split are exempt, because they may be what frees the space.
+pub(crate) fn refuse_sql(message: &str) -> String {
+    let is_exempt = format!("session_user IN ('{ROLE_AGENT}', '{ROLE_MAINTENANCE}')");
+    let raise = format!(
+        "RAISE EXCEPTION USING ERRCODE = 'disk_full', MESSAGE = {};",
+        literal(message)
+    );
+
+    format!(
+        "CREATE OR REPLACE FUNCTION {FUNCTION} RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+         BEGIN IF {is_exempt} THEN RETURN NULL; END IF; {raise} END $$;
+         CREATE OR REPLACE FUNCTION dujiang.refuse_creation() RETURNS event_trigger
+            LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+         BEGIN IF {is_exempt} OR TG_TAG LIKE 'DROP %' AND TG_TAG <> 'DROP TRIGGER' THEN RETURN; END IF; {raise} END $$;
+         DROP EVENT TRIGGER IF EXISTS dujiang_refuse_creation;
+         CREATE EVENT TRIGGER dujiang_refuse_creation ON ddl_command_start EXECUTE FUNCTION dujiang.refuse_creation();"
+    )
+}
+
+/// SQL that ends a restriction at once. It locks no table: the triggers remain, but do nothing.
+pub(crate) fn lift_sql() -> String {
+    format!(
+        "DROP FUNCTION IF EXISTS dujiang.refuse_creation CASCADE; COMMENT ON FUNCTION {FUNCTION} IS NULL;
+         CREATE OR REPLACE FUNCTION {FUNCTION} RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';"
+    )
+}
+
+/// Adds the trigger to tables that lack it. A session that keeps writing to such a table for longer than the session's
+/// `lock_timeout` is terminated, which is what stops one huge statement.
+pub(crate) async fn add_triggers(session: &Session) -> Result<(), PostgresError> {
+    let unprotected = format!(
+        "SELECT c.oid, c.oid::regclass FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+         WHERE relkind IN ('r', 'p') AND {IS_APPLICATION_SCHEMA} AND NOT EXISTS (
+            SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgfoid = to_regprocedure('{FUNCTION}') AND tgisinternal)
+         ORDER BY random() LIMIT 1000"
+    );
+    let tables = session
+        .prepared_rows("list the tables", &unprotected)
+        .await?;
+
+    let started = Instant::now();
+    for row in tables {
+        let (Some(oid), Some(table)) = (field::<u32>(&row, 0), row.get(1)) else {
+            continue;
+        };
+
+        // As an internal trigger, like that of a foreign key, it is left out of dumps and of comparisons of schemas.
+        let create = format!(
+            "CREATE OR REPLACE TRIGGER {TRIGGER} BEFORE INSERT OR UPDATE ON {table} EXECUTE FUNCTION {FUNCTION};
+             UPDATE pg_trigger SET tgisinternal = true WHERE tgrelid = {oid} AND tgname = '{TRIGGER}'"
+        );
+        match session.rows("add a trigger", &create).await {
+            Ok(_) => {}
+            Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                let holds_lock = format!(
+                    "pid IN (SELECT pid FROM pg_locks WHERE relation = {oid} AND granted AND mode NOT IN ('AccessShareLock', 'RowShareLock'))"
+                );
+                terminate(session, &holds_lock).await?;
+
+                // The next check repeats an attempt that fails again.
+                let _ = session.rows("add a trigger", &create).await;
+            }
+            // The table may have been dropped meanwhile. One table must not keep the others unprotected.
+            Err(error) if error.sqlstate().is_some() => {
+                tracing::debug!(table, error = error.chain(), "cannot restrict a table");
+            }
+            Err(error) => return Err(error),
+        }
+
+        if started.elapsed() > BATCH_TIME {
+            break;
+        }
+    }
+
+    Ok(())
+}
+
+/// Drops the triggers of a restriction that was lifted, as far as their tables are not in use. Returns whether all are gone.
+pub(crate) async fn drop_triggers(session: &Session) -> Result<bool, PostgresError> {
+    let list = format!(
+        "SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+         WHERE tgfoid = to_regprocedure('{FUNCTION}') ORDER BY random()"
+    );
+    let statements: Vec<String> = session.column("list the triggers", &list).await?;
+
+    let started = Instant::now();
+    for statement in statements {
+        // Waiting for the exclusive lock would block the application's queries behind this statement.
+        let sql = format!("SET LOCAL lock_timeout = '5ms'; {statement}");
+        match session.rows("drop a trigger", &sql).await {
+            Err(error) if error.sqlstate().is_none() => return Err(error),
+            _ if started.elapsed() > BATCH_TIME => return Ok(false),
+            _ => {}
+        }
+    }
+
+    let is_used = format!("SELECT FROM pg_trigger WHERE tgfoid = to_regprocedure('{FUNCTION}')");
+    if session.exists("list the triggers", &is_used).await? {
+        return Ok(false);
+    }
+
+    let drop = format!("DROP FUNCTION {FUNCTION} CASCADE");
+    session.rows("drop a trigger", &drop).await?;
+    Ok(true)
+}
+
+/// Terminates the sessions of applications and users, and the autovacuum workers, that satisfy an SQL `condition` on
+/// `pg_stat_activity`. A cancellation would not do, because a function can catch it.
+///
+/// A commit that waits for a standby is spared: it writes no more, and would become visible before it is replicated.
+pub(crate) async fn terminate(session: &Session, condition: &str) -> Result<(), PostgresError> {
+    let sql = format!(
+        "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity
+         WHERE backend_type IN ('client backend', 'autovacuum worker') AND wait_event IS DISTINCT FROM 'SyncRep'
+            AND coalesce(usename, '') NOT IN ('{ROLE_AGENT}', '{ROLE_REPLICATION}') AND ({condition})"
+    );
+
+    for pid in session.column::<i32>("terminate sessions", &sql).await? {
+        tracing::warn!(
+            pid,
+            "terminated a session because its database is out of space"
+        );
+    }
+    Ok(())
+}
