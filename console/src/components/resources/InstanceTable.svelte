@@ -25,6 +25,8 @@
         {#if idle}<p class="small muted">{t().instances.idle}</p>{/if}
         {#if report?.isolation?.state === 'not-enforced'}
           <p class="small muted">{t().instances.notIsolated} <span>{serverText(report.isolation.reason)}</span></p>
+        {:else if report?.isolation?.state === 'enforced' && report.isolation.disk?.mechanism === 'scan'}
+          <p class="small muted">{t().instances.diskScanned} <span translate="no">{report.isolation.disk.reason}</span></p>
         {/if}
         {#if state === 'unready'}<p class="small muted">{serverText(report?.note)}</p>{/if}
       </td>

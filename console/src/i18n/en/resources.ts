@@ -214,6 +214,7 @@ export const messages = {
     idle: 'Receives no requests',
     worker: 'Worker',
     output: 'Output',
+    diskScanned: 'Disk limit enforced only by a scan:',
     notIsolated: 'Isolation not enforced:',
     ready: (ready: number, total: number) => `${ready} of ${total} ready`,
   },

@@ -213,6 +213,7 @@ export const messages = {
     idle: '不接收请求',
     worker: '后台进程',
     output: '输出',
+    diskScanned: '磁盘限额仅靠扫描执行：',
     notIsolated: '隔离未生效：',
     ready: (ready: number, total: number) => `${ready}/${total} 就绪`,
   },

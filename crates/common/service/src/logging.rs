@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::{panic, process, thread};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::lease_thread;
+use crate::process::LimitedLog;
 
 /// The environment variable with the log filter.
 pub const ENV_FILTER: &str = "DUJIANG_LOG";
@@ -49,6 +50,15 @@ pub fn to_stderr() {
     init(
         filter(ENV_FILTER),
         BoxMakeWriter::new(|| Stderr),
+        io::stderr().is_terminal(),
+    );
+}
+
+/// Like [`to_stderr`], with the rate limit of a program's output. For a process in which a tenant can cause messages.
+pub fn to_limited_stderr() {
+    init(
+        filter(ENV_FILTER),
+        BoxMakeWriter::new(Mutex::new(LimitedLog::new(io::stderr()))),
         io::stderr().is_terminal(),
     );
 }

@@ -208,9 +208,6 @@ fn is_enforced(cluster: &Cluster, inventory: &Inventory, application: &Applicati
         return false;
     }
 
-    let expected = Isolation::Enforced {
-        egress: flows.egress,
-    };
     let is_own = |name: &str| {
         name.rsplit_once('-')
             .is_some_and(|(id, _)| id == application.id())
@@ -226,5 +223,7 @@ fn is_enforced(cluster: &Cluster, inventory: &Inventory, application: &Applicati
     !instances.is_empty()
         && instances
             .iter()
-            .all(|(_, instance)| instance.isolation.as_ref() == Some(&expected))
+            .all(|(_, instance)| {
+            matches!(&instance.isolation, Some(Isolation::Enforced { egress, .. }) if *egress == flows.egress)
+        })
 }

@@ -85,6 +85,19 @@ pub struct SandboxPolicy {
     pub database_clients: BTreeSet<Ipv4Net>,
 }
 
+/// The mechanism that holds a program to its disk limit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "mechanism", rename_all = "kebab-case")]
+pub enum DiskEnforcement {
+    /// The program writes to a file system of a fixed size, which limits all its files.
+    FileSystem,
+    /// Each file has a maximum size, and a periodic scan adds up the files that it finds. A program can hide files from the scan.
+    Scan {
+        /// Why the program has no file system of its own.
+        reason: String,
+    },
+}
+
 /// The isolation of a running instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
@@ -94,6 +107,9 @@ pub enum Isolation {
         /// The rules that its network namespace has.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         egress: BTreeSet<EgressRule>,
+        /// What limits the files that it writes. Absent if nothing does, and in the reports of version 0.1.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<DiskEnforcement>,
     },
     /// It is a Pod in a cluster that is declared to enforce network policies. The platform has not observed that.
     Delegated,

@@ -13,6 +13,7 @@ use dujiang_api::unit::Unit;
 use dujiang_client::{Client, Method};
 use dujiang_pki::{AllowedPeers, Keyring, Role};
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning, exchange};
+use dujiang_service::sandbox::Budget;
 use dujiang_service::{lease_thread, lock};
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
@@ -385,6 +386,11 @@ impl Agent {
             installation: self.installation.clone(),
             guard: self.shared.options.program.clone(),
             env: self.shared.options.env(),
+            budget: Some(Budget::of(
+                &unit.spec.application,
+                unit.scope(),
+                &self.shared.options.host,
+            )),
             tuning: Tuning::of(&unit.spec),
             parameters: unit.spec.parameters.clone(),
             options: applications

@@ -1,9 +1,9 @@
 //! Runs the command of a task once its runtime has prepared it, and reports its output.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use dujiang_api::command::{CommandOutput, CommandRequest};
 use dujiang_api::instances::COMMAND_NUMBER;
 use dujiang_api::report::Dependency;
 use dujiang_kubernetes::CommandPod;
-use dujiang_service::process::{Process, Spec, rotate};
+use dujiang_service::process::{Process, Spec, append_log};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
 use dujiang_tasks::{TaskError, TaskHandle};
@@ -173,31 +173,35 @@ async fn run_process(
 
 /// Copies the output of a process until it has exited, and returns its exit status.
 async fn follow(process: &Process, path: &Path, recorder: &mut Recorder<'_>) -> io::Result<i32> {
-    let file = File::open(path)?;
-    let mut buffer = vec![0; CommandOutput::BYTES_MAX];
-    let mut position = 0;
+    let mut file = File::open(path)?;
     loop {
         let exit = timeout(POLL_INTERVAL, process.wait()).await;
-        let end = file.metadata()?.len();
-        while position < end {
-            let length = file.read_at(&mut buffer, position)?;
-            if length == 0 {
-                break;
-            }
-            recorder.write(&buffer[..length]);
-            position += length as u64;
-            tokio::task::yield_now().await;
+
+        // The sidecar rotates the output by renaming it. Once the new file exists, the old one is complete.
+        let current = files::if_exists(File::open(path))?;
+        copy_new(&mut file, recorder).await?;
+        if let Some(current) = current
+            && current.metadata()?.ino() != file.metadata()?.ino()
+        {
+            file = current;
+            copy_new(&mut file, recorder).await?;
         }
 
         if let Ok(exit) = exit {
             return Ok(exit.status.unwrap_or(128 + exit.signal.unwrap_or_default()));
         }
-
-        rotate(path)?;
-        if file.metadata()?.len() < position {
-            position = 0;
-        }
     }
+}
+
+/// Records the rest of a file.
+async fn copy_new(file: &mut File, recorder: &mut Recorder<'_>) -> io::Result<()> {
+    let mut buffer = vec![0; CommandOutput::BYTES_MAX];
+    while let length @ 1.. = file.read(&mut buffer)? {
+        recorder.write(&buffer[..length]);
+        tokio::task::yield_now().await;
+    }
+
+    Ok(())
 }
 
 /// Turns a command's output into the progress of its task.
@@ -213,7 +217,7 @@ struct Recorder<'a> {
 impl Recorder<'_> {
     fn write(&mut self, bytes: &[u8]) {
         if let Some(path) = &self.log
-            && let Err(error) = append(path, bytes)
+            && let Err(error) = append_log(path, bytes)
         {
             tracing::warn!(%error, "cannot log the output of a command");
         }
@@ -234,13 +238,4 @@ impl Recorder<'_> {
         self.task
             .set_progress(to_value(&self.output).unwrap_or_default());
     }
-}
-
-fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(path)?
-        .write_all(bytes)?;
-    rotate(path)
 }

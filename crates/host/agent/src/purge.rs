@@ -1,4 +1,4 @@
-//! Erases the files of purged units and durable caches.
+//! Erases the files of purged units and durable caches, and the logs of applications that have left the host.
 //!
 //! Only a tombstone permits that. A unit that is merely absent may be missing from a restored store, and is reported.
 
@@ -11,7 +11,8 @@ use std::{fs, io};
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, UnitId};
+use dujiang_api::{AppId, Kind as _, UnitId};
+use dujiang_service::process::remove_log;
 use dujiang_service::{files, lock};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -20,6 +21,8 @@ use crate::cache::ResourceCache;
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(10);
+/// How long a log stays after its last line, so that the collector can still read that line.
+const LOG_RETENTION: Duration = Duration::from_secs(5);
 
 /// Runs forever.
 pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) {
@@ -36,12 +39,18 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
 
         let root = shared.options.dir().join("units");
         let caches = shared.options.durable_caches_dir();
+        let dir = shared.options.dir();
         let reporter = Arc::clone(&shared);
         let erased = spawn_blocking(move || {
             let tombstones = &current.platform.purged_units;
             erase(&root, tombstones, &in_use)
                 .map(|kept| *lock(&reporter.unassigned_units) = kept)
                 .and(erase_caches(&caches, tombstones))
+                .and(erase_logs(&dir, LOG_RETENTION, |application| {
+                    let assigned = current.applications.get(application);
+                    current.platform.is_incomplete
+                        || assigned.is_some_and(|assigned| assigned.metadata.deleted_at.is_none())
+                }))
         });
         if let Ok(Err(error)) = erased.await {
             tracing::warn!(%error, "cannot erase the files of a purged unit or cache");
@@ -92,9 +101,76 @@ fn erase_caches(root: &Path, tombstones: &BTreeSet<String>) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes the logs of the stopped processes of unassigned applications, and of replicas whose files are gone.
+///
+/// `dir` is the host's directory. What the collector has read stays in the log store.
+fn erase_logs(
+    dir: &Path,
+    retention: Duration,
+    is_assigned: impl Fn(&AppId) -> bool,
+) -> io::Result<()> {
+    for entry in files::if_exists(fs::read_dir(dir.join("log")))?
+        .into_iter()
+        .flatten()
+    {
+        let entry = entry?;
+        let file_name = entry.file_name();
+        let Some(name) = file_name
+            .to_str()
+            .and_then(|name| name.strip_suffix(".log"))
+        else {
+            continue;
+        };
+
+        let is_unused = if let Some(unit) = name.strip_prefix("postgres-") {
+            !dir.join("units").join(unit).exists()
+        } else {
+            application_of(name).is_some_and(|application| !is_assigned(&application))
+                && !dir.join(format!("run/{name}.json")).exists()
+        };
+        if is_unused && entry.metadata()?.modified()?.elapsed().unwrap_or_default() >= retention {
+            remove_log(&entry.path())?;
+        }
+    }
+
+    Ok(())
+}
+
+/// The application of a process such as `shop-0`, `shop-cache` or `shop-proxy`.
+fn application_of(process: &str) -> Option<AppId> {
+    let (application, role) = process.rsplit_once('-')?;
+    if role.parse::<u16>().is_ok() || matches!(role, "cache" | "proxy") {
+        application.parse().ok()
+    } else {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn erases_the_logs_of_departed_applications() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = "log/gateway.log log/dmz-gateway.log log/shop-0.log log/postgres-shop.log units/shop \
+                    log/stopping-0.log run/stopping-0.json";
+        let erased = "log/blog-0.log log/blog-0.log.1 log/blog-cache.log log/blog-proxy.log log/postgres-blog.log";
+        for path in kept.split(' ').chain(erased.split(' ')) {
+            let path = dir.path().join(path);
+            fs::create_dir_all(files::parent(&path)).unwrap();
+            fs::write(path, "").unwrap();
+        }
+        let exists = |path: &str| dir.path().join(path).exists();
+        let is_assigned = |application: &AppId| application.as_str() == "shop";
+
+        erase_logs(dir.path(), Duration::MAX, is_assigned).unwrap();
+        assert!(erased.split(' ').all(exists));
+
+        erase_logs(dir.path(), Duration::ZERO, is_assigned).unwrap();
+        assert!(kept.split(' ').all(exists));
+        assert!(!erased.split(' ').any(exists));
+    }
 
     #[test]
     fn erases_only_stopped_units_with_a_tombstone() {

@@ -1,12 +1,11 @@
 //! Copies a container's output to an instance's log file, from where the host's collector ships it.
 
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use dujiang_service::process::rotate;
+use dujiang_service::process::append_log;
 use futures_util::{AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::cluster::Cluster;
@@ -61,7 +60,6 @@ impl Position {
             .await;
         let mut stream = pin!(stream.map_err(io::Error::other)?);
         let mut line = Vec::new();
-        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
         let copied = self.timestamp.clone();
 
         while (&mut stream)
@@ -75,12 +73,11 @@ impl Position {
                 .next()
                 .filter(|field| field.ends_with(b"Z") && *field > &copied[..]);
             if let Some(timestamp) = timestamp {
-                file.write_all(&[fields.next().unwrap_or_default(), b"\n"].concat())?;
+                append_log(path, &[fields.next().unwrap_or_default(), b"\n"].concat())?;
                 *self = Self {
                     since: Instant::now(),
                     timestamp: timestamp.to_vec(),
                 };
-                rotate(path)?;
             }
 
             line.clear();

@@ -155,7 +155,8 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
     line.trace = trace;
 
     match unit.map(UnitId::new) {
-        Some(Ok(unit)) => line.unit = Some(unit),
+        // A tenant chooses text in its database's log, which must not appear as another unit's.
+        Some(Ok(unit)) => line.unit = origin.unit.clone().or(Some(unit)),
         Some(Err(error)) => drop(fields.insert("unit".to_owned(), error.value.into())),
         None => {}
     }

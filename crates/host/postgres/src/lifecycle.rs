@@ -332,6 +332,8 @@ impl Replica {
             user: installation.user(),
             lock: self.run_file(".lock"),
             exit: self.run_file(".exit.json"),
+            budget: self.settings.budget.clone(),
+            memory: self.settings.memory_limits(),
         };
 
         guard::write_record(&spec_file, &spec).map_err(file_error("write", &spec_file))?;
@@ -366,7 +368,7 @@ impl Replica {
         }
     }
 
-    /// Rotates the server log if it is too large.
+    /// Rotates the server log if it is too large. Only a guard of version 0.1 lets the log grow that far.
     pub fn rotate_log(&self) -> io::Result<()> {
         dujiang_service::process::rotate(&self.log_file())
     }

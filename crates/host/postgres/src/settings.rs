@@ -8,7 +8,9 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, UnitId};
 use dujiang_pki::{Identity, Keyring};
+use dujiang_service::sandbox::Budget;
 
+use crate::guard::MemoryLimits;
 use crate::installation::Installation;
 
 /// The agent's own role, a superuser.
@@ -34,6 +36,11 @@ const SDK_CONNECTIONS_MAX: u32 = 92;
 /// Ordinary programs connect from every data center. This fits four instances in each of three, twice during a rollout,
 /// with the common pool of ten and the sidecar's own two sessions.
 const SIDECAR_CONNECTIONS_MAX: u32 = 300;
+
+/// The private memory of one process of a tenant's server, besides the unit's `buffers_mb`. PostgreSQL's largest value has 1 GiB.
+const PROCESS_MEMORY_MIB: u32 = 1 << 10;
+/// The private memory of an ordinary session: its catalog caches and the default `work_mem`.
+const SESSION_MEMORY_MIB: u32 = 6;
 
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
@@ -70,6 +77,8 @@ pub struct Settings {
     pub guard: PathBuf,
     /// Added to the environment of everything that is started.
     pub env: BTreeMap<String, String>,
+    /// The application's budget, within which the server runs; `None` leaves the server in the agent's cgroup.
+    pub budget: Option<Budget>,
     /// Memory and WAL sizes.
     pub tuning: Tuning,
     /// The unit's own PostgreSQL parameters when the replica is opened.
@@ -86,6 +95,18 @@ impl Settings {
         } else {
             SDK_CONNECTIONS_MAX
         }
+    }
+
+    /// The memory of a tenant's server: its shared buffers, all its sessions, and one large query. Other servers have no limits.
+    pub(crate) fn memory_limits(&self) -> Option<MemoryLimits> {
+        let is_tenant = self.budget.as_ref()?.is_tenant;
+        let buffers_mib = self.tuning.shared_buffers_mb;
+        let process_mib = PROCESS_MEMORY_MIB + buffers_mib;
+
+        is_tenant.then_some(MemoryLimits {
+            process_mib,
+            total_mib: buffers_mib + self.connections_max() * SESSION_MEMORY_MIB + process_mib,
+        })
     }
 }
 

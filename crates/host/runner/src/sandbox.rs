@@ -8,10 +8,10 @@ use std::path::Path;
 use dujiang_api::isolation::EgressRule;
 use dujiang_release::mirror::PackageMirrorSpec;
 use dujiang_service::files;
-use dujiang_service::sandbox::{Limits, Mount, Sandbox, Spec};
+use dujiang_service::sandbox::{Budget, Limits, Mount, Sandbox, Spec};
 use url::Url;
 
-use crate::job::{Job, Task};
+use crate::job::{Job, Task, WORK_DIR};
 
 /// Holds the sandboxes' own directories, beside those of the pipelines.
 pub(crate) const SCRATCH_DIR: &str = ".sandboxes";
@@ -72,6 +72,9 @@ pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
             disk_mib: Some(DISK_MIB),
             is_background: true,
         },
+        budget: Some(Budget::of_builds()),
+        // Resolving a branch needs no cache, and may overlap with a run.
+        kept: matches!(job.task, Task::Build(..)).then(|| job.dir.join(WORK_DIR)),
         hosts,
         ..Spec::default()
     })?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
 use dujiang_api::instances::{InstanceTemplate, search_path};
 use dujiang_api::variables::{Invocation, SettingValues, expand};
+use dujiang_service::process::OutputRelay;
 use dujiang_service::{files, proc, sandbox};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
@@ -39,6 +40,8 @@ pub struct Sandbox {
 pub(crate) struct Program {
     child: Child,
     sandbox: Option<sandbox::Sandbox>,
+    /// Dropped last, when the program's processes have been killed.
+    _output: Option<OutputRelay>,
 }
 
 impl Program {
@@ -65,15 +68,25 @@ impl Program {
             command
         };
         command.args(args);
+        let output = sandbox
+            .as_ref()
+            .map(|sandbox| sandbox.relay_output(command.as_std_mut()))
+            .transpose()?;
 
         let child = command
             .current_dir(&launch.workdir)
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .spawn();
-        child.map(|child| Self { child, sandbox }).map_err(|error| {
-            io::Error::other(format!("cannot start {}: {error}", template.command))
-        })
+        child
+            .map(|child| Self {
+                child,
+                sandbox,
+                _output: output,
+            })
+            .map_err(|error| {
+                io::Error::other(format!("cannot start {}: {error}", template.command))
+            })
     }
 
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {

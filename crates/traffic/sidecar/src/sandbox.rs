@@ -7,7 +7,7 @@ use std::{env, fs, io};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::isolation::POLICY_FILE;
 use dujiang_service::files;
-use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Sandbox, Spec, read_policy};
+use dujiang_service::sandbox::{APP_DIR, Budget, Limits, Mount, Sandbox, Spec, read_policy};
 use dujiang_service::trash::Trash;
 use nix::unistd::geteuid;
 
@@ -41,10 +41,12 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
         limits: Limits::of_instance(template),
+        budget: Budget::from_env(),
         is_required: read_policy(&policy)?.is_required,
         ..Spec::default()
     })?;
 
+    sandbox.confine_supervisor()?;
     sandbox.follow(Some(&policy))?;
     Ok(Some(sandbox))
 }

@@ -1,15 +1,28 @@
-//! Size-based rotation of process log files.
+//! Size-based rotation of process log files. A log has one predecessor, `NAME.1`.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
-const LOG_BYTES_MAX: u64 = 16 << 20;
+use crate::files;
+use crate::sync::lock;
+
+/// The size at which a writer renames its log. It is below [`COPY_AT_BYTES`], so such a log is never copied.
+pub(super) const RENAME_AT_BYTES: u64 = 8 << 20;
+/// The size at which [`rotate`] copies and truncates a log.
+const COPY_AT_BYTES: u64 = 16 << 20;
 
 /// Opens in append mode, which tolerates several writers and truncation.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
+}
+
+fn predecessor(path: &Path) -> PathBuf {
+    let mut rotated = path.as_os_str().to_owned();
+    rotated.push(".1");
+    rotated.into()
 }
 
 /// The last lines of a log, within its last 2 KiB; empty if it is unreadable.
@@ -23,28 +36,59 @@ pub fn tail(path: &Path) -> String {
     lines[lines.len().saturating_sub(6)..].join("\n")
 }
 
-/// Rotates a log above 16 MiB to `.1` by copy and truncate. Lines written between the two steps are lost.
+/// Appends to a log that no other process has open. A log above 8 MiB is renamed first.
+pub fn append_log(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // Two threads that both renamed would replace the predecessor with an almost empty file.
+    static APPENDING: Mutex<()> = Mutex::new(());
+    let _appending = lock(&APPENDING);
+
+    let mut file = open(path)?;
+    if file.metadata()?.len() > RENAME_AT_BYTES {
+        file = rename(path, &file)?;
+    }
+
+    file.write_all(bytes)
+}
+
+/// Makes the log `current` the predecessor, and returns a new log with the same permissions. This needs no free blocks.
+pub(super) fn rename(path: &Path, current: &File) -> io::Result<File> {
+    fs::rename(path, predecessor(path))?;
+
+    let file = open(path)?;
+    file.set_permissions(current.metadata()?.permissions())?;
+    Ok(file)
+}
+
+/// Removes a log and its predecessor, if they exist.
+pub fn remove_log(path: &Path) -> io::Result<()> {
+    files::remove_file(&predecessor(path))?;
+    files::remove_file(path)
+}
+
+/// Rotates a log above 16 MiB whose writer cannot reopen it, such as etcd's, by copy and truncate.
+///
+/// Lines written between the two steps are lost, and so is everything beyond the first 32 MiB. If the copy fails, as on a
+/// full disk, the log is still truncated, and the copy's error is returned.
 pub fn rotate(path: &Path) -> io::Result<()> {
-    rotate_beyond(path, LOG_BYTES_MAX)
+    rotate_beyond(path, COPY_AT_BYTES)
 }
 
 fn rotate_beyond(path: &Path, bytes_max: u64) -> io::Result<()> {
-    match fs::metadata(path) {
-        Ok(meta) if meta.len() > bytes_max => {
-            let mut rotated = path.as_os_str().to_owned();
-            rotated.push(".1");
-            fs::copy(path, PathBuf::from(rotated))?;
-            OpenOptions::new().write(true).open(path)?.set_len(0)
-        }
-        Ok(_) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    if files::if_exists(fs::metadata(path))?.is_none_or(|meta| meta.len() <= bytes_max) {
+        return Ok(());
     }
+
+    let log = OpenOptions::new().read(true).write(true).open(path)?;
+    let copied = File::create(predecessor(path))
+        .and_then(|mut copy| io::copy(&mut (&log).take(2 * bytes_max), &mut copy));
+
+    log.set_len(0)?;
+    copied.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::os::unix::fs::{MetadataExt as _, symlink};
 
     use super::*;
 
@@ -61,5 +105,39 @@ mod tests {
         writer.write_all(b"second\n").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"second\n");
         assert_eq!(fs::read(dir.path().join("a.log.1")).unwrap(), b"first\n");
+    }
+
+    #[test]
+    fn copies_a_bounded_part_of_a_sparse_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        open(&path).unwrap().set_len(1 << 30).unwrap();
+
+        rotate_beyond(&path, 100).unwrap();
+        assert_eq!(predecessor(&path).metadata().unwrap().len(), 200);
+    }
+
+    #[test]
+    fn truncates_on_a_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        fs::write(&path, "first\n").unwrap();
+        symlink("/dev/full", predecessor(&path)).unwrap();
+
+        let error = rotate_beyond(&path, 3).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert_eq!(path.metadata().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn append_renames_a_large_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        open(&path).unwrap().set_len(RENAME_AT_BYTES + 1).unwrap();
+        let inode = path.metadata().unwrap().ino();
+
+        append_log(&path, b"next\n").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"next\n");
+        assert_eq!(predecessor(&path).metadata().unwrap().ino(), inode);
     }
 }

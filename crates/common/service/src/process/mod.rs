@@ -3,10 +3,14 @@
 mod activity;
 mod handle;
 mod log;
+mod output;
+mod rate_limit;
 mod supervisor;
 
 pub use activity::{activity_of_tree, children_of, is_stopped};
 pub(crate) use handle::ISOLATION_EXTENSION;
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
-pub use log::{rotate, tail};
+pub use log::{append_log, remove_log, rotate, tail};
+pub(crate) use output::LimitedLog;
+pub use output::OutputRelay;
 pub use supervisor::{ProcessSupervisor, Status};

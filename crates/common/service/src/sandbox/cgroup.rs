@@ -1,18 +1,31 @@
-//! A sandbox's control group, in the unified hierarchy (v2) or in one hierarchy per controller (v1).
+//! Control groups, in the unified hierarchy (v2) or in one hierarchy per controller (v1).
 //!
-//! A supervisor holds a lock on each of its directories. One that is unlocked has lost its supervisor, and the process that creates the
-//! next sandbox removes it. The files are those of the kernel's `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/`.
+//! Processes are only in the leaves, each of which has its own memory limit. The directories above a leaf are its budget:
+//!
+//! ```text
+//! dujiang-core-bank@HOST/     an application of the built-in environment; four times the default CPU weight
+//!   dujiang-sandbox-*         an instance, its supervisor, a database or a cache
+//! dujiang-tenants/            the default CPU weight, and a part of the host's memory and process IDs
+//!   APPLICATION@HOST/         a CPU weight in proportion to `cpu_millis`, and a part of the process IDs
+//!     dujiang-sandbox-*
+//! ```
+//!
+//! A supervisor holds a lock on each of its leaves. A leaf that is unlocked has lost its supervisor, and the process that creates the
+//! next leaf removes it. The files are those of the kernel's `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/`.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io, thread};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::sysinfo::sysinfo;
 use nix::unistd::Pid;
 
+use super::budget::Budget;
 use super::spec::{Limits, Mount};
 use crate::files::if_exists;
 
@@ -20,6 +33,8 @@ use crate::files::if_exists;
 const ENV_PARENT: &str = "DUJIANG_CGROUP";
 const ROOT: &str = "/sys/fs/cgroup";
 const PREFIX: &str = "dujiang-sandbox-";
+const CORE_PREFIX: &str = "dujiang-core-";
+const TENANTS: &str = "dujiang-tenants";
 const PROCESSES: &str = "cgroup.procs";
 /// Processes and threads of one sandbox.
 pub(super) const TASKS_MAX: u32 = 4_096;
@@ -29,11 +44,23 @@ const CORE_MILLIS: u32 = 1_000;
 /// For this long a program may use a whole core. An interpreter or a JVM needs seconds of CPU time to start, however little it
 /// needs afterwards.
 const STARTUP_BOOST: Duration = Duration::from_secs(30);
-const CREATE_ATTEMPTS: usize = 5;
+const CREATE_ATTEMPTS: usize = 20;
+/// The kernel's default CPU weight in version 2, which each session of the platform's own processes has too.
+const DEFAULT_WEIGHT: u64 = 100;
+/// The same weight in version 1.
+const DEFAULT_SHARES: u64 = 1_024;
+const CORE_APPLICATION_WEIGHT: u64 = 4 * DEFAULT_WEIGHT;
+/// The part of the host's memory that all tenants together may use.
+const TENANTS_MEMORY_PERCENT: u64 = 80;
+/// The memory of a tenant's sidecar or other supervisor.
+const SUPERVISOR_MEMORY_MIB: u32 = 512;
 
-/// Dropping it kills its processes.
+/// A leaf of the cgroup tree. Dropping it kills its processes.
 #[derive(Debug)]
-pub(super) enum Cgroup {
+pub struct Cgroup(Hierarchies);
+
+#[derive(Debug)]
+enum Hierarchies {
     V1 {
         cpu: Directory,
         memory: Directory,
@@ -42,9 +69,17 @@ pub(super) enum Cgroup {
     V2(Directory),
 }
 
-/// A cgroup in one hierarchy.
+/// A leaf or one of its ancestors, by the number of steps up.
+#[derive(Debug, Clone, Copy)]
+enum Level {
+    Leaf = 0,
+    Application = 1,
+    Tenants = 2,
+}
+
+/// A leaf in one hierarchy.
 #[derive(Debug)]
-pub(super) struct Directory {
+struct Directory {
     path: PathBuf,
     /// The mount point of the hierarchy.
     hierarchy: PathBuf,
@@ -52,21 +87,37 @@ pub(super) struct Directory {
 }
 
 impl Cgroup {
-    pub(super) fn create(limits: Limits) -> io::Result<Self> {
+    /// The `oom_score_adj` of a tenant's processes, which makes the kernel kill them first when memory runs out (proc(5)).
+    pub const TENANT_OOM_SCORE: &str = "500";
+
+    /// Creates a leaf within a budget. Fails unless this process is root and the cgroup file system is writable.
+    pub fn create(limits: Limits, budget: Option<&Budget>) -> io::Result<Self> {
         let delegated = env::var(ENV_PARENT).ok();
         let delegated = delegated.as_deref();
-        let cgroup = if Path::new(ROOT).join("cgroup.controllers").exists() {
-            Self::V2(Directory::in_v2(delegated)?)
-        } else {
-            Self::V1 {
-                cpu: Directory::in_v1("cpu", delegated)?,
-                memory: Directory::in_v1("memory", delegated)?,
-                pids: Directory::in_v1("pids", delegated)?,
-            }
+        let group = match budget {
+            Some(budget) if budget.is_tenant => Path::new(TENANTS).join(&budget.name),
+            Some(budget) => format!("{CORE_PREFIX}{}", budget.name).into(),
+            None => PathBuf::new(),
         };
 
-        let (Self::V1 { pids, .. } | Self::V2(pids)) = &cgroup;
-        pids.set("pids.max", TASKS_MAX.into())?;
+        let cgroup = Self(if Path::new(ROOT).join("cgroup.controllers").exists() {
+            Hierarchies::V2(Directory::in_v2(delegated, &group)?)
+        } else {
+            Hierarchies::V1 {
+                cpu: Directory::in_v1("cpu", delegated, &group)?,
+                memory: Directory::in_v1("memory", delegated, &group)?,
+                pids: Directory::in_v1("pids", delegated, &group)?,
+            }
+        });
+
+        // After the leaf, which keeps another process from removing the budget's directories as unused.
+        match budget {
+            Some(budget) if budget.is_tenant => cgroup.limit_tenant(limits)?,
+            Some(_) => cgroup.set_weight(Level::Application, CORE_APPLICATION_WEIGHT)?,
+            None => {}
+        }
+
+        cgroup.limit_tasks(Level::Leaf, TASKS_MAX.into())?;
         if let Some(mib) = limits.memory_mib {
             cgroup.limit_memory(u64::from(mib) << 20)?;
         }
@@ -74,24 +125,87 @@ impl Cgroup {
             cgroup.limit_cpu(millis)?;
         }
         if limits.is_background {
-            match &cgroup {
-                Self::V1 { cpu, .. } => cpu.set("cpu.shares", 512)?,
-                Self::V2(all) => all.set("cpu.weight", 50)?,
-            }
+            let level = budget.map_or(Level::Leaf, |_| Level::Application);
+            cgroup.set_weight(level, DEFAULT_WEIGHT / 2)?;
         }
 
         Ok(cgroup)
     }
 
-    fn limit_memory(&self, bytes: u64) -> io::Result<()> {
-        let swap = match self {
-            Self::V1 { memory, .. } => {
-                memory.set("memory.limit_in_bytes", bytes)?;
-                memory.set("memory.memsw.limit_in_bytes", bytes)
+    /// Moves this process into a leaf of its own within a budget, for the rest of its life. Fails like [`Self::create`].
+    pub fn confine_self(budget: &Budget) -> io::Result<()> {
+        let limits = Limits {
+            memory_mib: budget.is_tenant.then_some(SUPERVISOR_MEMORY_MIB),
+            ..Limits::default()
+        };
+
+        // Dropping the leaf would kill this process. Its exit releases the lock.
+        let cgroup = ManuallyDrop::new(Self::create(limits, Some(budget))?);
+        cgroup
+            .process_files()
+            .try_for_each(|file| Self::join(&file))?;
+
+        if budget.is_tenant {
+            // It fails only if the score is already higher.
+            let _ = write(
+                Path::new("/proc/self/oom_score_adj"),
+                Self::TENANT_OOM_SCORE,
+            );
+        }
+        Ok(())
+    }
+
+    /// Moves this process into the cgroup of one of the [`Self::process_files`].
+    pub fn join(process_file: &Path) -> io::Result<()> {
+        write(process_file, "0")
+    }
+
+    /// Sets the limits that leave a reserve to the platform, the built-in environment and the other tenants.
+    fn limit_tenant(&self, limits: Limits) -> io::Result<()> {
+        let tasks = host_tasks_max()?;
+        self.limit_tasks(Level::Tenants, tasks / 2)?;
+        self.limit_tasks(Level::Application, tasks / 4)?;
+
+        let bytes = sysinfo()?.ram_total() / 100 * TENANTS_MEMORY_PERCENT;
+        match &self.0 {
+            Hierarchies::V1 { memory, .. } => {
+                memory.set(Level::Tenants, "memory.limit_in_bytes", bytes)?
             }
-            Self::V2(all) => {
-                all.set("memory.max", bytes)?;
-                all.set("memory.swap.max", 0)
+            Hierarchies::V2(all) => all.set(Level::Tenants, "memory.max", bytes)?,
+        }
+
+        // Only an instance knows its application's CPU limit. Until one starts, the application weighs as much as one core.
+        limits.cpu_millis.map_or(Ok(()), |millis| {
+            let weight = DEFAULT_WEIGHT * u64::from(millis) / u64::from(CORE_MILLIS);
+            self.set_weight(Level::Application, weight.clamp(1, 10_000))
+        })
+    }
+
+    fn set_weight(&self, level: Level, weight: u64) -> io::Result<()> {
+        match &self.0 {
+            Hierarchies::V1 { cpu, .. } => cpu.set(
+                level,
+                "cpu.shares",
+                weight * DEFAULT_SHARES / DEFAULT_WEIGHT,
+            ),
+            Hierarchies::V2(all) => all.set(level, "cpu.weight", weight),
+        }
+    }
+
+    fn limit_tasks(&self, level: Level, tasks: u64) -> io::Result<()> {
+        let (Hierarchies::V1 { pids, .. } | Hierarchies::V2(pids)) = &self.0;
+        pids.set(level, "pids.max", tasks)
+    }
+
+    fn limit_memory(&self, bytes: u64) -> io::Result<()> {
+        let swap = match &self.0 {
+            Hierarchies::V1 { memory, .. } => {
+                memory.set(Level::Leaf, "memory.limit_in_bytes", bytes)?;
+                memory.set(Level::Leaf, "memory.memsw.limit_in_bytes", bytes)
+            }
+            Hierarchies::V2(all) => {
+                all.set(Level::Leaf, "memory.max", bytes)?;
+                all.set(Level::Leaf, "memory.swap.max", 0)
             }
         };
 
@@ -100,9 +214,9 @@ impl Cgroup {
     }
 
     fn limit_cpu(&self, millis: u32) -> io::Result<()> {
-        let file = match self {
-            Self::V1 { cpu, .. } => cpu.path.join("cpu.cfs_quota_us"),
-            Self::V2(all) => all.path.join("cpu.max"),
+        let file = match &self.0 {
+            Hierarchies::V1 { cpu, .. } => cpu.path.join("cpu.cfs_quota_us"),
+            Hierarchies::V2(all) => all.path.join("cpu.max"),
         };
 
         // Version 1 rejects a quota above the parent's.
@@ -126,14 +240,14 @@ impl Cgroup {
     }
 
     fn directories(&self) -> Vec<&Directory> {
-        match self {
-            Self::V1 { cpu, memory, pids } => vec![cpu, memory, pids],
-            Self::V2(all) => vec![all],
+        match &self.0 {
+            Hierarchies::V1 { cpu, memory, pids } => vec![cpu, memory, pids],
+            Hierarchies::V2(all) => vec![all],
         }
     }
 
     /// The files to which a process writes `0` to join.
-    pub(super) fn process_files(&self) -> impl Iterator<Item = PathBuf> {
+    pub fn process_files(&self) -> impl Iterator<Item = PathBuf> {
         self.directories()
             .into_iter()
             .map(|directory| directory.path.join(PROCESSES))
@@ -141,7 +255,7 @@ impl Cgroup {
 
     /// The processes that are in it now.
     pub(super) fn processes(&self) -> Vec<Pid> {
-        let (Self::V1 { pids, .. } | Self::V2(pids)) = self;
+        let (Hierarchies::V1 { pids, .. } | Hierarchies::V2(pids)) = &self.0;
         processes_of(&pids.path)
     }
 
@@ -165,10 +279,10 @@ impl Cgroup {
     }
 
     /// Whether the kernel has killed a process for lack of memory.
-    pub(super) fn has_oom_kill(&self) -> bool {
-        let file = match self {
-            Self::V1 { memory, .. } => memory.path.join("memory.oom_control"),
-            Self::V2(all) => all.path.join("memory.events"),
+    pub fn has_oom_kill(&self) -> bool {
+        let file = match &self.0 {
+            Hierarchies::V1 { memory, .. } => memory.path.join("memory.oom_control"),
+            Hierarchies::V2(all) => all.path.join("memory.events"),
         };
 
         let events = fs::read_to_string(file).unwrap_or_default();
@@ -181,7 +295,7 @@ impl Cgroup {
 
 impl Directory {
     /// By default below the supervisor's own cgroup, whose limits then apply too.
-    fn in_v1(controller: &str, delegated: Option<&str>) -> io::Result<Self> {
+    fn in_v1(controller: &str, delegated: Option<&str>, group: &Path) -> io::Result<Self> {
         let hierarchy = Path::new(ROOT).join(controller);
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
         let own = memberships.lines().find_map(|line| {
@@ -202,11 +316,11 @@ impl Directory {
                 io::Error::other(format!("the {controller} controller is not mounted"))
             })?;
 
-        Self::create(&parent, hierarchy)
+        Self::create(&parent, group, hierarchy)
     }
 
     /// Never below the supervisor's own cgroup: one that has processes cannot enable controllers for its children.
-    fn in_v2(delegated: Option<&str>) -> io::Result<Self> {
+    fn in_v2(delegated: Option<&str>, group: &Path) -> io::Result<Self> {
         let enable = |dir: &Path| write(&dir.join("cgroup.subtree_control"), "+cpu +memory +pids");
         let root = Path::new(ROOT);
         let parent = root.join(delegated.unwrap_or("dujiang").trim_start_matches('/'));
@@ -223,19 +337,26 @@ impl Directory {
         }
 
         enable(&parent)?;
-        Self::create(&parent, root.to_owned())
+        let leaf = Self::create(&parent, group, root.to_owned())?;
+
+        let mut ancestor = parent;
+        for name in group {
+            ancestor.push(name);
+            enable(&ancestor)?;
+        }
+        Ok(leaf)
     }
 
-    fn create(parent: &Path, hierarchy: PathBuf) -> io::Result<Self> {
+    fn create(parent: &Path, group: &Path, hierarchy: PathBuf) -> io::Result<Self> {
         remove_abandoned(parent)?;
 
-        // Until it is locked, another supervisor can take it for abandoned.
+        // Until it is locked, another supervisor can take it for abandoned, and remove its empty ancestors too.
         for attempt in 0..CREATE_ATTEMPTS {
-            let path = parent.join(format!(
+            let path = parent.join(group).join(format!(
                 "{PREFIX}{:016x}",
                 RandomState::new().hash_one(attempt)
             ));
-            fs::create_dir(&path)?;
+            if_exists(fs::create_dir_all(&path))?;
 
             if let Some(lock) = try_lock(&path)
                 && path.exists()
@@ -251,8 +372,12 @@ impl Directory {
         Err(io::ErrorKind::ResourceBusy.into())
     }
 
-    fn set(&self, file: &str, value: u64) -> io::Result<()> {
-        write(&self.path.join(file), &value.to_string())
+    fn set(&self, level: Level, file: &str, value: u64) -> io::Result<()> {
+        let dir = self.path.ancestors().nth(level as usize);
+        write(
+            &dir.ok_or(io::ErrorKind::NotFound)?.join(file),
+            &value.to_string(),
+        )
     }
 }
 
@@ -274,12 +399,31 @@ fn try_lock(path: &Path) -> Option<File> {
     File::open(path).ok().filter(|file| file.try_lock().is_ok())
 }
 
+/// The number of processes and threads that the kernel allows on the whole host.
+fn host_tasks_max() -> io::Result<u64> {
+    let read = |name: &str| {
+        let text = fs::read_to_string(Path::new("/proc/sys/kernel").join(name))?;
+        text.trim().parse::<u64>().map_err(io::Error::other)
+    };
+    Ok(read("pid_max")?.min(read("threads-max")?))
+}
+
+/// Removes the unlocked leaves below `parent`, and the budgets that then have none.
 fn remove_abandoned(parent: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent)?.flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX)
-            && let Some(_lock) = try_lock(&entry.path())
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_budget =
+            name.starts_with(CORE_PREFIX) || (parent.ends_with(TENANTS) && path.is_dir());
+
+        if is_budget || name == TENANTS {
+            // Another process may remove the directory first. The kernel refuses to remove one that is in use.
+            let _ = remove_abandoned(&path);
+            let _ = fs::remove_dir(&path);
+        } else if name.starts_with(PREFIX)
+            && let Some(_lock) = try_lock(&path)
         {
-            remove(&entry.path());
+            remove(&path);
         }
     }
 

@@ -1,18 +1,19 @@
 //! Evicts a program that has written too much, as the kubelet does for ephemeral storage.
 //!
-//! The kernel has no limit for a directory, except on file systems that were prepared for project quotas. The supervisor
-//! therefore measures, and does so more often while the file system loses free space.
+//! Where the program has a [`Volume`], that file system knows its usage, and stops the program between two measurements.
+//! Otherwise the supervisor scans for files, and does so more often while the host's file system loses free space.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use super::cgroup::Cgroup;
+use super::volume::{self, Volume};
 use crate::disk_space::DiskSpace;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const MEASUREMENT_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The unit of `st_blocks`, see stat(2).
 const BLOCK_BYTES: u64 = 512;
 /// What an empty file counts for, so that the limit also covers inodes.
-const FILE_BYTES_MIN: u64 = 4_096;
+const FILE_BYTES_MIN: u64 = volume::BLOCK_BYTES;
 /// A file system is under pressure with less than this free, or a tenth of a small one.
 const RESERVED_BYTES: u64 = 4 << 30;
 /// The limit under pressure. What is left belongs to the databases.
@@ -39,6 +40,29 @@ pub struct Eviction {
     limit_mib: u64,
 }
 
+impl Eviction {
+    /// `None` if the usage is within the limit.
+    pub(super) fn for_usage(used_bytes: u64, limit_bytes: u64) -> Option<Self> {
+        (used_bytes > limit_bytes).then_some(Self {
+            used_mib: used_bytes.div_ceil(1 << 20),
+            limit_mib: limit_bytes >> 20,
+        })
+    }
+}
+
+/// The limit that applies now to a sandbox in `dir`, which is lower while that file system is under pressure.
+pub(super) fn current_limit(dir: &Path, limit_bytes: u64) -> io::Result<u64> {
+    Ok(limit_with(DiskSpace::of(dir)?, limit_bytes))
+}
+
+fn limit_with(space: DiskSpace, limit_bytes: u64) -> u64 {
+    if space.is_below(RESERVED_BYTES) {
+        limit_bytes.min(PRESSURE_LIMIT_BYTES)
+    } else {
+        limit_bytes
+    }
+}
+
 /// Watches one sandbox until its cgroup is dropped.
 pub(super) struct DiskMonitor {
     /// Only this user's files count, and not those of its release.
@@ -47,6 +71,8 @@ pub(super) struct DiskMonitor {
     pub(super) dirs: Vec<PathBuf>,
     pub(super) limit_bytes: u64,
     pub(super) cgroup: Weak<Cgroup>,
+    /// Dangling if the sandbox has no volume.
+    pub(super) volume: Weak<Volume>,
     pub(super) eviction: Arc<OnceLock<Eviction>>,
 }
 
@@ -78,15 +104,13 @@ impl DiskMonitor {
                 continue;
             };
 
-            let limit = if current.is_below(RESERVED_BYTES) {
-                self.limit_bytes.min(PRESSURE_LIMIT_BYTES)
-            } else {
-                self.limit_bytes
-            };
+            let limit = limit_with(current, self.limit_bytes);
             unmeasured_bytes += bytes_lost(previous, current);
             previous = current;
 
-            if unmeasured_bytes >= limit / MEASUREMENTS_PER_LIMIT
+            // Asking a volume is cheap.
+            if self.volume.strong_count() > 0
+                || unmeasured_bytes >= limit / MEASUREMENTS_PER_LIMIT
                 || measured_at.elapsed() >= MEASUREMENT_INTERVAL_MAX
             {
                 unmeasured_bytes = 0;
@@ -99,17 +123,15 @@ impl DiskMonitor {
     }
 
     fn enforce(&self, limit: u64) -> io::Result<()> {
-        let linked = self.linked_bytes()?;
-        let Some(cgroup) = self.cgroup.upgrade() else {
-            return Ok(());
+        let used = match self.volume.upgrade() {
+            Some(volume) => volume.used_bytes()?,
+            None => self.linked_bytes()? + self.unlinked_bytes()?,
         };
 
-        let used = linked + self.unlinked_bytes(&cgroup)?;
-        if used > limit {
-            let eviction = self.eviction.get_or_init(|| Eviction {
-                used_mib: used >> 20,
-                limit_mib: limit >> 20,
-            });
+        if let Some(eviction) = Eviction::for_usage(used, limit)
+            && let Some(cgroup) = self.cgroup.upgrade()
+        {
+            let eviction = self.eviction.get_or_init(|| eviction);
             tracing::error!(reason = %eviction, "the sandbox exceeds its disk limit");
             cgroup.kill();
         }
@@ -140,11 +162,12 @@ impl DiskMonitor {
     }
 
     /// Files that were removed, and are still open or mapped.
-    fn unlinked_bytes(&self, cgroup: &Cgroup) -> io::Result<u64> {
+    fn unlinked_bytes(&self) -> io::Result<u64> {
         let device = fs::metadata(&self.dirs[0])?.dev();
         let mut by_inode = BTreeMap::new();
 
-        for pid in cgroup.processes() {
+        let processes = self.cgroup.upgrade().map(|cgroup| cgroup.processes());
+        for pid in processes.unwrap_or_default() {
             let links = ["fd", "map_files"]
                 .into_iter()
                 .flat_map(|table| fs::read_dir(format!("/proc/{pid}/{table}")))

@@ -3,7 +3,7 @@
 //! The command is a chain of tools, each of which executes the next:
 //!
 //! ```text
-//! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network) → bwrap (other namespaces, mounts, seccomp)
+//! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network, volume) → bwrap (other namespaces, mounts, seccomp)
 //!   → setpriv (user) → env (environment) → prlimit → the program
 //! ```
 
@@ -17,18 +17,20 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::{env, io};
 
-use dujiang_api::isolation::EgressRule;
+use dujiang_api::isolation::{DiskEnforcement, EgressRule};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
 use super::bubblewrap;
 use super::cgroup::{Cgroup, TASKS_MAX};
-use super::disk::{DiskMonitor, Eviction};
+use super::disk::{self, DiskMonitor, Eviction};
 use super::egress::Egress;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
 use super::seccomp;
 use super::spec::{Limits, Mount, NetworkMode, Spec};
+use super::volume::Volume;
+use crate::process::OutputRelay;
 use crate::{files, proc};
 
 /// The variables that all sandboxes of a host inherit from its agent, separated by commas.
@@ -52,7 +54,8 @@ const PROGRAM_PID: i32 = 2;
 pub struct Support {
     /// Whether programs get their own namespaces.
     pub has_namespaces: bool,
-    has_cgroups: bool,
+    /// Whether their CPU time, memory and disk space are limited.
+    pub has_cgroups: bool,
     /// What is not enforced, and why.
     pub missing: Option<String>,
 }
@@ -83,7 +86,7 @@ impl Support {
             .and_then(|network| Egress::start(&network)?.allow(BTreeSet::new()))
             .and_then(|()| bubblewrap::probe())
             .and_then(|()| seccomp::filter());
-        let cgroup = Cgroup::create(Limits::default());
+        let cgroup = Cgroup::create(Limits::default(), None);
 
         let mut missing = Vec::new();
         if let Err(error) = &namespaces {
@@ -120,7 +123,42 @@ pub struct Sandbox {
     network: Network,
     egress: Option<Arc<Egress>>,
     cgroup: Option<Arc<Cgroup>>,
+    disk: Option<DiskLimit>,
     eviction: Arc<OnceLock<Eviction>>,
+}
+
+/// A sandbox's disk limit, and what enforces it.
+#[derive(Debug)]
+struct DiskLimit {
+    bytes: u64,
+    /// Without a volume, the limit is enforced by a scan and by `RLIMIT_FSIZE`.
+    volume: io::Result<Arc<Volume>>,
+}
+
+impl DiskLimit {
+    fn create(spec: &Spec, mib: u32, support: &Support) -> io::Result<Self> {
+        let mut bytes = u64::from(mib) << 20;
+        // A program could fill the rest of an almost full disk before its first measurement. A kept volume keeps its size.
+        if spec.kept.is_none() {
+            bytes = disk::current_limit(&spec.dir, bytes)?;
+        }
+
+        let volume = if support.has_namespaces {
+            Volume::create(spec, bytes).map(Arc::new)
+        } else {
+            Err(io::ErrorKind::Unsupported.into())
+        };
+        Ok(Self { bytes, volume })
+    }
+
+    fn enforcement(&self) -> DiskEnforcement {
+        match &self.volume {
+            Ok(_) => DiskEnforcement::FileSystem,
+            Err(error) => DiskEnforcement::Scan {
+                reason: error.to_string(),
+            },
+        }
+    }
 }
 
 impl Sandbox {
@@ -150,7 +188,7 @@ impl Sandbox {
 
         let cgroup = support
             .has_cgroups
-            .then(|| Cgroup::create(spec.limits))
+            .then(|| Cgroup::create(spec.limits, spec.budget.as_ref()))
             .transpose()?;
         let mut mounts = Vec::new();
         if support.has_namespaces {
@@ -168,6 +206,13 @@ impl Sandbox {
         let network = is_private.then(Network::create).transpose()?;
         let egress = network.as_ref().map(Egress::start).transpose()?;
 
+        // Without a cgroup, nothing could evict the program.
+        let disk = cgroup
+            .as_ref()
+            .and(spec.limits.disk_mib)
+            .map(|mib| DiskLimit::create(&spec, mib, &support))
+            .transpose()?;
+
         let sandbox = Self {
             spec,
             support,
@@ -175,14 +220,15 @@ impl Sandbox {
             network: network.unwrap_or_default(),
             egress: egress.map(Arc::new),
             cgroup: cgroup.map(Arc::new),
+            disk,
             eviction: Arc::default(),
         };
-        sandbox.limit_disk(tmp)?;
+        sandbox.monitor_disk(tmp)?;
         Ok(sandbox)
     }
 
-    fn limit_disk(&self, tmp: PathBuf) -> io::Result<()> {
-        let Some((mib, cgroup)) = self.spec.limits.disk_mib.zip(self.cgroup.as_ref()) else {
+    fn monitor_disk(&self, tmp: PathBuf) -> io::Result<()> {
+        let Some((disk, cgroup)) = self.disk.as_ref().zip(self.cgroup.as_ref()) else {
             return Ok(());
         };
 
@@ -193,16 +239,41 @@ impl Sandbox {
         let monitor = DiskMonitor {
             uid: self.spec.uid,
             dirs,
-            limit_bytes: u64::from(mib) << 20,
+            limit_bytes: disk.bytes,
+            volume: disk.volume.as_ref().map(Arc::downgrade).unwrap_or_default(),
             cgroup: Arc::downgrade(cgroup),
             eviction: Arc::clone(&self.eviction),
         };
         monitor.start()
     }
 
-    /// Set once its processes have been killed for exceeding the disk limit. The caller then empties the writable mounts.
+    /// Set once the program has exceeded its disk limit, for which its processes are killed. The caller then empties the
+    /// writable mounts.
     pub fn eviction(&self) -> Option<Eviction> {
-        self.eviction.get().copied()
+        self.eviction.get().copied().or_else(|| {
+            // The program may have exited on `ENOSPC` before the next measurement.
+            let disk = self.disk.as_ref()?;
+            let used = disk.volume.as_ref().ok()?.used_bytes().ok()?;
+            Eviction::for_usage(used, disk.bytes)
+        })
+    }
+
+    /// What enforces the disk limit; `None` if nothing does.
+    pub fn disk_enforcement(&self) -> Option<DiskEnforcement> {
+        self.disk.as_ref().map(DiskLimit::enforcement)
+    }
+
+    /// Moves this process into the program's budget, if the host has cgroups. For a supervisor of only this sandbox.
+    pub fn confine_supervisor(&self) -> io::Result<()> {
+        match &self.spec.budget {
+            Some(budget) if self.cgroup.is_some() => Cgroup::confine_self(budget),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends the output of a [`Self::command`] through a pipe that the program's user owns. Drop the relay after its exit.
+    pub fn relay_output(&self, command: &mut Command) -> io::Result<OutputRelay> {
+        OutputRelay::attach(command, geteuid().is_root().then_some(self.spec.uid))
     }
 
     /// The program's network.
@@ -236,7 +307,11 @@ impl Sandbox {
 
     /// Reports the isolation to this process's agent, and keeps applying the `policy` file that the agent writes.
     pub fn follow(&self, policy: Option<&Path>) -> io::Result<()> {
-        policy::report(self.support.missing.as_deref(), BTreeSet::new());
+        policy::report(
+            self.support.missing.as_deref(),
+            BTreeSet::new(),
+            self.disk_enforcement(),
+        );
         let Some((path, egress)) = policy.zip(self.egress.as_ref()) else {
             return Ok(());
         };
@@ -245,6 +320,7 @@ impl Sandbox {
             path: path.to_owned(),
             egress: Arc::downgrade(egress),
             missing: self.support.missing.clone(),
+            disk: self.disk_enforcement(),
             applied: Some(BTreeSet::new()),
         };
         watcher.start()
@@ -302,10 +378,19 @@ impl Sandbox {
             .args(self.cgroup.iter().flat_map(|cgroup| cgroup.process_files()))
             .arg("--");
 
-        if let Some(namespace) = self.network.path() {
-            command
-                .arg("/usr/bin/nsenter")
-                .arg(format!("--net={namespace}"));
+        let mut namespaces = Vec::new();
+        namespaces.extend(self.network.path().map(|path| format!("--net={path}")));
+        if let Some(disk) = &self.disk {
+            if let Ok(volume) = &disk.volume {
+                namespaces.push(format!("--mount={}", volume.namespace_path()));
+            } else {
+                // Twice the limit, so that the scan still finds a reason to evict.
+                let size_max = format!("--fsize={}", 2 * disk.bytes);
+                command.args(["/usr/bin/prlimit", &size_max, "--"]);
+            }
+        }
+        if !namespaces.is_empty() {
+            command.arg("/usr/bin/nsenter").args(namespaces);
         }
 
         if self.support.has_namespaces {
@@ -379,6 +464,13 @@ impl Drop for Sandbox {
                 memory_mib = self.spec.limits.memory_mib,
                 "a process was killed for exceeding the memory limit"
             );
+        }
+
+        // Unless the monitor has already said so.
+        if self.eviction.get().is_none()
+            && let Some(eviction) = self.eviction()
+        {
+            tracing::error!(reason = %eviction, "the sandbox exceeds its disk limit");
         }
 
         if let Err(error) = files::remove_dir(&self.spec.dir) {

@@ -5,6 +5,7 @@
 
 pub mod broker;
 mod bubblewrap;
+mod budget;
 mod cgroup;
 mod disk;
 mod egress;
@@ -13,7 +14,10 @@ mod network;
 mod policy;
 mod seccomp;
 mod spec;
+mod volume;
 
+pub use budget::Budget;
+pub use cgroup::Cgroup;
 pub use disk::Eviction;
 pub use launcher::{Sandbox, Support};
 pub use network::Network;

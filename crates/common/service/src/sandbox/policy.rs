@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 use std::{env, io, thread};
 
-use dujiang_api::isolation::{EgressRule, Isolation, SandboxPolicy};
+use dujiang_api::isolation::{DiskEnforcement, EgressRule, Isolation, SandboxPolicy};
 
 use super::egress::Egress;
 use crate::files;
@@ -26,7 +26,11 @@ pub fn read_isolation(record: &Path) -> Option<Isolation> {
 }
 
 /// Writes the file for [`read_isolation`], if this process has a record.
-pub(super) fn report(missing: Option<&str>, egress: BTreeSet<EgressRule>) {
+pub(super) fn report(
+    missing: Option<&str>,
+    egress: BTreeSet<EgressRule>,
+    disk: Option<DiskEnforcement>,
+) {
     let Some(record) = env::var_os(ENV_RECORD) else {
         return;
     };
@@ -36,7 +40,7 @@ pub(super) fn report(missing: Option<&str>, egress: BTreeSet<EgressRule>) {
         Some(reason) => Isolation::NotEnforced {
             reason: reason.to_owned(),
         },
-        None => Isolation::Enforced { egress },
+        None => Isolation::Enforced { egress, disk },
     };
 
     let content = serde_json::to_vec(&isolation).unwrap_or_default();
@@ -52,6 +56,7 @@ pub(super) struct PolicyWatcher {
     pub(super) egress: Weak<Egress>,
     /// The isolation that the sandbox lacks.
     pub(super) missing: Option<String>,
+    pub(super) disk: Option<DiskEnforcement>,
     /// `None` after a failure, which may have applied a part.
     pub(super) applied: Option<BTreeSet<EgressRule>>,
 }
@@ -88,7 +93,7 @@ impl PolicyWatcher {
             self.applied = None;
             egress.allow(rules.clone())?;
             self.applied = Some(rules);
-            report(self.missing.as_deref(), policy.egress);
+            report(self.missing.as_deref(), policy.egress, self.disk.clone());
         }
 
         Ok(())

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use dujiang_api::instances::InstanceTemplate;
 use serde::{Deserialize, Serialize};
 
+use super::budget::Budget;
+
 /// Where an instance sees its release.
 pub const APP_DIR: &str = "/app";
 /// What an instance may write to its host's disk.
@@ -38,6 +40,15 @@ pub struct Spec {
     pub workdir: PathBuf,
     /// The limits of all its processes together.
     pub limits: Limits,
+    /// The application that it counts toward; `None` for a program of the platform.
+    #[serde(skip)]
+    pub budget: Option<Budget>,
+    /// A directory within a writable mount whose files the next sandbox needs, such as a build's cache. The program must be
+    /// unable to write anywhere else in the mounts. With a disk limit, only sandboxes can read these files, one at a time.
+    ///
+    /// Without such a directory, a sandbox with a disk limit may discard all that its program has written.
+    #[serde(skip)]
+    pub kept: Option<PathBuf>,
     /// Its network.
     pub network: NetworkMode,
     /// Entries of its `/etc/hosts`.

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::{chown, symlink};
+use std::path::Path;
 use std::process::Stdio;
 
-use dujiang_api::isolation::{EgressRule, SandboxPolicy};
-use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Sandbox, Spec, broker};
+use dujiang_api::Scope;
+use dujiang_api::isolation::{DiskEnforcement, EgressRule, SandboxPolicy};
+use dujiang_service::sandbox::{APP_DIR, Budget, Cgroup, Limits, Mount, Sandbox, Spec, broker};
 use dujiang_service::{files, ports, proc};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -23,12 +26,16 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    fn with(customize: impl FnOnce(&mut Spec)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let app = dir.path().join("app");
         fs::create_dir(&app).unwrap();
         fs::write(app.join("attacks.py"), include_str!("sandbox_attacks.py")).unwrap();
 
-        let spec = Spec {
+        let mut spec = Spec {
             uid: 500_001,
             dir: dir.path().join("sandbox"),
             mounts: vec![Mount::read_only(&app).at(APP_DIR)],
@@ -42,6 +49,8 @@ impl Fixture {
             is_required: true,
             ..Spec::default()
         };
+        customize(&mut spec);
+
         Self {
             sandbox: Sandbox::create(spec).unwrap(),
             dir,
@@ -83,12 +92,125 @@ async fn confines_user_files_processes_and_memory() {
 #[tokio::test]
 #[ignore = "engines: needs root to create sandboxes"]
 async fn evicts_a_program_that_fills_the_disk() {
-    for attack in ["fill_file", "fill_removed_file", "fill_inodes"] {
+    for attack in [
+        "fill_file",
+        "fill_removed_file",
+        "fill_inodes",
+        "fill_hidden_files",
+    ] {
         let fixture = Fixture::new();
         let status = fixture.start(attack, &[]).wait().await.unwrap();
 
         assert!(fixture.sandbox.eviction().is_some(), "{attack}: {status}");
     }
+}
+
+#[tokio::test]
+#[ignore = "engines: needs root to create sandboxes"]
+async fn file_system_stops_a_program_between_measurements() {
+    let fixture = Fixture::with(|spec| {
+        chown(&spec.workdir, Some(spec.uid), None).unwrap();
+        spec.mounts[0].is_writable = true;
+    });
+    assert_eq!(
+        fixture.sandbox.disk_enforcement(),
+        Some(DiskEnforcement::FileSystem)
+    );
+
+    // The program may also be evicted while its file system is full.
+    let status = fixture.start("run_out_of_space", &[]).wait().await.unwrap();
+    assert!(matches!(status.code(), Some(0) | None), "{status}");
+    assert!(!fixture.dir.path().join("app/file").exists());
+}
+
+#[tokio::test]
+#[ignore = "engines: needs root to create sandboxes"]
+async fn scan_and_file_size_limit_apply_without_a_volume() {
+    for attack in [
+        "fill_file",
+        "fill_removed_file",
+        "fill_inodes",
+        "exceed_file_size",
+    ] {
+        // No image can be created below a file.
+        let fixture = Fixture::with(|spec| spec.kept = Some(spec.workdir.join("attacks.py/kept")));
+        let enforcement = fixture.sandbox.disk_enforcement();
+        assert!(
+            matches!(enforcement, Some(DiskEnforcement::Scan { .. })),
+            "{enforcement:?}"
+        );
+
+        let status = fixture.start(attack, &[]).wait().await.unwrap();
+        assert!(fixture.sandbox.eviction().is_some(), "{attack}: {status}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "engines: needs root to create sandboxes"]
+async fn keeps_files_for_the_next_sandbox_and_mounts_no_planted_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let kept = dir.path().join("kept");
+    fs::create_dir(&kept).unwrap();
+    symlink("/etc/passwd", kept.join("volume.ext4")).unwrap();
+    chown(&kept, Some(500_001), None).unwrap();
+
+    for script in [
+        "echo cached > /kept/file; touch /tmp/file",
+        "grep -q cached /kept/file; test ! -e /tmp/file",
+    ] {
+        let fixture = Fixture::with(|spec| {
+            spec.mounts.push(Mount::writable(&kept).at("/kept"));
+            spec.kept = Some(kept.clone());
+            spec.limits.disk_mib = Some(64);
+        });
+
+        let mut command = fixture.sandbox.privileged_command(Path::new("/bin/sh"));
+        assert!(
+            command.args(["-ec", script]).status().unwrap().success(),
+            "{script}"
+        );
+        assert!(!kept.join("file").exists());
+    }
+}
+
+#[test]
+#[ignore = "engines: needs root to create sandboxes"]
+fn program_can_open_its_standard_streams() {
+    let fixture = Fixture::new();
+    let mut command = fixture.sandbox.command("sh", &BTreeMap::new());
+    let _output = fixture.sandbox.relay_output(&mut command).unwrap();
+
+    command.args(["-ec", "true > /dev/stdout; true > /dev/stderr"]);
+    assert!(command.status().unwrap().success());
+}
+
+#[test]
+#[ignore = "engines: needs root to create cgroups"]
+fn leaves_of_an_application_share_its_budget() {
+    let application = format!("shop{}", std::process::id()).parse().unwrap();
+    let scope: Scope = "emei/shop/dev".parse().unwrap();
+    let budget = Budget::of(&application, &scope, &"host".parse().unwrap());
+    let instance = Limits {
+        cpu_millis: Some(2_000),
+        ..Limits::default()
+    };
+
+    // The second leaf, such as a database, has no CPU limit, and must keep the weight that the instance has set.
+    let leaves =
+        [instance, Limits::default()].map(|limits| Cgroup::create(limits, Some(&budget)).unwrap());
+    let [parent, other_parent] = leaves.each_ref().map(|leaf| {
+        let file = leaf.process_files().next().unwrap();
+        file.ancestors().nth(2).unwrap().to_owned()
+    });
+    assert_eq!(parent, other_parent);
+    assert!(parent.ends_with(format!("dujiang-tenants/{application}@host")));
+
+    let read = |file| fs::read_to_string(parent.join(file)).unwrap_or_default();
+    assert!(read("cpu.weight") == "200\n" || read("cpu.shares") == "2048\n");
+
+    drop(leaves);
+    drop(Cgroup::create(Limits::default(), None).unwrap());
+    assert!(!parent.exists());
 }
 
 #[tokio::test]

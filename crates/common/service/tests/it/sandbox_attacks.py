@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import json
 import os
@@ -97,9 +98,9 @@ def request_socket(kind, port):
         broker.connect("\0dujiang-socket-broker")
         broker.sendall(json.dumps({kind: f"{LOOPBACK}:{port}"}).encode())
         broker.shutdown(socket.SHUT_WR)
-        errno, descriptors, *_ = socket.recv_fds(broker, 4, 1)
+        code, descriptors, *_ = socket.recv_fds(broker, 4, 1)
     if not descriptors:
-        raise OSError(int.from_bytes(errno, "big"), "refused by the broker")
+        raise OSError(int.from_bytes(code, "big"), "refused by the broker")
     return socket.socket(fileno=descriptors[0])
 
 
@@ -141,6 +142,33 @@ def fill_file():
 
 def fill_removed_file():
     fill(tempfile.TemporaryFile())
+
+
+def fill_hidden_files():
+    left, _right = socket.socketpair()
+    for _ in range(8):
+        # After the block, only the socket's queue refers to the file.
+        with tempfile.TemporaryFile() as file:
+            file.write(bytes(MIB))
+            socket.send_fds(left, [b"x"], [file.fileno()])
+    signal.pause()
+
+
+def run_out_of_space():
+    for path in Path("/tmp/file"), Path("/app/file"):
+        try:
+            path.write_bytes(bytes(8 * MIB))
+        except OSError as error:
+            assert error.errno == errno.ENOSPC, error
+        assert path.stat().st_size < 5 * MIB
+        os.truncate(path, 0)
+
+
+def exceed_file_size():
+    with open("/tmp/file", "wb") as file:
+        with raises(OSError):
+            file.truncate(1 << 40)
+        fill(file)
 
 
 def fill_inodes():

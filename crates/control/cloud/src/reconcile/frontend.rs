@@ -136,7 +136,7 @@ fn may_be_open_in_sandbox(ctx: &Context, address: Ipv4Addr) -> bool {
         let observed = ctx.cluster.observed();
         observed.agents.get(id).is_some_and(|seen| {
             seen.report.instances.values().any(|instance| {
-                matches!(&instance.isolation, Some(Isolation::Enforced { egress }) if is_open(egress))
+                matches!(&instance.isolation, Some(Isolation::Enforced { egress, .. }) if is_open(egress))
             })
         })
     })

@@ -22,7 +22,7 @@ use dujiang_pki::{ApplicationKey, Bundle, Identity};
 use dujiang_redis::{IDENTITY_FILE, Server, VolatileCache, durable_config, executable};
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
-use dujiang_service::sandbox::{self, Limits, Mount, NetworkMode};
+use dujiang_service::sandbox::{self, Budget, Limits, Mount, NetworkMode};
 use futures_util::future::join_all;
 use nix::unistd::geteuid;
 
@@ -179,6 +179,7 @@ impl Caches {
 struct LocalCache {
     id: AppId,
     spec: CacheSpec,
+    budget: Budget,
     address: SocketAddr,
     local_key: ApplicationKey,
     /// The trusted versions of the application's key.
@@ -235,6 +236,7 @@ impl LocalCache {
         Some(Self {
             id: id.clone(),
             spec,
+            budget: Budget::of(id, application.scope(), host),
             address,
             local_key,
             keys,
@@ -366,6 +368,8 @@ impl LocalCache {
             String::new(),
             Priority::Serving,
         );
+
+        process.env.extend([self.budget.variable()]);
 
         // Certificates and rotated passwords are loaded without a restart.
         let mut version = DefaultHasher::new();

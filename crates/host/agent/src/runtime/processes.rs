@@ -17,7 +17,7 @@ use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
 use dujiang_service::process::{Priority, Record, Spec};
-use dujiang_service::sandbox::read_policy;
+use dujiang_service::sandbox::{Budget, read_policy};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, logging, proc};
 use futures_util::future::join_all;
@@ -451,6 +451,14 @@ fn command(view: &HostView<'_>, workload: &Workload, reservation: &Reservation) 
     spec
 }
 
+fn budget(view: &HostView<'_>, workload: &Workload) -> Budget {
+    Budget::of(
+        &workload.name,
+        workload.application.scope(),
+        &view.options.host,
+    )
+}
+
 /// The process that runs one instance or command in its sandbox.
 fn sidecar(
     view: &HostView<'_>,
@@ -511,6 +519,7 @@ fn sidecar(
     );
     spec.ready.take_if(|_| !is_web);
     spec.env.extend(env);
+    spec.env.extend([budget(view, workload).variable()]);
     // A later application with the same name and template must not adopt this process.
     spec.env.insert(
         ENV_APPLICATION_UID.to_owned(),
@@ -555,6 +564,7 @@ fn database_proxy(
         Priority::Serving,
     );
     spec.ready = None;
+    spec.env.extend([budget(view, workload).variable()]);
     spec.env.insert(
         ENV_APPLICATION_UID.to_owned(),
         reservation.application_uid.clone(),

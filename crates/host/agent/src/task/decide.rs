@@ -469,6 +469,7 @@ mod tests {
             installation: Installation::find().unwrap(),
             guard: dir.join("guard"),
             env: BTreeMap::new(),
+            budget: None,
             tuning: Tuning::of(&unit.spec),
             parameters: BTreeMap::new(),
             options: DatabaseOptions::default(),

@@ -1,17 +1,20 @@
-//! The guard's child process: drops privileges, sets the parent-death signal and executes `postgres`.
+//! The guard's child process: joins its cgroup, drops privileges, sets the parent-death signal and executes `postgres`.
 
 use std::convert::Infallible;
+use std::env;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
 use dujiang_service::process::Priority;
+use dujiang_service::sandbox::Cgroup;
 use nix::sys::prctl::set_pdeathsig;
+use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Gid, Pid, Uid, getppid, setgid, setgroups, setuid};
 use rustix::process::nice;
 
-use super::protocol::{GuardError, Spec, system};
+use super::protocol::{ENV_CGROUP_FILES, GuardError, Spec, system};
 use crate::environment::remove_libpq_variables;
 
 /// Replaces this process with PostgreSQL; returns only on failure.
@@ -19,6 +22,12 @@ use crate::environment::remove_libpq_variables;
 /// `guard` is the parent's PID. Must run on the main thread of a single-threaded process.
 pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
     let spec = Spec::read(spec)?;
+    if let Some(files) = env::var_os(ENV_CGROUP_FILES) {
+        for file in env::split_paths(&files) {
+            Cgroup::join(&file).map_err(system("join the application's cgroup"))?;
+        }
+    }
+
     if let Some(user) = spec.user {
         setgroups(&[Gid::from_raw(user.gid)]).map_err(system("drop supplementary groups"))?;
         setgid(Gid::from_raw(user.gid)).map_err(system("change the group"))?;
@@ -42,6 +51,17 @@ pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
 
     let mut command = Command::new(&spec.program);
     remove_libpq_variables(&mut command);
+
+    if let Some(memory) = spec.memory {
+        let bytes = u64::from(memory.process_mib) << 20;
+        setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(system("limit the memory"))?;
+
+        // The postmaster's children raise their own score, so the kernel kills one of them and not the postmaster.
+        // See "Linux Memory Overcommit" in PostgreSQL's manual.
+        command
+            .env("PG_OOM_ADJUST_FILE", "/proc/self/oom_score_adj")
+            .env("PG_OOM_ADJUST_VALUE", Cgroup::TENANT_OOM_SCORE);
+    }
 
     let error = command.args(&spec.args).exec();
     Err(system("start PostgreSQL")(error))

@@ -1,5 +1,6 @@
-//! The guard's single-threaded `poll` loop: lease timer, signals, child reaping and commands.
+//! The guard's `poll` loop: lease timer, signals, child reaping and commands.
 
+use std::env;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::proc;
+use dujiang_service::process::OutputRelay;
+use dujiang_service::sandbox::{Cgroup, Limits};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::set_child_subreaper;
@@ -24,8 +27,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, Uid};
 
 use super::protocol::{
-    Command, Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, LINE_BYTES_MAX, Lease, ShutdownMode,
-    Spec, Status, address, system, write_record,
+    Command, ENV_CGROUP_FILES, Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, LINE_BYTES_MAX,
+    Lease, ShutdownMode, Spec, Status, address, system, write_record,
 };
 
 /// Concurrent connections; an agent uses one for each command in flight.
@@ -46,8 +49,8 @@ enum RenewalError {
 
 /// Runs PostgreSQL and returns after all its processes have exited.
 ///
-/// Must run on the main thread of a single-threaded process: the parent-death signal is tied to the thread
-/// that spawns the child.
+/// Must be called on the only thread of its process: the parent-death signal is tied to the thread that spawns
+/// the child, and the thread that copies the log must inherit the signal mask.
 pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
     let spec = Spec::read(spec_path)?;
     // Signals are read from a signalfd, so terminal signals and broken pipes cannot terminate the guard.
@@ -77,7 +80,8 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
     // Orphaned backends are reparented to the guard, which therefore sees the last one exit.
     set_child_subreaper(true).map_err(system("become a subreaper"))?;
 
-    let postmaster = start(spec_path)?;
+    let cgroup = create_cgroup(&spec);
+    let (postmaster, output) = start(spec_path, &spec, cgroup.as_ref())?;
     let mut guard = Guard {
         postmaster,
         postmaster_exit: None,
@@ -89,6 +93,16 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
     guard.serve(&listener, &signals, &timer)?;
     let exit = guard.exit(&spec.token);
     write_record(&spec.exit, &exit).map_err(system("write the exit record"))?;
+
+    drop(output);
+    if cgroup.is_some_and(|cgroup| cgroup.has_oom_kill()) {
+        let _ = writeln!(
+            io::stderr(),
+            "a process of PostgreSQL was killed for exceeding the memory limit; run fewer large queries at once, or raise the \
+             unit's buffers_mb"
+        );
+    }
+
     Ok(exit)
 }
 
@@ -107,22 +121,57 @@ fn lock(path: &Path) -> Result<File, GuardError> {
     }
 }
 
-fn start(spec: &Path) -> Result<Pid, GuardError> {
+/// `None` on a host without cgroups, whose instances report that. A database is too important to refuse to start there.
+fn create_cgroup(spec: &Spec) -> Option<Cgroup> {
+    let budget = spec.budget.as_ref()?;
+    if !Uid::effective().is_root() {
+        return None;
+    }
+
+    let limits = Limits {
+        memory_mib: spec.memory.map(|memory| memory.total_mib),
+        ..Limits::default()
+    };
+    Cgroup::create(limits, Some(budget))
+        .inspect_err(|error| {
+            let _ = writeln!(
+                io::stderr(),
+                "PostgreSQL runs outside its application's cgroup: {error}"
+            );
+        })
+        .ok()
+}
+
+fn start(
+    spec_path: &Path,
+    spec: &Spec,
+    cgroup: Option<&Cgroup>,
+) -> Result<(Pid, OutputRelay), GuardError> {
     // `/proc/self/exe` works even if an upgrade has replaced the binary.
-    let child = Process::new("/proc/self/exe")
+    let mut command = Process::new("/proc/self/exe");
+    command
         .arg0("dujiang")
         .arg("exec-postgres")
         .arg("--spec")
-        .arg(spec)
+        .arg(spec_path)
         .arg("--guard")
         .arg(std::process::id().to_string())
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(system("spawn exec-postgres"))?;
+        .stdin(Stdio::null());
+    if let Some(cgroup) = cgroup {
+        let files = env::join_paths(cgroup.process_files()).map_err(io::Error::other);
+        command.env(
+            ENV_CGROUP_FILES,
+            files.map_err(system("join the application's cgroup"))?,
+        );
+    }
+
+    let output = OutputRelay::attach(&mut command, spec.user.map(|user| user.uid))
+        .map_err(system("create the pipe for the log"))?;
+    let child = command.spawn().map_err(system("spawn exec-postgres"))?;
 
     let pid = i32::try_from(child.id())
         .map_err(|_| system("read the process id")(io::Error::other("too large")))?;
-    Ok(Pid::from_raw(pid))
+    Ok((Pid::from_raw(pid), output))
 }
 
 struct Guard {

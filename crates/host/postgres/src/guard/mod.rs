@@ -10,6 +10,9 @@
 //!
 //! An expired lease is never renewed. The guard exits only after every PostgreSQL process has, so its normal
 //! exit proves that the replica cannot commit.
+//!
+//! PostgreSQL runs in its application's cgroup, and writes its log through a pipe to a thread of the guard. The guard itself
+//! stays outside that cgroup, so that the application cannot starve it.
 
 mod child;
 pub mod client;
@@ -20,6 +23,6 @@ pub use child::exec;
 pub use event_loop::run;
 pub(crate) use protocol::write_record;
 pub use protocol::{
-    Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status, UserIds,
-    address,
+    Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, MemoryLimits, ShutdownMode, Spec, Status,
+    UserIds, address,
 };

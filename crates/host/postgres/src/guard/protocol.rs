@@ -6,6 +6,7 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use dujiang_service::files;
+use dujiang_service::sandbox::Budget;
 use serde::{Deserialize, Serialize};
 
 /// Time from `SIGQUIT` to `SIGKILL`. An immediate shutdown takes milliseconds unless PostgreSQL is frozen or
@@ -13,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub const KILL_AFTER_MS: u64 = 300;
 /// Longest accepted lease; a later deadline indicates a bug.
 pub const LEASE_MS_MAX: u64 = 60_000;
+/// The variable in which the guard tells its child which `cgroup.procs` files to join, separated by colons.
+pub(super) const ENV_CGROUP_FILES: &str = "DUJIANG_CGROUP_FILES";
 /// Longest line of the protocol; commands have less than a hundred bytes.
 pub(super) const LINE_BYTES_MAX: usize = 1024;
 
@@ -31,6 +34,21 @@ pub struct Spec {
     pub lock: PathBuf,
     /// Path of the [`Exit`] record.
     pub exit: PathBuf,
+    /// The budget within which PostgreSQL runs, if the guard is root and the host has cgroups.
+    #[serde(default)]
+    pub budget: Option<Budget>,
+    /// `None` is unlimited.
+    #[serde(default)]
+    pub memory: Option<MemoryLimits>,
+}
+
+/// The memory that a PostgreSQL server may use, in MiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryLimits {
+    /// The private memory of each process (`RLIMIT_DATA`). A statement that needs more fails with `out of memory`.
+    pub process_mib: u32,
+    /// All processes together. Beyond this, the kernel kills the largest backend, which stops the server.
+    pub total_mib: u32,
 }
 
 impl Spec {

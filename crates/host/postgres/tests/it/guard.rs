@@ -37,6 +37,8 @@ impl TestGuard {
             user: None,
             lock: dir.path().join("lock"),
             exit: dir.path().join("exit.json"),
+            budget: None,
+            memory: None,
         };
 
         let child = Self::launch(&dir, &spec);

@@ -5,6 +5,7 @@
 mod agent_crash;
 mod archiving;
 mod authentication;
+mod budget;
 mod compatibility;
 mod damage;
 mod drift;

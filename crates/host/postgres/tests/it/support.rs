@@ -77,6 +77,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         installation: Installation::find().unwrap(),
         guard: guard_program(),
         env: BTreeMap::new(),
+        budget: None,
         tuning: Tuning {
             shared_buffers_mb: 16,
             wal_keep_mb: 32,

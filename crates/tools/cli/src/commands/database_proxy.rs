@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use dujiang_install::Failure;
 use dujiang_service::logging;
+use dujiang_service::sandbox::{Budget, Cgroup, Support};
 
 use crate::context::Context;
 
@@ -24,8 +25,15 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    logging::to_stderr();
+    logging::to_limited_stderr();
     logging::abort_on_panic();
+
+    if let Some(budget) = Budget::from_env()
+        && Support::of_host().has_cgroups
+    {
+        Cgroup::confine_self(&budget)
+            .map_err(|error| Failure::because("cannot start the database proxy", &error))?;
+    }
 
     let identity = context
         .identity()

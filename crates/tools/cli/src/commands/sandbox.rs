@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 
 use dujiang_api::isolation::ENV_VARIABLES;
 use dujiang_install::Failure;
-use dujiang_service::sandbox::{Sandbox, Spec, broker, read_policy};
+use dujiang_service::sandbox::{Budget, Sandbox, Spec, broker, read_policy};
 use dujiang_service::{layout, logging, shutdown_signal};
 
 use super::sidecar::exit_like;
@@ -38,7 +38,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    logging::to_stderr();
+    logging::to_limited_stderr();
     logging::abort_on_panic();
 
     let status = context.block_on(async {
@@ -67,10 +67,12 @@ async fn supervise(args: &Args, data: &Path) -> io::Result<ExitStatus> {
 
     let mut spec: Spec = serde_json::from_str(&args.spec)?;
     spec.hidden.push(data.to_owned());
+    spec.budget = Budget::from_env();
     if let Some(policy) = &args.policy {
         spec.is_required |= read_policy(policy)?.is_required;
     }
     let sandbox = Sandbox::create(spec)?;
+    sandbox.confine_supervisor()?;
     sandbox.follow(args.policy.as_deref())?;
 
     if let Some((address, policy)) = args.listen.zip(args.policy.clone())
@@ -81,6 +83,7 @@ async fn supervise(args: &Args, data: &Path) -> io::Result<ExitStatus> {
     }
 
     let mut command = tokio::process::Command::from(sandbox.command(program, &variables));
+    let _output = sandbox.relay_output(command.as_std_mut())?;
     let mut child = command.args(arguments).spawn()?;
     tokio::select! {
         status = child.wait() => return status,

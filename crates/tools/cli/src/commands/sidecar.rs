@@ -40,7 +40,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    logging::to_stderr();
+    logging::to_limited_stderr();
     logging::abort_on_panic();
 
     let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());

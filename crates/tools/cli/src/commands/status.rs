@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::health::ReplayMode;
 use dujiang_api::host::HostPhase;
-use dujiang_api::isolation::Isolation;
+use dujiang_api::isolation::{DiskEnforcement, Isolation};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
@@ -508,24 +508,29 @@ fn version_warnings(status: &Status) -> Vec<String> {
     warnings
 }
 
-/// One line for each reason why instances are not isolated.
+/// One line for each reason why instances are not fully isolated.
 fn isolation_warnings(status: &Status) -> Vec<String> {
-    let mut affected = BTreeMap::<&str, BTreeSet<&str>>::new();
+    let mut affected = BTreeMap::<(&str, &str), BTreeSet<&str>>::new();
     for (dc, agent) in &status.agents {
         for instance in agent.instances.values() {
-            if let Some(Isolation::NotEnforced { reason }) = &instance.isolation {
-                affected.entry(reason).or_default().insert(dc.as_str());
-            }
+            let gap = match &instance.isolation {
+                Some(Isolation::NotEnforced { reason }) => {
+                    ("isolation is not enforced", reason.as_str())
+                }
+                Some(Isolation::Enforced {
+                    disk: Some(DiskEnforcement::Scan { reason }),
+                    ..
+                }) => ("disk limits are enforced only by a scan", reason.as_str()),
+                _ => continue,
+            };
+            affected.entry(gap).or_default().insert(dc.as_str());
         }
     }
 
     affected
         .into_iter()
-        .map(|(reason, data_centers)| {
-            format!(
-                "isolation is not enforced in {}: {reason}",
-                format::join(data_centers)
-            )
+        .map(|((gap, reason), data_centers)| {
+            format!("{gap} in {}: {reason}", format::join(data_centers))
         })
         .collect()
 }

@@ -22,6 +22,7 @@ pub(crate) const STATUS: Paths = &[
     "agents/*/host/cpus|load_percent|disk_free_bytes|disk_bytes",
     "agents/*/instances/*/ready|starts|revision|waiting",
     "agents/*/instances/*/isolation/state",
+    "agents/*/instances/*/isolation/disk/mechanism",
     "gateways/*/reporting|age_ms",
     "gateways/*/report/table",
     "gateways/*/report/held|in_flight/*",

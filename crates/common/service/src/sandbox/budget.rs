@@ -1,0 +1,50 @@
+//! Names the application that a process counts toward on its host (ADR 0129).
+
+use std::env;
+
+use dujiang_api::scope::Scope;
+use dujiang_api::{AppId, HostId};
+use serde::{Deserialize, Serialize};
+
+/// The variable in which an agent passes a [`Budget`] to a process that it starts, as JSON.
+const ENV_BUDGET: &str = "DUJIANG_BUDGET";
+
+/// The cgroup that contains the instances, sidecars, databases and cache of one application on one host.
+///
+/// It holds no amounts, so that a process need not restart when the limits of its application change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    /// The name of the cgroup, which is unique on a machine: `APPLICATION@HOST`.
+    pub(super) name: String,
+    /// False in the built-in environment, whose applications have priority, and only the limits that they declare.
+    pub is_tenant: bool,
+}
+
+impl Budget {
+    /// The budget of an application that belongs to `scope`.
+    pub fn of(application: &AppId, scope: &Scope, host: &HostId) -> Self {
+        Self {
+            name: format!("{application}@{host}"),
+            is_tenant: !scope.is_built_in(),
+        }
+    }
+
+    /// The budget that all builds on a machine share.
+    pub fn of_builds() -> Self {
+        Self {
+            name: "builds".to_owned(),
+            is_tenant: true,
+        }
+    }
+
+    /// The name and value of the environment variable that [`Self::from_env`] reads.
+    pub fn variable(&self) -> (String, String) {
+        let value = serde_json::to_string(self).unwrap_or_default();
+        (ENV_BUDGET.to_owned(), value)
+    }
+
+    /// The budget that this process was started with; `None` if no agent has started it for an application.
+    pub fn from_env() -> Option<Self> {
+        serde_json::from_str(&env::var(ENV_BUDGET).ok()?).ok()
+    }
+}
