@@ -1,6 +1,8 @@
 # The bank on six servers in three data centers. See docs/guides/install.md.
 #
 #   dujiang init -f hosts.yaml --host chengdu-1a
+#
+# For production, add alert receivers to each data center. See docs/guides/alerts.md.
 
 kind: Settings
 metadata: { name: province }

@@ -41,8 +41,8 @@ pub(crate) struct Outdated {
 /// A snapshot of the cache, with the parts that many assignments share.
 pub(crate) struct Catalog {
     pub(crate) cache: Arc<ResourceCache>,
-    /// The host of each data center's telemetry collector.
-    pub(crate) collectors: BTreeMap<DcId, HostId>,
+    /// The hosts of the primary and standby telemetry collectors, each with its data center.
+    pub(crate) collectors: BTreeMap<HostId, DcId>,
     /// The root keys, as of the last [`Self::load_platform`].
     pub(crate) keys: Arc<RootKeys>,
     platform: Arc<PlatformSummary>,
@@ -80,9 +80,11 @@ impl Catalog {
     /// Reads data centers, hosts, hostnames and the object store from the cache.
     pub(crate) fn load_platform(&mut self) {
         let cache = &self.cache;
-        let collector = |dc: &DcId| {
-            let host = host::collector(cache.hosts.values(), dc)?;
-            Some((dc.clone(), HostId::new(host.id()).ok()?))
+        let collectors = |dc: &DcId| {
+            let primary = host::collector(cache.hosts.values(), dc);
+            let standby = host::standby_collector(cache.hosts.values(), dc);
+            let hosts = primary.into_iter().chain(standby);
+            hosts.filter_map(|host| Some((HostId::new(host.id()).ok()?, host.spec.dc.clone())))
         };
 
         // Corrupt settings must not stop programs that were allowed to run.
@@ -110,7 +112,7 @@ impl Catalog {
             timing: cache.timing(),
         });
         self.storage = storage::assignments(cache, &self.keys);
-        self.collectors = cache.datacenters.keys().filter_map(collector).collect();
+        self.collectors = cache.datacenters.keys().flat_map(collectors).collect();
         self.data_centers = cache
             .datacenters
             .iter()
@@ -282,11 +284,9 @@ impl Catalog {
         patch
     }
 
-    /// The data center whose telemetry the host collects.
+    /// The data center whose telemetry the host collects, or would collect as the standby.
     fn collected_by(&self, host: &HostId) -> Option<&DcId> {
-        self.collectors
-            .iter()
-            .find_map(|(dc, collector)| (collector == host).then_some(dc))
+        self.collectors.get(host)
     }
 
     fn scrape_job(&self, host: &HostId, application: &Application) -> Option<ScrapeJob> {
@@ -336,7 +336,7 @@ impl Catalog {
     }
 
     fn small_sections(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {
-        let mut peers: BTreeSet<&HostId> = self.collectors.values().chain([host]).collect();
+        let mut peers: BTreeSet<&HostId> = self.collectors.keys().chain([host]).collect();
         let members = self
             .hosts
             .iter()

@@ -54,7 +54,7 @@ impl Interest {
             catalog.load_platform();
 
             if catalog.collectors != before {
-                for host in before.values().chain(catalog.collectors.values()) {
+                for host in before.keys().chain(catalog.collectors.keys()) {
                     interest.host(host).everything = true;
                 }
             }
@@ -149,7 +149,7 @@ impl Interest {
         });
         self.is_global |= old_names != new_names;
 
-        let mut hosts: BTreeSet<&HostId> = catalog.collectors.values().collect();
+        let mut hosts: BTreeSet<&HostId> = catalog.collectors.keys().collect();
         let [old_share, new_share] =
             versions.map(|version| version.map(|application| share_of(application, None)));
         if old_share != new_share {

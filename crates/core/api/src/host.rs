@@ -321,6 +321,27 @@ pub fn collector<'a>(hosts: impl IntoIterator<Item = &'a Host>, dc: &DcId) -> Op
     local.min_by_key(|host| (!host.spec.control, host.metadata.created_at, host.name()))
 }
 
+/// The host that collects the telemetry of `dc` while its [`collector`] does not: the oldest other host, preferably one
+/// that has joined and is outside the DMZ. `None` in a data center with one host.
+pub fn standby_collector<'a>(
+    hosts: impl IntoIterator<Item = &'a Host> + Clone,
+    dc: &DcId,
+) -> Option<&'a Host> {
+    let primary = collector(hosts.clone(), dc)?;
+    let others = hosts
+        .into_iter()
+        .filter(|host| host.spec.dc == *dc && !host.spec.witness && host.name() != primary.name());
+
+    others.min_by_key(|host| {
+        (
+            host.status.joined_at.is_none(),
+            host.spec.zones.contains(DMZ),
+            host.metadata.created_at,
+            host.name(),
+        )
+    })
+}
+
 impl From<&DcId> for HostId {
     /// The name of the one host of a data center that `dujiang up` simulates.
     fn from(dc: &DcId) -> Self {

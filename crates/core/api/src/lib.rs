@@ -3,6 +3,7 @@
 //! This crate is pure (no IO, clock or async runtime), so the server and its clients share one definition of each.
 
 pub mod access_class;
+pub mod alerting;
 pub mod app_report;
 pub mod archive;
 pub mod auth;

@@ -9,10 +9,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::alerting::{MailSpec, ReceiverSpec};
 use crate::parse_error::ParseError;
-
-/// Severity of the always-firing alert that serves as a dead man's switch.
-pub const HEARTBEAT: &str = "heartbeat";
 
 /// The label by which series are filtered for tenants. Collectors set it to an application's UID on the series that it
 /// exposes, and to a store key on the platform's series about a resource.
@@ -73,9 +71,21 @@ pub struct TelemetrySpec {
     /// `heartbeat` webhook is called every minute.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub alerts: BTreeMap<String, String>,
-    /// SMTP server for `mailto:` receivers.
+    /// Further alert receivers by name, which can have credentials and a template.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub receivers: BTreeMap<String, ReceiverSpec>,
+    /// SMTP server for email receivers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<MailSpec>,
+}
+
+impl TelemetrySpec {
+    /// Whether alerts of this severity are sent anywhere.
+    pub fn has_receiver(&self, severity: &str) -> bool {
+        let mut receivers = self.receivers.values();
+        self.alerts.contains_key(severity)
+            || receivers.any(|receiver| receiver.severities.contains(severity))
+    }
 }
 
 /// An external Prometheus-compatible server.
@@ -110,22 +120,6 @@ pub struct LogsSpec {
 pub struct TracesSpec {
     /// Base URL of the OTLP/HTTP endpoint.
     pub otlp: String,
-    /// PEM file, on every host, with the server's CA certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca_file: Option<String>,
-}
-
-/// An SMTP relay that requires no authentication.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct MailSpec {
-    /// Host and port.
-    pub server: String,
-    /// The sender's address.
-    pub from: String,
-    /// Disables TLS.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub plain: bool,
     /// PEM file, on every host, with the server's CA certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<String>,

@@ -1,38 +1,21 @@
 # Unit tests of alerts.yml for `promtool test rules`. The end-to-end tests check that the input series really exist.
 rule_files: [alerts.yml]
-evaluation_interval: 10s
+evaluation_interval: 1m
 tests:
-  - name: unreachable data center
-    interval: 10s
+  - name: undelivered notifications
+    interval: 1m
     input_series:
-      # b is unreachable from everywhere; c only from a.
-      - { series: 'up{job="datacenters",dc="a",target_dc="b"}', values: "1x3 0x20" }
-      - { series: 'up{job="datacenters",dc="c",target_dc="b"}', values: "1x3 0x20" }
-      - { series: 'up{job="datacenters",dc="a",target_dc="c"}', values: "1x3 0x20" }
-      - { series: 'up{job="datacenters",dc="b",target_dc="c"}', values: "1x30" }
+      - { series: 'alertmanager_notifications_failed_total{job="alertmanager",dc="a",integration="webhook"}', values: "0x5 1x20" }
+      - { series: 'alertmanager_notifications_failed_total{job="alertmanager",dc="a",integration="email"}', values: "0x26" }
     alert_rule_test:
-      - { eval_time: 40s, alertname: DataCenterUnreachable }
-      - eval_time: 90s
-        alertname: DataCenterUnreachable
+      - eval_time: 8m
+        alertname: NotificationsFailing
         exp_alerts:
-          - exp_labels: { severity: critical, target_dc: b }
+          - exp_labels: { severity: warning, dc: a, integration: webhook }
             exp_annotations:
-              summary: "Data center b is unreachable from all other data centers"
-              runbook_url: docs/runbooks/DataCenterUnreachable.md
-
-  - name: outage but not a brief move
-    interval: 10s
-    input_series:
-      - { series: 'dujiang_control_unit_serving{unit="moved",dc="a"}', values: "1 0 1x30" }
-      - { series: 'dujiang_control_unit_serving{unit="away",dc="a"}', values: "1 0x30" }
-    alert_rule_test:
-      - eval_time: 2m
-        alertname: UnitNotServing
-        exp_alerts:
-          - exp_labels: { severity: critical, unit: away }
-            exp_annotations:
-              summary: "Unit away has not served requests for 30 seconds"
-              runbook_url: docs/runbooks/UnitNotServing.md
+              summary: "Notifications from a by webhook are not delivered"
+              runbook_url: docs/runbooks/NotificationsFailing.md
+      - { eval_time: 20m, alertname: NotificationsFailing }
 
   - name: expired lease
     interval: 1m
@@ -113,19 +96,6 @@ tests:
             exp_annotations:
               summary: "Remote write from a to b is lagging by 20m 0s"
               runbook_url: docs/runbooks/RemoteWriteFailing.md
-
-  - name: no leader
-    interval: 10s
-    input_series:
-      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1 0x30" }
-    alert_rule_test:
-      - eval_time: 3m
-        alertname: NoLeader
-        exp_alerts:
-          - exp_labels: { severity: critical }
-            exp_annotations:
-              summary: "The control plane has no leader, so units cannot move or fail over"
-              runbook_url: docs/runbooks/NoLeader.md
 
   # Unit u has a sustained 2% error rate; unit v is slow only briefly.
   - name: fast error budget burn
@@ -350,39 +320,10 @@ tests:
       - eval_time: 2m
         alertname: RestoreUnresolved
         exp_alerts:
-          - exp_labels: { severity: warning, unit: u }
+          - exp_labels: { severity: critical, unit: u }
             exp_annotations:
               summary: "A restore has left discrepancies in unit u that need a correction"
               runbook_url: docs/runbooks/RestoreUnresolved.md
-
-  - name: witness and gateway down
-    interval: 10s
-    input_series:
-      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="w"}', values: "1x6 0x60" }
-      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="w"}', values: "1x6 0x60" }
-      # The member in b is unreachable from a but healthy locally.
-      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="b"}', values: "0x66" }
-      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="b"}', values: "1x66" }
-      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="c"}', values: "0x66" }
-      - { series: 'up{job="datacenters",dc="a",target_dc="c"}', values: "0x66" }
-      - { series: 'up{job="gateway",process="gateway",dc="a",instance="127.0.11.1:7201"}', values: "1x6 0x60" }
-      - { series: 'up{job="gateway",process="gateway",dc="b",instance="127.0.12.1:7201"}', values: "1x6 0 1x60" }
-    alert_rule_test:
-      - { eval_time: 1m, alertname: StoreMemberDown }
-      - eval_time: 5m
-        alertname: StoreMemberDown
-        exp_alerts:
-          - exp_labels: { severity: critical, target_dc: w }
-            exp_annotations:
-              summary: "The control store member in w is down; another failure may lose the quorum"
-              runbook_url: docs/runbooks/StoreMemberDown.md
-      - eval_time: 5m
-        alertname: TargetDown
-        exp_alerts:
-          - exp_labels: { severity: warning, job: gateway, process: gateway, dc: a, instance: "127.0.11.1:7201" }
-            exp_annotations:
-              summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
-              runbook_url: docs/runbooks/TargetDown.md
 
   - name: a lasting and a passing reconciliation failure
     interval: 1m
@@ -547,42 +488,42 @@ tests:
   - name: full, filling and stable disks
     interval: 1m
     input_series:
-      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "1000x60" }
-      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "40x60" }
-      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "1000x60" }
-      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "290-0.5x60" }
-      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "1000x60" }
-      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "100x60" }
+      - { series: 'node_filesystem_size_bytes{dc="a",host="a1",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",host="a1",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "40x60" }
+      - { series: 'node_filesystem_size_bytes{dc="a",host="a1",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",host="a1",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "290-0.5x60" }
+      - { series: 'node_filesystem_size_bytes{dc="a",host="a1",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",host="a1",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "100x60" }
     alert_rule_test:
       - eval_time: 50m
         alertname: DiskAlmostFull
         exp_alerts:
-          - exp_labels: { severity: critical, dc: a, device: /dev/a, fstype: ext4, mountpoint: /full }
+          - exp_labels: { severity: critical, dc: a, host: a1, device: /dev/a, fstype: ext4, mountpoint: /full }
             exp_annotations:
-              summary: "/full in a has 4% free space"
+              summary: "/full on a1 has 4% free space"
               runbook_url: docs/runbooks/DiskAlmostFull.md
       - eval_time: 50m
         alertname: DiskFillingUp
         exp_alerts:
-          - exp_labels: { severity: warning, dc: a, device: /dev/b, fstype: ext4, mountpoint: /fills }
+          - exp_labels: { severity: warning, dc: a, host: a1, device: /dev/b, fstype: ext4, mountpoint: /fills }
             exp_annotations:
-              summary: "/fills in a is predicted to be full within 24 hours"
+              summary: "/fills on a1 is predicted to be full within 24 hours"
               runbook_url: docs/runbooks/DiskFillingUp.md
 
   - name: low memory
     interval: 1m
     input_series:
-      - { series: 'node_memory_MemTotal_bytes{dc="a"}', values: "1000x20" }
-      - { series: 'node_memory_MemAvailable_bytes{dc="a"}', values: "30x20" }
-      - { series: 'node_memory_MemTotal_bytes{dc="b"}', values: "1000x20" }
-      - { series: 'node_memory_MemAvailable_bytes{dc="b"}', values: "300x20" }
+      - { series: 'node_memory_MemTotal_bytes{dc="a",host="a1"}', values: "1000x20" }
+      - { series: 'node_memory_MemAvailable_bytes{dc="a",host="a1"}', values: "30x20" }
+      - { series: 'node_memory_MemTotal_bytes{dc="b",host="b1"}', values: "1000x20" }
+      - { series: 'node_memory_MemAvailable_bytes{dc="b",host="b1"}', values: "300x20" }
     alert_rule_test:
       - eval_time: 10m
         alertname: MemoryLow
         exp_alerts:
-          - exp_labels: { severity: warning, dc: a }
+          - exp_labels: { severity: warning, dc: a, host: a1 }
             exp_annotations:
-              summary: "A host in a has 3% of its memory available"
+              summary: "Host a1 has 3% of its memory available"
               runbook_url: docs/runbooks/MemoryLow.md
 
   - name: pool and budget

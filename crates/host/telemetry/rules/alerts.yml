@@ -1,22 +1,121 @@
 # Recording and alerting rules. Every collector evaluates them over the metrics of all data centers.
 # Severities: critical pages on-call, warning can wait for the next working day, heartbeat always fires.
+#
+# A lost data center sends no staleness markers. The collector therefore sets Prometheus' lookback delta to 70 s, after which no
+# rule sees that data center's last samples. That is too long for the group `availability`, whose rules have their own windows.
 groups:
-  - name: service
+  # These alerts must reach the receiver within 60 s of the fault. An evaluation interval (5 s), Alertmanager's group_wait (5 s)
+  # and its wait for two lost peers (6 s) leave 44 s for a rule's window and `for`.
+  #
+  # `max_over_time(up[25s]) == 0` means that no scrape has succeeded for 25 s, so an older success of a lost collector does not
+  # count. `and up offset 20s` keeps a collector that has just started from judging by its first scrape.
+  #
+  # The windows grow from region to data center to host. The widest loss thus fires first, and inhibits the others.
+  - name: availability
+    interval: 5s
     rules:
-      - alert: DataCenterUnreachable
-        expr: max by (target_dc) (up{job="datacenters"}) == 0
-        for: 30s
+      # The loss of a region with one data center is that of a data center, and needs no recovery by an operator.
+      - alert: RegionLoss
+        expr: |
+          max by (target_region) (max_over_time(up{job="datacenters", cross_region="true"}[20s])) == 0
+            and count by (target_region) (
+              count by (target_region, target_dc) (up{job="datacenters", cross_region="true"} offset 20s)) > 1
+        for: 0s
         labels: { severity: critical }
+        annotations:
+          summary: "Region {{ $labels.target_region }} is unreachable from all other regions"
+          runbook_url: docs/runbooks/RegionLoss.md
+      - alert: DataCenterUnreachable
+        expr: |
+          max by (target_dc, target_region) (max_over_time(up{job="datacenters"}[25s])) == 0
+            and on (target_dc) up{job="datacenters"} offset 25s
+        for: 0s
+        labels: { severity: critical, dc: "{{ $labels.target_dc }}" }
         annotations:
           summary: "Data center {{ $labels.target_dc }} is unreachable from all other data centers"
           runbook_url: docs/runbooks/DataCenterUnreachable.md
-      - alert: UnitNotServing
-        expr: max by (unit) (dujiang_control_unit_serving) == 0
-        for: 30s
+      # A host is scraped by its data center's collector. The host of a collector is also probed from the other data centers.
+      - alert: HostDown
+        expr: |
+          max by (dc, host) (
+            max_over_time(up{job=~"agent|gateway|telemetry", host!=""}[30s])
+              or label_replace(
+                max by (target_dc, host) (max_over_time(up{job="datacenters", host!=""}[30s])), "dc", "$1", "target_dc", "(.+)")) == 0
+            and on (host) (up{job="telemetry"} offset 20s or up{job="datacenters"} offset 30s)
+        for: 0s
         labels: { severity: critical }
         annotations:
-          summary: "Unit {{ $labels.unit }} has not served requests for 30 seconds"
+          summary: "Host {{ $labels.host }} in {{ $labels.dc }} does not respond"
+          runbook_url: docs/runbooks/HostDown.md
+      # This also reports the loss of a witness, which runs nothing else. DataCenterUnreachable covers a whole data center.
+      - alert: StoreMemberDown
+        expr: |
+          max by (target_dc) (max_over_time(up{job="etcd"}[40s])) == 0
+            and on (target_dc) up{job="etcd"} offset 30s
+            unless on (target_dc) max by (target_dc) (max_over_time(up{job="datacenters"}[25s])) == 0
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "The control store member in {{ $labels.target_dc }} is down; another failure may lose the quorum"
+          runbook_url: docs/runbooks/StoreMemberDown.md
+
+      # The time of the leader's latest sample, if that is recent. After a failover the newest sample decides.
+      - record: platform:leader:timestamp_seconds
+        expr: topk(1, timestamp(dujiang_control_is_leader) > time() - 25 and dujiang_control_is_leader == 1)
+      # The data centers whose samples arrive, and have done so for long enough to include every target.
+      - record: platform:data_center:scraped
+        expr: group by (dc) (timestamp(up{job="telemetry"}) > time() - 25 and up{job="telemetry"} offset 10s)
+      # The data centers that respond, but whose samples do not arrive.
+      - record: platform:data_center:unobserved
+        expr: |
+          group by (dc) (label_replace(
+            max by (target_dc) (max_over_time(up{job="datacenters"}[15s])) == 1, "dc", "$1", "target_dc", "(.+)"))
+            unless platform:data_center:scraped
+      # While a data center is unobserved, the leader may be there.
+      - alert: NoLeader
+        expr: |
+          absent(platform:leader:timestamp_seconds)
+            and on () platform:data_center:scraped
+            unless on () platform:data_center:unobserved
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The control plane has no leader, so units cannot move or fail over"
+          runbook_url: docs/runbooks/NoLeader.md
+      - alert: MetricsMissing
+        expr: platform:data_center:unobserved
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Data center {{ $labels.dc }} responds but sends no metrics, so its faults raise no alerts"
+          runbook_url: docs/runbooks/MetricsMissing.md
+
+      # Only the leader receives the hosts' reports, so only its verdict counts.
+      - record: platform:unit:not_serving
+        expr: group by (unit) (dujiang_control_unit_serving == 0 and on (dc, instance) platform:leader:timestamp_seconds)
+      - record: platform:unit:fault
+        expr: |
+          group by (unit, fault) (label_join(
+            dujiang_control_unit_fault == 1 and on (dc, instance) platform:leader:timestamp_seconds, "fault", "@", "part", "host"))
+      # The failing part is not a label, because the alert would resolve and start again whenever the part changes.
+      # `for` needs three scrapes in a row, so that a move or a successful failover pages nobody.
+      - alert: UnitNotServing
+        expr: platform:unit:not_serving
+        for: 20s
+        labels: { severity: critical }
+        annotations:
+          summary: 'Unit {{ $labels.unit }} is not serving (failing part: {{ printf `platform:unit:fault{unit=%q} or on () label_replace(vector(1), "fault", "?", "", "")` $labels.unit | query | sortByLabel "fault" | first | label "fault" }})'
           runbook_url: docs/runbooks/UnitNotServing.md
+      - alert: UnitDegraded
+        expr: group by (unit) (platform:unit:fault) unless platform:unit:not_serving
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Unit {{ $labels.unit }} is serving but degraded (failing part: {{ printf `platform:unit:fault{unit=%q}` $labels.unit | query | sortByLabel "fault" | first | label "fault" }})'
+          runbook_url: docs/runbooks/UnitDegraded.md
+
+  - name: service
+    rules:
       - alert: LeaseLost
         expr: time() - max by (dc, unit) (dujiang_agent_lease_lost_timestamp_seconds > 0) < 3600
         for: 0s
@@ -197,7 +296,7 @@ groups:
       - alert: RestoreUnresolved
         expr: max by (unit) (dujiang_agent_restore_unresolved) > 0
         for: 0s
-        labels: { severity: warning }
+        labels: { severity: critical }
         annotations:
           summary: "A restore has left discrepancies in unit {{ $labels.unit }} that need a correction"
           runbook_url: docs/runbooks/RestoreUnresolved.md
@@ -205,21 +304,6 @@ groups:
   - name: control
     interval: 30s
     rules:
-      - alert: NoLeader
-        expr: max(dujiang_control_is_leader) == 0 or absent(dujiang_control_is_leader)
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "The control plane has no leader, so units cannot move or fail over"
-          runbook_url: docs/runbooks/NoLeader.md
-      # DataCenterUnreachable covers the loss of a whole data center.
-      - alert: StoreMemberDown
-        expr: max by (target_dc) (up{job="etcd"}) == 0 unless on (target_dc) max by (target_dc) (up{job="datacenters"}) == 0
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "The control store member in {{ $labels.target_dc }} is down; another failure may lose the quorum"
-          runbook_url: docs/runbooks/StoreMemberDown.md
       - alert: StoreAlmostFull
         expr: max by (dc) (dujiang_control_store_size_bytes / dujiang_control_store_quota_bytes) > 0.8
         for: 5m
@@ -331,7 +415,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.mountpoint }} in {{ $labels.dc }} has {{ $value | humanizePercentage }} free space"
+          summary: "{{ $labels.mountpoint }} on {{ $labels.host }} has {{ $value | humanizePercentage }} free space"
           runbook_url: docs/runbooks/DiskAlmostFull.md
       - alert: DiskFillingUp
         expr: |
@@ -340,14 +424,14 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.mountpoint }} in {{ $labels.dc }} is predicted to be full within 24 hours"
+          summary: "{{ $labels.mountpoint }} on {{ $labels.host }} is predicted to be full within 24 hours"
           runbook_url: docs/runbooks/DiskFillingUp.md
       - alert: MemoryLow
         expr: node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes < 0.05
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A host in {{ $labels.dc }} has {{ $value | humanizePercentage }} of its memory available"
+          summary: "Host {{ $labels.host }} has {{ $value | humanizePercentage }} of its memory available"
           runbook_url: docs/runbooks/MemoryLow.md
 
   - name: cloud
@@ -401,6 +485,13 @@ groups:
         annotations:
           summary: "The alerting pipeline is working"
           runbook_url: docs/runbooks/Heartbeat.md
+      - alert: NotificationsFailing
+        expr: max by (dc, integration) (increase(alertmanager_notifications_failed_total{job="alertmanager"}[10m])) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "Notifications from {{ $labels.dc }} by {{ $labels.integration }} are not delivered"
+          runbook_url: docs/runbooks/NotificationsFailing.md
       - alert: RemoteWriteFailing
         expr: |
           max by (dc, remote_name) (

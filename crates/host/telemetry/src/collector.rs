@@ -14,6 +14,7 @@ use crate::inventory::{Inventory, RESOURCE_CACHE};
 use crate::logs::LogPipeline;
 use crate::options::{Options, TelemetryError, external_client};
 use crate::server::{self, Servers};
+use crate::takeover::Takeover;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -26,16 +27,19 @@ pub async fn run(
     let mut engines = Engines::prepare(&options, &options.data)?;
     let mut pipeline = LogPipeline::open(&options.data)?;
     let (external, configured) = watch::channel(None);
+    let (collecting, is_collecting) = watch::channel(false);
+    let takeover = Takeover::new(&options)?;
     let servers = Servers {
         local: engines.backends(),
         external: configured,
+        is_collecting,
         logs: pipeline.logs().clone(),
     };
 
     let serving = server::listen(&options, &options.data, servers).await?;
     let cache = options.data.join(RESOURCE_CACHE);
     tokio::select! {
-        () = reconcile(&options, &cache, &mut engines, &mut pipeline, &external) => {}
+        () = reconcile(&options, &cache, &mut engines, &mut pipeline, takeover, &external, &collecting) => {}
         () = serving => {}
         () = shutdown => {}
     }
@@ -49,7 +53,9 @@ async fn reconcile(
     cache: &Path,
     engines: &mut Engines,
     pipeline: &mut LogPipeline,
+    mut takeover: Takeover,
     external: &watch::Sender<Option<Backend>>,
+    collecting: &watch::Sender<bool>,
 ) {
     let mut metrics = None;
     let mut tick = interval(RECONCILE_INTERVAL);
@@ -71,8 +77,9 @@ async fn reconcile(
                 }
 
                 pipeline.apply(options, &inventory);
-                if inventory.is_collector(&options.dc, &options.host()) {
-                    engines.apply(options, &inventory).await;
+                if takeover.must_collect(options, &inventory).await {
+                    let standbys = takeover.active_standbys(options, &inventory).await;
+                    engines.apply(options, &inventory, standbys).await;
                 } else {
                     engines.stop().await;
                 }
@@ -81,6 +88,8 @@ async fn reconcile(
                 tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache");
             }
         }
+
+        collecting.send_replace(engines.is_collecting());
     }
 }
 

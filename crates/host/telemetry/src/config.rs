@@ -1,13 +1,12 @@
-//! Generates Prometheus and Alertmanager configuration from the inventory, as JSON (a subset of YAML).
+//! Generates the configuration of Prometheus and of mutual TLS from the inventory, as JSON (a subset of YAML).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::DcId;
 use dujiang_api::host::HostSpec;
-use dujiang_api::telemetry::{HEARTBEAT, MailSpec, TelemetrySpec};
 use dujiang_pki::{Role, application_dns_name};
 use serde_json::{Value, json};
 
@@ -19,6 +18,9 @@ const SCRAPE_INTERVAL: &str = "10s";
 /// Prometheus and Alertmanager expose hundreds of series about themselves, of which few are kept.
 const ENGINE_SCRAPE_INTERVAL: &str = "30s";
 const SCRAPE_TIMEOUT: &str = "5s";
+/// The windows of the rules in the group `availability` assume this interval.
+const PROBE_INTERVAL: &str = "5s";
+const PROBE_TIMEOUT: &str = "4s";
 const EVALUATION_INTERVAL: &str = "10s";
 /// Samples per scrape; about 100 times what a platform process exposes.
 const SERIES_MAX: u32 = 50_000;
@@ -29,14 +31,13 @@ const OUT_OF_ORDER_WINDOW: &str = "3h";
 /// About one scrape of a data center.
 const SAMPLES_PER_SEND: u32 = 2_000;
 const FEDERATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Discards alerts whose severity has no receiver.
-const NULL_RECEIVER: &str = "discard";
 /// Name of the external remote write target; not a valid data center name.
 const EXTERNAL: &str = "-external-";
-/// Allowlist of Prometheus' own metrics.
+/// Allowlist of Prometheus' and Alertmanager's own metrics.
 const PROMETHEUS_METRICS: &str = "up|process_.*|prometheus_remote_storage_(samples|samples_dropped|samples_failed|samples_pending|\
     highest_timestamp_in_seconds|queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
-    wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total";
+    wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total|\
+    alertmanager_notifications_failed_total";
 /// Allowlist of etcd metrics: leadership, disk latency and failures.
 const ETCD_METRICS: &str = "etcd_server_(has_leader|is_leader|leader_changes_seen_total|proposals_(pending|failed_total)|\
     heartbeat_send_failures_total|slow_apply_total)|etcd_disk_(wal_fsync|backend_commit)_duration_seconds_(sum|count)";
@@ -55,38 +56,43 @@ pub(crate) struct Files<'a> {
     pub(crate) rules: &'a Path,
 }
 
-/// Configuration of the scraping Prometheus.
+/// Configuration of the scraping Prometheus. It also sends its samples to the standby collectors in `active_standbys`.
 pub(crate) fn prometheus(
     dc: &DcId,
     inventory: &Inventory,
     control: &[SocketAddr],
     members: &BTreeMap<DcId, IpAddr>,
+    active_standbys: &BTreeSet<SocketAddr>,
     local: Addresses,
     files: Files<'_>,
 ) -> Value {
-    let mut groups = BTreeMap::<String, BTreeMap<Option<u64>, Vec<String>>>::new();
+    let mut groups = BTreeMap::<String, BTreeMap<_, Vec<String>>>::new();
     for target in inventory.targets(dc, control) {
         groups
             .entry(target.process)
             .or_default()
-            .entry(target.revision)
+            .entry((target.host, target.revision))
             .or_default()
             .push(target.address.to_string());
     }
 
     let mut jobs = Vec::new();
-    for (process, revisions) in groups {
+    for (process, targets) in groups {
         let mut job = job(dc, &process, &[], files.identity);
         let template = job["static_configs"][0].take();
-        let group = |(revision, addresses): (Option<u64>, Vec<String>)| {
-            let mut group = template.clone();
-            group["targets"] = addresses.into();
-            if let Some(revision) = revision {
-                group["labels"]["revision"] = revision.to_string().into();
-            }
-            group
-        };
-        job["static_configs"] = revisions.into_iter().map(group).collect();
+        let group =
+            |((host, revision), addresses): ((Option<String>, Option<u64>), Vec<String>)| {
+                let mut group = template.clone();
+                group["targets"] = addresses.into();
+                if let Some(host) = host {
+                    group["labels"]["host"] = host.into();
+                }
+                if let Some(revision) = revision {
+                    group["labels"]["revision"] = revision.to_string().into();
+                }
+                group
+            };
+        job["static_configs"] = targets.into_iter().map(group).collect();
 
         match inventory.scrape_jobs.get(&process) {
             Some(application) => ownership::label_application_job(&mut job, &application.uid),
@@ -112,13 +118,21 @@ pub(crate) fn prometheus(
     ];
     jobs.extend(engines.map(|(process, address)| engine_job(dc, process, address, files.private)));
     jobs.extend(data_centers_job(dc, inventory, files.identity));
-    jobs.extend(etcd_job(dc, members, files.identity));
+    jobs.extend(etcd_job(dc, members, local.metrics.ip(), files.identity));
 
     let url = |address: SocketAddr| format!("https://{address}/api/v1/write");
+    let to_peer = |name: &str, address| remote_write(dc, name, &url(address), &tls(files.identity));
     let others = inventory.others(dc).into_iter();
     let mut remote_writes: Vec<Value> = others
-        .map(|(name, address)| remote_write(dc, name, &url(address), &tls(files.identity)))
+        .map(|(name, address)| to_peer(name, address))
         .collect();
+    for standby in inventory.other_standbys(dc) {
+        let address = standby.spec.telemetry_address();
+        if active_standbys.contains(&address) {
+            let name = format!("{}/{}", standby.spec.dc, standby.name());
+            remote_writes.push(to_peer(&name, address));
+        }
+    }
     if let Some(external) = inventory
         .data_center(dc)
         .and_then(|data_center| data_center.telemetry.metrics.as_ref())
@@ -158,49 +172,6 @@ pub(crate) fn long_term(interval: Duration, metrics: SocketAddr, private: &Path)
     })
 }
 
-/// Alertmanager configuration: one receiver per severity, with grouped notifications repeated every four
-/// hours.
-pub(crate) fn alertmanager(telemetry: &TelemetrySpec) -> Value {
-    let route = |severity: &String| {
-        let mut route =
-            json!({"matchers": [format!("severity={severity:?}")], "receiver": severity});
-        if severity == HEARTBEAT {
-            // Shorter than the one-minute group interval, so that every interval notifies.
-            route["group_wait"] = json!("0s");
-            route["repeat_interval"] = json!("50s");
-        }
-
-        route
-    };
-
-    let mut receivers = vec![json!({"name": NULL_RECEIVER})];
-    receivers.extend(telemetry.alerts.iter().map(|(severity, url)| {
-        let (config_key, mut config) = receiver(url, telemetry.mail.as_ref());
-        if severity == HEARTBEAT {
-            // The receiver detects failure by the absence of heartbeats.
-            config["send_resolved"] = json!(false);
-        }
-        json!({"name": severity, config_key: [config]})
-    }));
-
-    json!({
-        "route": {"receiver": NULL_RECEIVER, "group_by": ["alertname", "dc", "unit"], "group_wait": "10s", "group_interval": "1m",
-            "repeat_interval": "4h", "routes": telemetry.alerts.keys().map(route).collect::<Vec<_>>()},
-        "receivers": receivers,
-    })
-}
-
-/// Builds an email or webhook receiver.
-fn receiver(url: &str, mail: Option<&MailSpec>) -> (&'static str, Value) {
-    let (Some(to), Some(mail)) = (url.strip_prefix("mailto:"), mail) else {
-        return ("webhook_configs", json!({"url": url}));
-    };
-    let tls = json!({"ca_file": mail.ca_file.as_deref().unwrap_or_default()});
-    let config = json!({"to": to, "from": mail.from, "smarthost": mail.server, "require_tls": !mail.plain, "tls_config": tls,
-        "send_resolved": true});
-    ("email_configs", config)
-}
-
 /// TLS configuration for Alertmanager gossip between data centers.
 pub(crate) fn peers(identity: &Path, client_ca: &Path) -> Value {
     let mut server = web(identity, client_ca);
@@ -209,7 +180,7 @@ pub(crate) fn peers(identity: &Path, client_ca: &Path) -> Value {
 }
 
 /// An identity file contains certificate, CA and key. Prometheus reloads it when it changes.
-fn tls(identity: &Path) -> Value {
+pub(crate) fn tls(identity: &Path) -> Value {
     json!({"ca_file": identity, "cert_file": identity, "key_file": identity, "min_version": "TLS13"})
 }
 
@@ -245,13 +216,25 @@ fn engine_job(dc: &DcId, process: &str, address: SocketAddr, private: &Path) -> 
     })
 }
 
-/// Scrape job that checks the reachability of the other data centers.
+/// Scrape job that checks the reachability of the other data centers, by probing their primary and standby collectors.
 fn data_centers_job(dc: &DcId, inventory: &Inventory, identity: &Path) -> Option<Value> {
-    let target = |(name, address): (&str, SocketAddr)| json!({"targets": [address], "labels": {"dc": dc, "target_dc": name}});
-    let others: Vec<Value> = inventory.others(dc).into_iter().map(target).collect();
+    let region = |dc: &DcId| inventory.data_center(dc).map(|spec| &spec.region);
+
+    let mut others = Vec::new();
+    for other in inventory.other_data_centers(dc) {
+        let is_cross_region = region(other) != region(dc);
+        for host in inventory.collectors(other) {
+            let labels = json!({"dc": dc, "host": host.name(), "target_dc": other, "target_region": region(other),
+                "cross_region": is_cross_region.to_string()});
+            others.push(json!({"targets": [host.spec.telemetry_address()], "labels": labels}));
+        }
+    }
+
     (!others.is_empty()).then(|| {
         json!({
             "job_name": "datacenters",
+            "scrape_interval": PROBE_INTERVAL,
+            "scrape_timeout": PROBE_TIMEOUT,
             "scheme": "https",
             "tls_config": tls(identity),
             "metrics_path": "/metrics/self",
@@ -263,14 +246,19 @@ fn data_centers_job(dc: &DcId, inventory: &Inventory, identity: &Path) -> Option
 }
 
 /// Scrape job for all etcd members, including the witness. etcd trusts only its own CA, so the job uses the
-/// local member's certificate and exists only where there is one.
-fn etcd_job(dc: &DcId, members: &BTreeMap<DcId, IpAddr>, identity: &Path) -> Option<Value> {
+/// local member's certificate and exists only on a host that has one.
+fn etcd_job(
+    dc: &DcId,
+    members: &BTreeMap<DcId, IpAddr>,
+    own_address: IpAddr,
+    identity: &Path,
+) -> Option<Value> {
     let identity = identity.with_file_name(format!("{}.pem", Role::Store));
     let target = |(name, host): (&DcId, &IpAddr)| {
         let address = SocketAddr::new(*host, HostSpec::PORT_ETCD);
         json!({"targets": [address], "labels": {"dc": dc, "process": "etcd", "target_dc": name}})
     };
-    members.contains_key(dc).then(|| {
+    (members.get(dc) == Some(&own_address)).then(|| {
         json!({
             "job_name": "etcd",
             "scheme": "https",
@@ -330,6 +318,7 @@ mod tests {
             &inventory(),
             &["127.0.1.1:7000".parse().unwrap()],
             &members,
+            &BTreeSet::new(),
             local,
             files,
         )
@@ -395,36 +384,5 @@ mod tests {
         assert_eq!(sent.as_array().unwrap().len(), 1);
         assert_eq!(sent[0]["url"], "https://127.0.12.1:7300/api/v1/write");
         assert_eq!(sent[0]["write_relabel_configs"][0]["regex"], "a");
-    }
-
-    #[test]
-    fn routes_alerts_by_severity() {
-        let telemetry = json!({"alerts":
-            {"critical": "https://pager/x", "heartbeat": "https://beat/x", "warning": "mailto:li@shop.example"},
-            "mail": {"server": "mail.shop.example:25", "from": "dujiang@shop.example"}});
-        let config = alertmanager(&serde_json::from_value(telemetry).unwrap());
-        assert_eq!(
-            config["route"]["routes"],
-            json!([{"matchers": ["severity=\"critical\""], "receiver": "critical"},
-                {"matchers": ["severity=\"heartbeat\""], "receiver": "heartbeat", "group_wait": "0s",
-                    "repeat_interval": "50s"},
-                {"matchers": ["severity=\"warning\""], "receiver": "warning"}])
-        );
-        assert_eq!(
-            config["receivers"][1]["webhook_configs"][0]["url"],
-            "https://pager/x"
-        );
-
-        let beat = &config["receivers"][2]["webhook_configs"][0];
-        assert_eq!(
-            *beat,
-            json!({"url": "https://beat/x", "send_resolved": false})
-        );
-
-        let mail = &config["receivers"][3]["email_configs"][0];
-        assert_eq!(
-            (&mail["to"], &mail["require_tls"]),
-            (&json!("li@shop.example"), &json!(true))
-        );
     }
 }

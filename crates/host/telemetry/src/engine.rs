@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_service::process::{Priority, ProcessSupervisor, Spec};
 use serde_json::Value;
 
 use crate::private_ca::{PrivateCa, write};
+use crate::wal;
 
 /// `GOMAXPROCS`: telemetry must not compete with the agent for CPU.
 const THREADS: &str = "1";
@@ -17,6 +18,9 @@ const GARBAGE_PERCENT: &str = "50";
 const GRACE: Duration = Duration::from_secs(8);
 /// A reload is slow only during WAL replay.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often Prometheus is asked whether a write has failed.
+const WAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const WAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An executable that the collector runs.
 #[derive(Debug, Clone, Copy)]
@@ -61,6 +65,9 @@ pub(crate) struct Engine {
     running: Option<(Vec<String>, ProcessSupervisor)>,
     configured: Option<Value>,
     missing: bool,
+    wal_checked_at: Instant,
+    /// Whether Prometheus was stopped after a failed write, and has not been started since.
+    needs_repair: bool,
 }
 
 impl Engine {
@@ -81,6 +88,8 @@ impl Engine {
             running: None,
             configured: None,
             missing: false,
+            wal_checked_at: Instant::now(),
+            needs_repair: false,
         }
     }
 
@@ -89,6 +98,57 @@ impl Engine {
             client: self.ca.client.clone(),
             base: format!("https://{}", self.address),
         }
+    }
+
+    /// Whether the process runs and has passed its last readiness probe.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|(_, supervisor)| supervisor.status().ready)
+    }
+
+    /// Like [`Self::apply`], for a Prometheus with the TSDB directory `storage`.
+    ///
+    /// After a failed write, Prometheus is stopped until the disk has space again. Its start then repairs the log.
+    pub(crate) async fn apply_prometheus(
+        &mut self,
+        args: Vec<String>,
+        config: &Value,
+        storage: &Path,
+    ) {
+        if self.is_ready() && self.wal_checked_at.elapsed() >= WAL_CHECK_INTERVAL {
+            self.wal_checked_at = Instant::now();
+            if self
+                .own_metrics()
+                .await
+                .is_ok_and(|metrics| wal::has_failed_write(&metrics))
+            {
+                tracing::error!(
+                    program = self.program.name,
+                    "a write has failed; stopping Prometheus until the disk has space"
+                );
+                self.stop().await;
+                self.needs_repair = true;
+            }
+        }
+
+        self.needs_repair = self.needs_repair && !wal::has_space_for_repair(storage);
+        if !self.needs_repair {
+            self.apply(args, config).await;
+        }
+    }
+
+    async fn own_metrics(&self) -> reqwest::Result<String> {
+        let request = self
+            .ca
+            .client
+            .get(format!("https://{}/metrics", self.address));
+        request
+            .timeout(WAL_CHECK_TIMEOUT)
+            .send()
+            .await?
+            .text()
+            .await
     }
 
     /// Ensures that the process runs with these arguments and this configuration.

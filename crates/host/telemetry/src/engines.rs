@@ -1,11 +1,13 @@
 //! The collector's child processes: a scraping Prometheus, a long-term Prometheus and an Alertmanager.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_pki::{Bundle, anchor_without_applications};
 
+use crate::alertmanager::{self, Local};
 use crate::config::{self, Files};
 use crate::engine::{Backend, Engine, Program};
 use crate::inventory::Inventory;
@@ -20,6 +22,11 @@ const RETENTION_SIZE: &str = "2GB";
 const LONG_TERM_RETENTION_DAYS: u32 = 400;
 /// 1/30 of the samples for 27 times as long.
 const LONG_TERM_RETENTION_SIZE: &str = "2GB";
+/// How long a series keeps its last value in rules and queries.
+///
+/// A lost data center sends no staleness markers, so Prometheus' default would show its last values as current for five
+/// minutes. This is just above the longest interval between two samples, which is the minute of the SLO recording rules.
+const LOOKBACK: &str = "70s";
 /// A downsampled series is stale after three missed samples.
 const LONG_TERM_LOOKBACK: &str = "16m";
 /// Concurrent queries; further ones are queued.
@@ -107,8 +114,18 @@ impl Engines {
         }
     }
 
+    /// Whether the scraping Prometheus is ready.
+    pub(crate) fn is_collecting(&self) -> bool {
+        self.metrics.is_ready()
+    }
+
     /// Reconciles the processes with the inventory, once it contains this data center.
-    pub(crate) async fn apply(&mut self, options: &Options, inventory: &Inventory) {
+    pub(crate) async fn apply(
+        &mut self,
+        options: &Options,
+        inventory: &Inventory,
+        active_standbys: &BTreeSet<SocketAddr>,
+    ) {
         let Some(data_center) = inventory.data_center(&options.dc) else {
             return;
         };
@@ -124,33 +141,52 @@ impl Engines {
         let control = options.control_servers();
         let members = inventory.store_members();
 
-        let metrics = config::prometheus(dc, inventory, &control, &members, self.addresses, files);
-        let receiving = ["--web.enable-remote-write-receiver".to_owned()];
-        let args = self
-            .prometheus_args("metrics", RETENTION_DAYS, RETENTION_SIZE)
-            .into_iter()
-            .chain(receiving);
-        self.metrics.apply(args.collect(), &metrics).await;
+        let metrics = config::prometheus(
+            dc,
+            inventory,
+            &control,
+            &members,
+            active_standbys,
+            self.addresses,
+            files,
+        );
+        let storage = self.dir.join("metrics");
+        let mut args = Self::prometheus_args(&storage, RETENTION_DAYS, RETENTION_SIZE, LOOKBACK);
+        args.push("--web.enable-remote-write-receiver".to_owned());
+        self.metrics
+            .apply_prometheus(args, &metrics, &storage)
+            .await;
 
         if let Err(error) = self.update_peers_ca(options).await {
             tracing::warn!(%error, "cannot update the CAs of the Alertmanager cluster");
         }
 
-        let alerting = config::alertmanager(&data_center.telemetry);
-        let args = self.alertmanager_args(inventory.others(&options.dc).values());
+        let local = Local {
+            collector: options.listen,
+            identity: &options.identity_file,
+            credentials: &options.credentials_dir(),
+        };
+        let alerting = alertmanager::config(&data_center.telemetry, local);
+
+        // A standby joins the cluster through the primaries, which need not know it in advance.
+        let primary = inventory
+            .collectors(dc)
+            .first()
+            .map(|host| host.spec.telemetry_address());
+        let own_primary = primary.filter(|address| *address != options.listen);
+        let args = self.alertmanager_args(inventory.others(dc).values().chain(&own_primary));
         self.alerts.apply(args, &alerting).await;
 
-        let mut args = self.prometheus_args(
-            "history",
+        let long_term = config::long_term(options.long_term_interval, self.addresses.metrics, &ca);
+        let storage = self.dir.join("history");
+        let args = Self::prometheus_args(
+            &storage,
             LONG_TERM_RETENTION_DAYS,
             LONG_TERM_RETENTION_SIZE,
+            LONG_TERM_LOOKBACK,
         );
-        args.push(format!("--query.lookback-delta={LONG_TERM_LOOKBACK}"));
         self.long_term
-            .apply(
-                args,
-                &config::long_term(options.long_term_interval, self.addresses.metrics, &ca),
-            )
+            .apply_prometheus(args, &long_term, &storage)
             .await;
     }
 
@@ -179,10 +215,11 @@ impl Engines {
         );
     }
 
-    fn prometheus_args(&self, dir: &str, days: u32, disk: &str) -> Vec<String> {
+    fn prometheus_args(storage: &Path, days: u32, disk: &str, lookback: &str) -> Vec<String> {
         vec![
             "--web.enable-lifecycle".to_owned(),
-            format!("--storage.tsdb.path={}", self.dir.join(dir).display()),
+            format!("--storage.tsdb.path={}", storage.display()),
+            format!("--query.lookback-delta={lookback}"),
             format!("--storage.tsdb.retention.time={days}d"),
             format!("--storage.tsdb.retention.size={disk}"),
             format!("--query.max-concurrency={QUERIES_MAX}"),
@@ -196,7 +233,10 @@ impl Engines {
         let mut args = vec![
             format!("--storage.path={}", self.dir.join("alerts").display()),
             format!("--cluster.listen-address={}", self.addresses.alerts_peers),
-            // A peer waits 15 s before it repeats a notification, so the defaults of 200 ms and 1 s only cost CPU time.
+            // A peer waits this long for each peer before it, even for a lost one. With the default of 15 s, the third data
+            // center would report the loss of the other two 30 s late.
+            "--cluster.peer-timeout=3s".to_owned(),
+            // Still within the peer timeout. The defaults of 200 ms and 1 s only cost CPU time.
             "--cluster.gossip-interval=1s".to_owned(),
             "--cluster.probe-interval=5s".to_owned(),
             // Settling would otherwise take 50 gossip intervals.

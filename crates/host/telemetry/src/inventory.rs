@@ -25,7 +25,7 @@ pub(crate) struct Inventory {
     pub(crate) hosts: Vec<Host>,
     pub(crate) applications: Vec<Application>,
     pub(crate) units: Vec<Resource<UnitSpec, IgnoredAny>>,
-    /// The instances in the data center, by application. Only its collector has them.
+    /// The instances in the data center, by application. Only its collectors have them.
     #[serde(default)]
     pub(crate) scrape_jobs: BTreeMap<String, ScrapeJob>,
 }
@@ -35,6 +35,8 @@ pub(crate) struct Inventory {
 pub(crate) struct Target {
     pub(crate) process: String,
     pub(crate) address: SocketAddr,
+    /// The host of a process that every host runs. Control servers and applications use the label `host` themselves.
+    pub(crate) host: Option<String>,
     /// The revision of an application's instance.
     pub(crate) revision: Option<u64>,
 }
@@ -61,9 +63,32 @@ impl Inventory {
             .min()
     }
 
-    /// Whether `host` runs the collector of `dc`. Any other host only ships logs and exports its own metrics.
+    /// The primary collector of `dc`, and then its standby if there is one.
+    pub(crate) fn collectors(&self, dc: &DcId) -> Vec<&Host> {
+        let primary = host::collector(&self.hosts, dc);
+        let standby = host::standby_collector(&self.hosts, dc);
+        primary.into_iter().chain(standby).collect()
+    }
+
+    /// Whether `host` is the primary or standby collector of `dc`. Any other host only ships logs and exports its own metrics.
     pub(crate) fn is_collector(&self, dc: &DcId, host: &HostId) -> bool {
-        host::collector(&self.hosts, dc).is_some_and(|collector| collector.name() == host.as_str())
+        self.collectors(dc)
+            .iter()
+            .any(|collector| collector.name() == host.as_str())
+    }
+
+    /// The data centers other than `dc` that have a known host.
+    pub(crate) fn other_data_centers(&self, dc: &DcId) -> BTreeSet<&DcId> {
+        let all = self.hosts.iter().map(|host| &host.spec.dc);
+        all.filter(|other| *other != dc).collect()
+    }
+
+    /// The standby collectors of the other data centers.
+    pub(crate) fn other_standbys(&self, dc: &DcId) -> Vec<&Host> {
+        self.other_data_centers(dc)
+            .into_iter()
+            .filter_map(|other| host::standby_collector(&self.hosts, other))
+            .collect()
     }
 
     /// The address of each etcd member, including the witness; none with the embedded store.
@@ -75,15 +100,10 @@ impl Inventory {
             .collect()
     }
 
-    /// Collector addresses of the other data centers.
+    /// The addresses of the other data centers' primary collectors.
     pub(crate) fn others(&self, dc: &DcId) -> BTreeMap<&str, SocketAddr> {
-        let others = self
-            .hosts
-            .iter()
-            .map(|host| &host.spec.dc)
-            .filter(|other| *other != dc);
-        let collectors = others
-            .collect::<BTreeSet<_>>()
+        let collectors = self
+            .other_data_centers(dc)
             .into_iter()
             .filter_map(|dc| host::collector(&self.hosts, dc));
 
@@ -94,25 +114,24 @@ impl Inventory {
 
     /// Scrape targets on all hosts of a data center. A standalone control server is scraped only by the first data center.
     pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
-        let hosts = || {
-            self.hosts
-                .iter()
-                .map(|host| &host.spec)
-                .filter(|host| host.dc == *dc)
-        };
         let target = |process: &str, address| Target {
             process: process.to_owned(),
             address,
+            host: None,
             revision: None,
         };
 
         let mut targets = Vec::new();
-        for host in hosts() {
-            targets.extend([
-                target("agent", host.agent_address()),
-                target("gateway", host.gateway_admin_address()),
-                target("telemetry", host.telemetry_address()),
-            ]);
+        for host in self.hosts.iter().filter(|host| host.spec.dc == *dc) {
+            let processes = [
+                ("agent", host.spec.agent_address()),
+                ("gateway", host.spec.gateway_admin_address()),
+                ("telemetry", host.spec.telemetry_address()),
+            ];
+            targets.extend(processes.map(|(process, address)| Target {
+                host: Some(host.name().to_owned()),
+                ..target(process, address)
+            }));
         }
 
         let owner = |address: &SocketAddr| {

@@ -3,6 +3,7 @@
 //! It configures and supervises Prometheus and Alertmanager (ADR 0037), embeds the log store, and exports
 //! host and process metrics. Applications and failover do not depend on it.
 
+mod alertmanager;
 mod collector;
 mod config;
 mod engine;
@@ -16,7 +17,10 @@ mod private_ca;
 mod processes;
 mod server;
 mod slo;
+mod takeover;
 mod traffic;
+mod wal;
+mod webhook;
 
 pub use collector::run;
 pub use options::{LONG_TERM_INTERVAL, Options, TelemetryError};

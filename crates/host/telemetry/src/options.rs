@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::alerting::CREDENTIALS_DIR;
 use dujiang_api::{DcId, HostId};
 use dujiang_pki::Identity;
-use dujiang_service::control_servers;
+use dujiang_service::{control_servers, layout};
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -49,6 +50,11 @@ impl Options {
         urls.iter()
             .filter_map(|url| url.strip_prefix("https://")?.parse().ok())
             .collect()
+    }
+
+    /// The directory with the credentials of alert receivers. The hosts of `dujiang up` share one.
+    pub(crate) fn credentials_dir(&self) -> PathBuf {
+        layout::root(&self.data).join(CREDENTIALS_DIR)
     }
 
     /// The local host, as named in the identity.

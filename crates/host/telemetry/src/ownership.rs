@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// Names with which an application could falsify the charts, objectives and alerts of others.
 const PLATFORM_METRICS: &str =
-    "unit:.*|ALERTS.*|(node|etcd)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
+    "(unit|platform):.*|ALERTS.*|(node|etcd)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
 
 /// Extends the scrape job of an application, whose series are its own whatever labels they have.
 pub(crate) fn label_application_job(job: &mut Value, uid: &str) {

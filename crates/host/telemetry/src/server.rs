@@ -1,18 +1,20 @@
-//! The collector's HTTP server: an authorizing proxy for Prometheus and Alertmanager, the log API, and
-//! `/metrics`.
+//! The collector's HTTP server: an authorizing proxy for Prometheus and Alertmanager, the log API, the relay
+//! to webhooks, and `/metrics`.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::extract::{Extension, Request, State};
+use axum::extract::{self, Extension, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, Method, header};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
+use axum::{Json, Router};
+use dujiang_api::error::chain;
 use dujiang_api::{Code, DcId, HostId, Problem};
 use dujiang_logs::Logs;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
@@ -28,6 +30,8 @@ use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
 use crate::inventory::{Inventory, RESOURCE_CACHE};
 use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
+use crate::takeover::COLLECTING_PATH;
+use crate::webhook::{self, RELAY_PATH};
 use crate::{host, logs, slo};
 
 /// Connections are closed after an hour, so that peers present a current certificate.
@@ -73,6 +77,8 @@ pub(crate) struct Servers {
     pub(crate) local: Backends,
     /// The configured external query server.
     pub(crate) external: watch::Receiver<Option<Backend>>,
+    /// Whether the local Prometheus is ready.
+    pub(crate) is_collecting: watch::Receiver<bool>,
     pub(crate) logs: Logs,
 }
 
@@ -80,6 +86,7 @@ pub(crate) struct Servers {
 struct App {
     dc: DcId,
     host: HostId,
+    options: Arc<Options>,
     servers: Servers,
     processes: Processes,
     /// Path of the agent's resource cache.
@@ -109,6 +116,7 @@ pub(crate) async fn listen(
     let app = App {
         dc: options.dc.clone(),
         host: options.host(),
+        options: Arc::new(options.clone()),
         servers,
         processes,
         cache,
@@ -142,6 +150,8 @@ fn router(app: App) -> Router {
             get(|| async { metrics_response(vec![build_info()]) }),
         )
         .route(WRITE, post(write))
+        .route(COLLECTING_PATH, get(collecting))
+        .route(&format!("{RELAY_PATH}/{{name}}"), post(relay))
         .merge(queries)
         .with_state(app)
         .merge(logs)
@@ -154,6 +164,49 @@ fn router(app: App) -> Router {
         .method_not_allowed_fallback(|| async {
             problem_response(&Problem::new(Code::MethodNotAllowed, ""))
         })
+}
+
+/// Tells other collectors whether this one works.
+async fn collecting(State(app): State<App>) -> StatusCode {
+    if *app.servers.is_collecting.borrow() {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+/// Sends a notification of the local Alertmanager to a webhook. Alertmanager retries after a 5xx status.
+async fn relay(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    extract::Path(name): extract::Path<String>,
+    Json(notification): Json<serde_json::Value>,
+) -> StatusCode {
+    // Alertmanager presents the collector's own certificate.
+    if peer.name != *app.options.identity.name() {
+        return StatusCode::FORBIDDEN;
+    }
+
+    // The reconcile loop logs read errors.
+    let Ok(inventory) = Inventory::read(&app.cache) else {
+        return StatusCode::SERVICE_UNAVAILABLE;
+    };
+    let data_center = inventory.data_center(&app.dc);
+    let Some(receiver) = data_center.and_then(|spec| spec.telemetry.receivers.get(&name)) else {
+        return StatusCode::NOT_FOUND;
+    };
+
+    match webhook::deliver(&app.options, receiver, &notification).await {
+        Ok(()) => StatusCode::OK,
+        Err(error) => {
+            tracing::error!(
+                receiver = name,
+                error = chain(&error),
+                "cannot deliver a notification"
+            );
+            StatusCode::BAD_GATEWAY
+        }
+    }
 }
 
 /// Serves host, process, log store and SLO metrics.

@@ -106,7 +106,9 @@ async fn host_learns_only_what_it_runs() {
         assert_access(&server, &hosts, name, runs_web).await;
     }
 
+    // The primary and the standby collector.
     assert_eq!(hosts.assignment("a").await.scrape_jobs.len(), 2);
+    assert_eq!(hosts.assignment("a2").await.scrape_jobs.len(), 2);
     assert!(hosts.assignment("a3").await.scrape_jobs.is_empty());
 
     // An agent can obtain the certificates of all these roles.

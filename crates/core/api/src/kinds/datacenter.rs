@@ -4,30 +4,17 @@ use std::fmt::Display;
 
 use jiff::Timestamp;
 
+use crate::alerting;
 use crate::host::{Host, HostSpec};
 use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
-use crate::telemetry::{HEARTBEAT, TelemetrySpec};
+use crate::telemetry::TelemetrySpec;
 use crate::unit::UnitSpec;
-use crate::validation::{UrlError, check_url, join, suggestion};
+use crate::validation::{check_url, join};
 use crate::{AccessClass, AuthzAttributes, DcId, FieldErrors, Kind, ResourceSet};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
 /// A DMZ gateway runs without privileges.
 const UNPRIVILEGED_PORT_MIN: u16 = 1024;
-const SEVERITIES: [&str; 3] = ["critical", "warning", HEARTBEAT];
-
-/// Why alerts cannot be sent to a receiver.
-#[derive(Debug, thiserror::Error)]
-enum ReceiverError {
-    #[error("unknown severity, expected one of {known}{suggestion}")]
-    UnknownSeverity { known: String, suggestion: String },
-    #[error("a mailto: receiver needs an SMTP server; add `mail: {{ server, from }}`")]
-    NoMailServer,
-    #[error("{text:?} is not an email address")]
-    Email { text: String },
-    #[error(transparent)]
-    Url(#[from] UrlError),
-}
 
 impl Kind for DataCenterSpec {
     type Status = DataCenterStatus;
@@ -239,6 +226,7 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
         logs,
         traces,
         alerts,
+        receivers,
         mail,
     } = telemetry;
 
@@ -267,48 +255,13 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
         );
     }
 
-    for (severity, receiver) in alerts {
-        let result = match receiver
-            .strip_prefix("mailto:")
-            .filter(|_| severity != HEARTBEAT)
-        {
-            _ if !SEVERITIES.contains(&severity.as_str()) => Err(ReceiverError::UnknownSeverity {
-                known: join(SEVERITIES),
-                suggestion: suggestion(severity, SEVERITIES),
-            }),
-            Some(address) if mail.is_some() || check_email(address).is_err() => {
-                check_email(address)
-            }
-            Some(_) => Err(ReceiverError::NoMailServer),
-            None => check_url(receiver).map_err(ReceiverError::Url),
-        };
-        errors.check(&format!("spec.telemetry.alerts.{severity}"), result);
+    for (severity, destination) in alerts {
+        alerting::validate_short_form(severity, destination, mail.is_some(), errors);
     }
-
+    for (name, receiver) in receivers {
+        receiver.validate(name, mail.is_some(), errors);
+    }
     if let Some(mail) = mail {
-        if mail
-            .server
-            .rsplit_once(':')
-            .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
-        {
-            errors.add(
-                "spec.telemetry.mail.server",
-                format!("{:?} is not of the form HOST:PORT", mail.server),
-            );
-        }
-        errors.check("spec.telemetry.mail.from", check_email(&mail.from));
-    }
-}
-
-fn check_email(text: &str) -> Result<(), ReceiverError> {
-    let is_part = |part: &str| {
-        !part.is_empty()
-            && !part.contains(|character: char| character.is_whitespace() || character == '@')
-    };
-    match text.split_once('@') {
-        Some((name, host)) if is_part(name) && is_part(host) => Ok(()),
-        _ => Err(ReceiverError::Email {
-            text: text.to_owned(),
-        }),
+        mail.validate(errors);
     }
 }

@@ -178,6 +178,10 @@ mod tests {
             &json!([[{}, "spec.network: 127.0.11.0/24 overlaps"]]),
         );
 
+        let receiver = |mut spec: serde_json::Value| {
+            spec["severities"] = json!(["critical"]);
+            json!({"telemetry": {"receivers": {"r": spec}}})
+        };
         let cases = json!([
             [{}],
             [{"gateway": {"port": 7200, "threads": 1}}, "spec.gateway.port"],
@@ -188,6 +192,13 @@ mod tests {
             [{"network": "127.0.14.0/24"}, "spec.network: cannot change"],
             [{"telemetry": {"logs": {"loki": "ftp://x"}}}, "spec.telemetry.logs.loki"],
             [{"telemetry": {"alerts": {"critical": "mailto:a@b"}}}, "spec.telemetry.alerts.critical"],
+            [receiver(json!({"url_file": "robot", "template": "{\"text\": \"${summary}\"}"}))],
+            [receiver(json!({})), "spec.telemetry.receivers.r: set exactly one"],
+            [receiver(json!({"email": "a@b"})), "spec.telemetry.receivers.r.email"],
+            [receiver(json!({"url_file": "../keys/root"})), "spec.telemetry.receivers.r.url_file"],
+            [receiver(json!({"url": "http://x", "authorization_file": "/etc/shadow"})), "spec.telemetry.receivers.r.authorization_file"],
+            [receiver(json!({"url": "http://x", "template": "${summary}"})), "spec.telemetry.receivers.r.template"],
+            [{"telemetry": {"mail": {"server": "m:25", "from": "a@b", "username": "u", "password_file": "../p"}}}, "spec.telemetry.mail.password_file"],
         ]);
         check(&platform(), "DataCenter", "a", &cases);
     }

@@ -63,6 +63,13 @@ async fn replicates_metrics_and_alerts_on_outage() {
         "docs/runbooks/DataCenterUnreachable.md"
     );
 
+    // The lost data center's last samples expire long before Prometheus' default of five minutes.
+    let has_expired = async || {
+        let stale = fixture.query(0, r#"absent(node_load1{dc="b"})"#).await;
+        (!stale.is_empty()).then_some(())
+    };
+    fixture.wait_for("the expiry of samples", has_expired).await;
+
     // The heartbeat is delivered but not listed.
     fixture.wait_for_webhook("Heartbeat").await;
 

@@ -168,13 +168,19 @@ impl Fixture {
 
     /// Configures an external metrics server.
     pub(crate) fn set_external_metrics(&self, index: usize, metrics: &Value) {
+        self.set_telemetry(index, "metrics", metrics);
+    }
+
+    /// The data directory of a data center's host.
+    pub(crate) fn dir(&self, index: usize) -> PathBuf {
         let dc = &self.data_centers[index].0;
-        let path = self
-            .data
-            .path()
-            .join("dc")
-            .join(dc.as_str())
-            .join("resource-cache.json");
+        self.data.path().join("dc").join(dc.as_str())
+    }
+
+    /// Replaces a field of a data center's `telemetry`.
+    pub(crate) fn set_telemetry(&self, index: usize, field: &str, value: &Value) {
+        let dc = &self.data_centers[index].0;
+        let path = self.dir(index).join("resource-cache.json");
         let mut cache: Value =
             serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         let records = cache["data_centers"].as_array_mut().unwrap();
@@ -183,7 +189,7 @@ impl Fixture {
             .iter_mut()
             .find(|record| record["metadata"]["name"] == dc.as_str())
             .unwrap();
-        record["spec"]["telemetry"]["metrics"] = metrics.clone();
+        record["spec"]["telemetry"][field] = value.clone();
 
         // Replace atomically, because the collector polls the file.
         dujiang_service::files::write_json(&path, &cache).unwrap();

@@ -5,4 +5,6 @@
 mod collectors;
 mod external;
 mod fixture;
+mod full_disk;
+mod receivers;
 mod rules;

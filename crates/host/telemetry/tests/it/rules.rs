@@ -13,9 +13,19 @@ fn crate_dir() -> PathBuf {
 #[test]
 #[ignore = "full: evaluates days of samples"]
 fn promtool_tests_pass() {
+    run_promtool("alerts.test.yml");
+}
+
+#[test]
+#[ignore = "extended: evaluates all rules every five seconds"]
+fn losses_fire_in_time_despite_stale_samples() {
+    run_promtool("availability.test.yml");
+}
+
+fn run_promtool(file: &str) {
     let mut promtool = Command::new("promtool");
     let out = promtool
-        .args(["test", "rules", "alerts.test.yml"])
+        .args(["test", "rules", file])
         .current_dir(crate_dir().join("rules"))
         .output();
     let out = out.expect("promtool is missing; run scripts/install-deps test");
@@ -42,7 +52,9 @@ fn alerts() -> Vec<Value> {
 
 #[test]
 fn every_alert_is_tested() {
-    let cases = listed("alerts.test.yml", "tests", "alert_rule_test");
+    let cases = ["alerts.test.yml", "availability.test.yml"]
+        .map(|file| listed(file, "tests", "alert_rule_test"))
+        .concat();
     let fire = cases.iter().filter(|case| {
         case["exp_alerts"]
             .as_array()

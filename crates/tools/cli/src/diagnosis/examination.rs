@@ -15,7 +15,7 @@ use dujiang_install::Failure;
 use dujiang_install::data_dir::is_installed_host;
 use tokio::task::JoinSet;
 
-use super::{quorum, rules};
+use super::{alerting, quorum, rules};
 
 /// The gateway's port in `examples/hosts.yaml`.
 pub(crate) const GATEWAY_PORT: u16 = 8443;
@@ -48,19 +48,26 @@ pub(crate) async fn examine_platform(client: Result<&Client, &Failure>) -> Vec<F
 
     let mut findings = rules::of_status(&status);
 
-    findings.push(
-        match client.resources::<DataCenterSpec>().list(None).await {
-            Ok(data_centers) => quorum::check_placement(&status, &data_centers),
-            Err(error) => unavailable(quorum::PLACEMENT, &error),
-        },
-    );
+    let data_centers = client.resources::<DataCenterSpec>().list(None).await;
+    findings.push(match &data_centers {
+        Ok(data_centers) => quorum::check_placement(&status, data_centers),
+        Err(error) => unavailable(quorum::PLACEMENT, error),
+    });
     findings.push(match client.get::<Vec<_>>("/v1/controllers").await {
         Ok(controllers) => rules::check_controllers(&controllers),
         Err(error) => unavailable(rules::CONTROLLERS, &error),
     });
-    findings.push(match client.resources::<SettingsSpec>().list(None).await {
+    let settings = client.resources::<SettingsSpec>().list(None).await;
+    findings.push(match &settings {
         Ok(settings) => rules::check_settings(settings.first()),
-        Err(error) => unavailable(rules::SETTINGS, &error),
+        Err(error) => unavailable(rules::SETTINGS, error),
+    });
+    findings.push(match (&data_centers, &settings) {
+        (Ok(data_centers), Ok(settings)) => {
+            let is_production = settings.iter().any(|settings| settings.spec.production);
+            alerting::check_receivers(data_centers, is_production)
+        }
+        (Err(error), _) | (_, Err(error)) => unavailable(alerting::RECEIVERS, error),
     });
     match client.get("/v1/keys").await {
         Ok(keys) => findings.extend(rules::check_keys(&keys)),

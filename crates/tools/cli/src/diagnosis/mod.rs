@@ -1,5 +1,6 @@
 //! Examines a platform through its API, for `dujiang doctor` and `dujiang support-bundle`.
 
+mod alerting;
 mod examination;
 mod quorum;
 pub(crate) mod redaction;

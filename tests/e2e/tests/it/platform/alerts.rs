@@ -15,10 +15,11 @@ use super::support::{RATE, dc, unit};
 type Labels = BTreeMap<String, String>;
 
 /// Target labels, which the fixtures omit unless a rule uses them.
-const COMMON: [&str; 7] = [
+const COMMON: [&str; 8] = [
     "__name__",
     "dc",
     "dujiang_owner",
+    "host",
     "instance",
     "job",
     "process",
@@ -33,13 +34,15 @@ pub(super) const NEED_STORAGE: &[&str] = &["_object_store_", "_durable_cache_"];
 /// Series that exist only during a major upgrade, whose scenario checks them.
 pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 
+/// Series that exist only while a part of a unit fails.
+const NEED_FAULT: &[&str] = &["_unit_fault"];
+
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../crates/host/telemetry/rules/alerts.test.yml"
+    let text = concat!(
+        include_str!("../../../../../crates/host/telemetry/rules/alerts.test.yml"),
+        include_str!("../../../../../crates/host/telemetry/rules/availability.test.yml"),
     );
-    let text = std::fs::read_to_string(path).unwrap();
     let series = text
         .split("series: '")
         .skip(1)
@@ -61,7 +64,7 @@ fn fixture_series() -> Vec<(String, Labels)> {
 }
 
 /// Waits until an expression returns a series, and returns its labels.
-async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
+pub(super) async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let response = cluster.dujiang(&["query", expression, "-o", "json"]).await;
@@ -148,7 +151,7 @@ async fn rules_match_real_metrics_and_fire() {
             .unwrap();
     }
 
-    let elsewhere = [NEED_INCUS, NEED_STORAGE, NEED_UPGRADE].concat();
+    let elsewhere = [NEED_INCUS, NEED_STORAGE, NEED_UPGRADE, NEED_FAULT].concat();
     let mut fixtures = fixture_series();
     fixtures.retain(|(name, _)| !elsewhere.iter().any(|part| name.contains(part)));
     assert!(

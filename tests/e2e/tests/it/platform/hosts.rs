@@ -31,7 +31,7 @@ struct Machine {
     agent: Child,
 }
 
-struct Installation {
+pub(super) struct Installation {
     first: Cluster,
     _first_agent: Child,
     others: BTreeMap<String, Machine>,
@@ -83,8 +83,21 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 }
 
 impl Installation {
+    /// Installs the bank with two units.
     async fn start() -> Self {
         let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
+        first.remove_from_manifest("Unit").unwrap();
+        for (name, slots) in [("unit-1", "0-8191"), ("unit-2", "8192-16383")] {
+            let unit = json!({"application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
+                "slots": [slots], "durability": "synchronous"});
+            first.edit_manifest("Unit", name, unit).unwrap();
+        }
+
+        Self::with_manifest_of(first).await
+    }
+
+    /// Installs a manifest on two hosts per data center, such as `chengdu-1a` and `chengdu-1b`.
+    pub(super) async fn with_manifest_of(first: Cluster) -> Self {
         first.edit_settings(json!({"control": null})).unwrap();
 
         let names: Vec<String> = DATA_CENTERS
@@ -94,13 +107,6 @@ impl Installation {
         for name in &names {
             let host = json!({"dc": name[..name.len() - 1], "address": address(&first, name), "control": name.ends_with('a')});
             first.edit_manifest("Host", name, host).unwrap();
-        }
-
-        first.remove_from_manifest("Unit").unwrap();
-        for (name, slots) in [("unit-1", "0-8191"), ("unit-2", "8192-16383")] {
-            let unit = json!({"application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
-                "slots": [slots], "durability": "synchronous"});
-            first.edit_manifest("Unit", name, unit).unwrap();
         }
 
         let agent = install(
@@ -137,6 +143,16 @@ impl Installation {
         )
         .await;
         self.others.insert(host.to_owned(), Machine { dir, agent });
+    }
+
+    /// The machine from which the platform is operated.
+    pub(super) fn first(&self) -> &Cluster {
+        &self.first
+    }
+
+    /// Kills all processes of a host other than the first.
+    pub(super) fn kill(&self, host: &str) {
+        processes::kill_all(self.others[host].dir.data(), None).unwrap();
     }
 
     fn control_urls(&self) -> Vec<String> {
@@ -374,7 +390,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     assert_eq!(denied.unwrap_err().status(), Some(403));
 
     // A control host dies with a primary. Another machine takes its replicas, and a third its address and role.
-    processes::kill_all(platform.others["chengdu-1a"].dir.data(), None).unwrap();
+    platform.kill("chengdu-1a");
     platform.wait_replicated("chengdu-1a", 1).await;
     let [worker, control] = ["chengdu-1b", "chengdu-1a"].map(|host| address(&platform.first, host));
     let reused = [

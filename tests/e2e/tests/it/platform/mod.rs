@@ -1,5 +1,6 @@
 //! Scenarios on a complete platform: three data centers, three units, PostgreSQL, gateways and the bank.
 
+mod alert_delivery;
 mod alerts;
 mod archive;
 mod authentication;

@@ -1,0 +1,221 @@
+# Unit tests of the group `availability` in alerts.yml. They need a short evaluation interval, which would slow down the other tests.
+rule_files: [alerts.yml]
+evaluation_interval: 5s
+tests:
+  # In the following tests, a and b are the data centers of region x, and c is that of region y. The fault comes just after 60 s, and
+  # the series of a lost data center end there without a staleness marker. An alert must fire by 110 s to arrive within a minute.
+  - name: lost region
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="c",host="b1",target_dc="b",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="a",host="b1",target_dc="b",target_region="x",cross_region="false"}', values: "1x12" }
+      - { series: 'up{job="datacenters",dc="b",host="a1",target_dc="a",target_region="x",cross_region="false"}', values: "1x12" }
+      - { series: 'up{job="datacenters",dc="a",host="c1",target_dc="c",target_region="y",cross_region="true"}', values: "1x12" }
+      - { series: 'up{job="telemetry",dc="a",host="a1"}', values: "1x12" }
+      - { series: 'up{job="telemetry",dc="c",host="c1"}', values: "1x42" }
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x12" }
+      - { series: 'dujiang_control_is_leader{dc="c"}', values: "0x42" }
+    alert_rule_test:
+      - { eval_time: 75s, alertname: RegionLoss }
+      - { eval_time: 80s, alertname: DataCenterUnreachable }
+      - eval_time: 85s
+        alertname: RegionLoss
+        exp_alerts:
+          - exp_labels: { severity: critical, target_region: x }
+            exp_annotations:
+              summary: "Region x is unreachable from all other regions"
+              runbook_url: docs/runbooks/RegionLoss.md
+      - eval_time: 90s
+        alertname: DataCenterUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, target_dc: a, target_region: x }
+            exp_annotations:
+              summary: "Data center a is unreachable from all other data centers"
+              runbook_url: docs/runbooks/DataCenterUnreachable.md
+          - exp_labels: { severity: critical, dc: b, target_dc: b, target_region: x }
+            exp_annotations:
+              summary: "Data center b is unreachable from all other data centers"
+              runbook_url: docs/runbooks/DataCenterUnreachable.md
+      - eval_time: 105s
+        alertname: NoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "The control plane has no leader, so units cannot move or fail over"
+              runbook_url: docs/runbooks/NoLeader.md
+
+  - name: lost data center that is a whole region
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="a",host="c1",target_dc="c",target_region="y",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="b",host="c1",target_dc="c",target_region="y",cross_region="true"}', values: "1x12 0x30" }
+      # b is unreachable from c, but not from a.
+      - { series: 'up{job="datacenters",dc="c",host="b1",target_dc="b",target_region="x",cross_region="true"}', values: "0x12" }
+      - { series: 'up{job="datacenters",dc="a",host="b1",target_dc="b",target_region="x",cross_region="false"}', values: "1x42" }
+    alert_rule_test:
+      - { eval_time: 60s, alertname: DataCenterUnreachable }
+      - eval_time: 90s
+        alertname: DataCenterUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: c, target_dc: c, target_region: y }
+            exp_annotations:
+              summary: "Data center c is unreachable from all other data centers"
+              runbook_url: docs/runbooks/DataCenterUnreachable.md
+      - { eval_time: 2m, alertname: RegionLoss }
+
+  - name: lost hosts with and without the collector
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="c",host="a2",target_dc="a",target_region="x",cross_region="true"}', values: "1x42" }
+      - { series: 'up{job="agent",dc="a",host="a1"}', values: "1x12" }
+      - { series: 'up{job="telemetry",dc="a",host="a1"}', values: "1x12" }
+      - { series: 'up{job="agent",dc="b",host="b3"}', values: "1x12 0x30" }
+      - { series: 'up{job="gateway",dc="b",host="b3"}', values: "1x12 0x30" }
+      - { series: 'up{job="telemetry",dc="b",host="b3"}', values: "1x12 0x30" }
+      # Only one process of b4 is down.
+      - { series: 'up{job="agent",dc="b",host="b4"}', values: "1x42" }
+      - { series: 'up{job="telemetry",dc="b",host="b4"}', values: "1x12 0x30" }
+    alert_rule_test:
+      - { eval_time: 85s, alertname: HostDown }
+      - eval_time: 95s
+        alertname: HostDown
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, host: a1 }
+            exp_annotations:
+              summary: "Host a1 in a does not respond"
+              runbook_url: docs/runbooks/HostDown.md
+          - exp_labels: { severity: critical, dc: b, host: b3 }
+            exp_annotations:
+              summary: "Host b3 in b does not respond"
+              runbook_url: docs/runbooks/HostDown.md
+      - { eval_time: 2m, alertname: DataCenterUnreachable }
+
+  - name: a collector that starts before its peers
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="true"}', values: "_x12 0x2 1x20" }
+      - { series: 'up{job="datacenters",dc="c",host="b1",target_dc="b",target_region="x",cross_region="true"}', values: "_x12 0x2 1x20" }
+      - { series: 'up{job="telemetry",dc="c",host="c1"}', values: "_x12 1x23" }
+    alert_rule_test:
+      - { eval_time: 70s, alertname: RegionLoss }
+      - { eval_time: 70s, alertname: DataCenterUnreachable }
+      - { eval_time: 70s, alertname: HostDown }
+      - { eval_time: 70s, alertname: NoLeader }
+
+  - name: the leader is in a data center that sends no metrics
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="true"}', values: "1x90" }
+      - { series: 'up{job="telemetry",dc="a",host="a1"}', values: "1x12" }
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x12" }
+      - { series: 'up{job="telemetry",dc="c",host="c1"}', values: "1x90" }
+      - { series: 'dujiang_control_is_leader{dc="c"}', values: "0x90" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: NoLeader }
+      - eval_time: 7m
+        alertname: MetricsMissing
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a }
+            exp_annotations:
+              summary: "Data center a responds but sends no metrics, so its faults raise no alerts"
+              runbook_url: docs/runbooks/MetricsMissing.md
+
+  - name: outage but not a brief move
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x30" }
+      - { series: 'dujiang_control_is_leader{dc="b"}', values: "0x30" }
+      - { series: 'dujiang_control_unit_serving{unit="moved",dc="a"}', values: "1x6 0 0 1x20" }
+      - { series: 'dujiang_control_unit_serving{unit="away",dc="a"}', values: "1x6 0x20" }
+      - { series: 'dujiang_control_unit_serving{unit="frozen",dc="a"}', values: "1x6 0x20" }
+      - { series: 'dujiang_control_unit_fault{unit="frozen",dc="a",part="gateway",host="a1",remedy="restart"}', values: "_x7 1x20" }
+      - { series: 'dujiang_control_unit_serving{unit="slow",dc="a"}', values: "1x30" }
+      - { series: 'dujiang_control_unit_fault{unit="slow",dc="a",part="standby",host="a1",remedy="restart"}', values: "_x7 1x20" }
+      # A follower has no verdict.
+      - { series: 'dujiang_control_unit_serving{unit="away",dc="b"}', values: "1x30" }
+      - { series: 'dujiang_control_unit_serving{unit="slow",dc="b"}', values: "0x30" }
+    alert_rule_test:
+      - eval_time: 90s
+        alertname: UnitNotServing
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: away }
+            exp_annotations:
+              summary: "Unit away is not serving (failing part: ?)"
+              runbook_url: docs/runbooks/UnitNotServing.md
+          - exp_labels: { severity: critical, unit: frozen }
+            exp_annotations:
+              summary: "Unit frozen is not serving (failing part: gateway@a1)"
+              runbook_url: docs/runbooks/UnitNotServing.md
+      - { eval_time: 3m, alertname: UnitDegraded }
+      - eval_time: 200s
+        alertname: UnitDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: slow }
+            exp_annotations:
+              summary: "Unit slow is serving but degraded (failing part: standby@a1)"
+              runbook_url: docs/runbooks/UnitDegraded.md
+
+  - name: the last verdict of a lost leader
+    interval: 10s
+    input_series:
+      - { series: 'up{job="telemetry",dc="b",host="b1"}', values: "1x30" }
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1x6" }
+      - { series: 'dujiang_control_unit_serving{unit="away",dc="a"}', values: "1x6" }
+      - { series: 'dujiang_control_unit_serving{unit="back",dc="a"}', values: "1x5 0" }
+      - { series: 'dujiang_control_is_leader{dc="b"}', values: "0x6 1x20" }
+      - { series: 'dujiang_control_unit_serving{unit="away",dc="b"}', values: "0x27" }
+      - { series: 'dujiang_control_unit_serving{unit="back",dc="b"}', values: "1x27" }
+    alert_rule_test:
+      - eval_time: 90s
+        alertname: UnitNotServing
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: away }
+            exp_annotations:
+              summary: "Unit away is not serving (failing part: ?)"
+              runbook_url: docs/runbooks/UnitNotServing.md
+      - { eval_time: 2m, alertname: NoLeader }
+
+  - name: no leader
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1 0x30" }
+      - { series: 'up{job="telemetry",dc="a",host="a1"}', values: "1x31" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: NoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "The control plane has no leader, so units cannot move or fail over"
+              runbook_url: docs/runbooks/NoLeader.md
+
+  - name: witness and gateway down
+    interval: 10s
+    input_series:
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="w"}', values: "1x6 0x60" }
+      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="w"}', values: "1x6 0x60" }
+      # The member in b is unreachable from a but healthy locally.
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="b"}', values: "0x66" }
+      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="b"}', values: "1x66" }
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="c"}', values: "0x66" }
+      - { series: 'up{job="datacenters",dc="a",host="c1",target_dc="c",target_region="y",cross_region="true"}', values: "0x66" }
+      - { series: 'up{job="gateway",process="gateway",dc="a",host="a1",instance="127.0.11.1:7201"}', values: "1x6 0x60" }
+      - { series: 'up{job="gateway",process="gateway",dc="b",host="b1",instance="127.0.12.1:7201"}', values: "1x6 0 1x60" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: StoreMemberDown }
+      - eval_time: 105s
+        alertname: StoreMemberDown
+        exp_alerts:
+          - exp_labels: { severity: critical, target_dc: w }
+            exp_annotations:
+              summary: "The control store member in w is down; another failure may lose the quorum"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+      - eval_time: 5m
+        alertname: TargetDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: gateway, process: gateway, dc: a, host: a1, instance: "127.0.11.1:7201" }
+            exp_annotations:
+              summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
+              runbook_url: docs/runbooks/TargetDown.md

@@ -1,0 +1,176 @@
+//! Generates Alertmanager's configuration: grouping, inhibition and receivers.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use dujiang_api::alerting::{HEARTBEAT, MailSpec, SEVERITIES};
+use dujiang_api::telemetry::TelemetrySpec;
+use serde_json::{Value, json};
+
+use crate::config::tls;
+use crate::webhook::RELAY_PATH;
+
+/// Discards alerts whose severity has no receiver.
+const NULL_RECEIVER: &str = "discard";
+/// Lets the alert about a whole data center arrive before those about its hosts are sent. It counts toward the 60 s within
+/// which a fault is reported.
+const GROUP_WAIT: &str = "5s";
+/// An alert that joins an existing group waits for up to a minute. So each lost host, data center and region has its own.
+const GROUP_BY: [&str; 6] = [
+    "alertname",
+    "dc",
+    "host",
+    "target_dc",
+    "target_region",
+    "unit",
+];
+
+/// Each entry is a cause, the alerts that it makes redundant or misleading, and the labels on which both must agree.
+const INHIBITIONS: [(&str, &str, &[&str]); 4] = [
+    // The runbook of a single data center says that its units fail over by themselves.
+    ("RegionLoss", "DataCenterUnreachable", &["target_region"]),
+    ("DataCenterUnreachable", "HostDown|TargetDown", &["dc"]),
+    ("HostDown", "TargetDown", &["host"]),
+    // The errors are counted by the surviving gateways, and the runbook would have these drained.
+    ("RegionLoss|DataCenterUnreachable", "ErrorRateHigh", &[]),
+];
+
+/// What Alertmanager needs from its own host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Local<'a> {
+    /// The collector's address, at which it relays notifications to webhooks.
+    pub(crate) collector: SocketAddr,
+    /// The collector's platform certificate.
+    pub(crate) identity: &'a Path,
+    /// The directory with the receivers' credentials.
+    pub(crate) credentials: &'a Path,
+}
+
+/// The configuration: one Alertmanager receiver per severity, whose notifications are repeated every four hours.
+pub(crate) fn config(telemetry: &TelemetrySpec, local: Local<'_>) -> Value {
+    let mut routes = Vec::new();
+    let mut receivers = vec![json!({"name": NULL_RECEIVER})];
+    for severity in SEVERITIES {
+        if !telemetry.has_receiver(severity) {
+            continue;
+        }
+
+        let mut route =
+            json!({"matchers": [format!("severity={severity:?}")], "receiver": severity});
+        if severity == HEARTBEAT {
+            // Shorter than the one-minute group interval, so that every interval notifies.
+            route["group_wait"] = json!("0s");
+            route["repeat_interval"] = json!("50s");
+        }
+
+        routes.push(route);
+        receivers.push(receiver(severity, telemetry, local));
+    }
+
+    let inhibit_rules = INHIBITIONS.map(|(source, target, equal)| {
+        json!({"source_matchers": [format!("alertname=~{source:?}")], "target_matchers": [format!("alertname=~{target:?}")],
+            "equal": equal})
+    });
+
+    json!({
+        "route": {"receiver": NULL_RECEIVER, "group_by": GROUP_BY, "group_wait": GROUP_WAIT, "group_interval": "1m",
+            "repeat_interval": "4h", "routes": routes},
+        "inhibit_rules": inhibit_rules,
+        "receivers": receivers,
+    })
+}
+
+/// All email addresses and webhooks of one severity.
+fn receiver(severity: &str, telemetry: &TelemetrySpec, local: Local<'_>) -> Value {
+    // The receiver of heartbeats detects a failure by their absence.
+    let send_resolved = severity != HEARTBEAT;
+    let mut addresses = Vec::new();
+    let mut webhooks = Vec::new();
+
+    if let Some(destination) = telemetry.alerts.get(severity) {
+        match destination.strip_prefix("mailto:") {
+            Some(address) => addresses.push(address),
+            None => webhooks.push(json!({"url": destination, "send_resolved": send_resolved})),
+        }
+    }
+
+    for (name, receiver) in &telemetry.receivers {
+        if !receiver.severities.contains(severity) {
+            continue;
+        }
+
+        match &receiver.email {
+            Some(address) => addresses.push(address),
+            None => webhooks.push(json!({
+                "url": format!("https://{}{RELAY_PATH}/{name}", local.collector),
+                "http_config": {"tls_config": tls(local.identity)},
+                "send_resolved": send_resolved,
+            })),
+        }
+    }
+
+    let emails: Vec<Value> = addresses
+        .into_iter()
+        .filter_map(|to| Some(email(to, telemetry.mail.as_ref()?, local.credentials)))
+        .collect();
+    json!({"name": severity, "email_configs": emails, "webhook_configs": webhooks})
+}
+
+fn email(to: &str, mail: &MailSpec, credentials: &Path) -> Value {
+    let mut config = json!({"to": to, "from": mail.from, "smarthost": mail.server, "require_tls": !mail.plain,
+        "tls_config": {"ca_file": mail.ca_file.as_deref().unwrap_or_default()}, "send_resolved": true});
+    if let Some((username, file)) = mail.username.as_ref().zip(mail.password_file.as_ref()) {
+        config["auth_username"] = json!(username);
+        config["auth_password_file"] = json!(credentials.join(file));
+    }
+
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_each_severity_to_all_its_receivers() {
+        let telemetry = json!({
+            "alerts": {"critical": "https://pager/x", "heartbeat": "https://beat/x", "warning": "mailto:li@shop.example"},
+            "receivers": {
+                "chat": {"severities": ["critical"], "url_file": "chat-url"},
+                "team": {"severities": ["critical", "warning"], "email": "team@shop.example"}},
+            "mail": {"server": "mail.shop.example:25", "from": "dujiang@shop.example", "username": "u", "password_file": "smtp"}});
+        let local = Local {
+            collector: "127.0.11.1:7300".parse().unwrap(),
+            identity: Path::new("/i/telemetry.pem"),
+            credentials: Path::new("/c"),
+        };
+        let config = config(&serde_json::from_value(telemetry).unwrap(), local);
+
+        assert_eq!(
+            config["route"]["routes"],
+            json!([{"matchers": ["severity=\"critical\""], "receiver": "critical"},
+                {"matchers": ["severity=\"warning\""], "receiver": "warning"},
+                {"matchers": ["severity=\"heartbeat\""], "receiver": "heartbeat", "group_wait": "0s",
+                    "repeat_interval": "50s"}])
+        );
+        for (pointer, expected) in [
+            ("/1/webhook_configs/0/url", json!("https://pager/x")),
+            (
+                "/1/webhook_configs/1/url",
+                json!("https://127.0.11.1:7300/v1/receivers/chat"),
+            ),
+            ("/1/email_configs/0/to", json!("team@shop.example")),
+            ("/2/webhook_configs", json!([])),
+            ("/2/email_configs/0/to", json!("li@shop.example")),
+            ("/2/email_configs/0/require_tls", json!(true)),
+            ("/2/email_configs/1/auth_password_file", json!("/c/smtp")),
+            ("/3/webhook_configs/0/send_resolved", json!(false)),
+        ] {
+            assert_eq!(
+                config["receivers"].pointer(pointer),
+                Some(&expected),
+                "{pointer}"
+            );
+        }
+    }
+}
