@@ -28,6 +28,11 @@ def measure(rounds, seconds):
                     signal_all(collectors, signal.SIGSTOP if name == "without" else signal.SIGCONT)
                     time.sleep(SETTLING_S)
                     found[name].append(bank.load("transfers", CONNECTIONS, seconds)[0]["per_second"])
+
+                    # An agent restarts a collector that stays frozen for two rounds.
+                    if name == "without":
+                        signal_all(collectors, signal.SIGCONT)
+                        time.sleep(SETTLING_S)
         finally:
             signal_all(collectors, signal.SIGCONT)
     version = subprocess.run(["prometheus", "--version"], capture_output=True, text=True, check=True)

@@ -160,6 +160,7 @@ fn path_fault(view: &View) -> Option<Finding> {
     let findings = [
         full_disk(view),
         database_fault(view, home),
+        size_limit(home),
         gateway_or_instance_fault(view),
         missing_standby(view),
         failing_requests(view),
@@ -193,11 +194,17 @@ fn silent_host(view: &View) -> Finding {
 }
 
 fn full_disk(view: &View) -> Option<Finding> {
-    let host = view.context.hosts.get(&view.unit.status.home)?;
-    let message = "the disk of the primary is full";
+    let home = &view.unit.status.home;
+    let host = view.context.hosts.get(home);
+    let has_no_space = host.is_some_and(|host| host.disk_free_bytes < DISK_FULL_BYTES);
 
-    (host.disk_free_bytes < DISK_FULL_BYTES)
-        .then(|| Finding::unavailable(Part::Disk, Remedy::Move, message))
+    // A host that has released its reserved space has free bytes again, but its primaries refuse new data.
+    let is_on_reserve = view.fresh(home).is_some_and(|report| {
+        report.health.write_restriction.is_some() && !report.health.size_limit_reached
+    });
+
+    let message = "the disk of the primary is full";
+    (has_no_space || is_on_reserve).then(|| Finding::unavailable(Part::Disk, Remedy::Move, message))
 }
 
 fn low_disk(view: &View) -> Option<Finding> {
@@ -224,6 +231,15 @@ fn database_fault(view: &View, home: &ReplicaReport) -> Option<Finding> {
         Stall::Connections => database(Remedy::Restart, "the primary accepts no new connection")
             .unless(is_succeeding(view)),
     })
+}
+
+/// A move is no remedy, because the limit is the same in every data center.
+fn size_limit(home: &ReplicaReport) -> Option<Finding> {
+    let message = "the database has reached its size limit, and can only be read or emptied";
+
+    home.health
+        .size_limit_reached
+        .then(|| Finding::unavailable(Part::Database, Remedy::Operator, message))
 }
 
 fn gateway_or_instance_fault(view: &View) -> Option<Finding> {

@@ -68,7 +68,21 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 14] = [
+    let cases: [Case; 16] = [
+        (
+            "reserved space in use",
+            |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
+            Unavailable,
+            Part::Disk,
+            Remedy::Move,
+        ),
+        (
+            "size limit",
+            |unit| unit.replica("a").health.size_limit_reached = true,
+            Unavailable,
+            Part::Database,
+            Remedy::Operator,
+        ),
         (
             "hung gateway",
             |unit| unit.host("a").gateway = PartState::NotReady,
