@@ -12,7 +12,7 @@ use crate::case::FAULT_DURATION_MIN;
 use crate::catalog::Fault;
 use crate::page::DRILLS;
 use crate::result_log::Origin;
-use crate::testbed::{CaseError, Testbed, unit};
+use crate::testbed::{CaseError, RECOVERY_TIMEOUT, Testbed, unit};
 use crate::tunnels;
 
 /// Operations per second, which resolves an outage to a few tens of milliseconds.
@@ -152,7 +152,7 @@ async fn non_leader_home(testbed: &Testbed) -> Result<DcId, CaseError> {
         .injector
         .cluster
         .control()?
-        .wait_for(crate::case::RECOVERY_TIMEOUT, missing)
+        .wait_for(RECOVERY_TIMEOUT, missing)
         .await?;
 
     Ok(away)

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::UnitId;
+use dujiang_api::verdict::Health;
 use dujiang_client::{Client, Method};
+use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::journal::{self, Line, Outcome};
 use dujiang_service::lock;
 use serde::Deserialize;
@@ -78,30 +80,18 @@ impl Observer {
 async fn poll_status(control: Client, history: Arc<Mutex<History>>) {
     loop {
         let at = now();
-        let request = control.request(Method::GET, "/v1/status");
-        let status: Option<serde_json::Value> =
-            request.timeout(Duration::from_secs(2)).json().await.ok();
+        let status = control.status().await.ok();
         for (name, unit) in &mut lock(&history).units {
-            let view = status
-                .as_ref()
-                .map(|status| &status["units"][name.as_str()]);
-            let shown = view.map_or(Shown::Unknown, shown);
+            let view = status.as_ref().and_then(|status| status.units.get(name));
+            let shown = match view.map(|view| view.health.state) {
+                Some(Health::Healthy | Health::Degraded) => Shown::Committing,
+                Some(Health::Unavailable) => Shown::Unavailable,
+                Some(Health::Unknown) | None => Shown::Unknown,
+            };
             unit.samples.push(Sample { at, shown });
         }
 
         tokio::time::sleep(STATUS_INTERVAL).await;
-    }
-}
-
-fn shown(view: &serde_json::Value) -> Shown {
-    let is_serving = view["unit"]["status"]["phase"]
-        .to_string()
-        .contains("serving");
-    match view["health"]["state"].as_str() {
-        Some("healthy" | "degraded") => Shown::Committing,
-        None if is_serving => Shown::Committing,
-        Some("unavailable") => Shown::Unavailable,
-        _ => Shown::Unknown,
     }
 }
 

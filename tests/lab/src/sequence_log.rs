@@ -227,7 +227,7 @@ mod tests {
             format!(r#""at":"2026-12-01T00:00:00Z","seed":9,"faults":8,"result":{result}"#);
         std::fs::write(
             &path,
-            format!("{{\"commit\":\"a\",\"machine\":\"m\",{record}}}\n"),
+            format!("{{\"commit\":\"a\",\"machine\":\"m\",\"profile\":\"debug\",{record}}}\n"),
         )
         .unwrap();
 

@@ -372,11 +372,10 @@ fn origin() -> Origin {
     }
 }
 
-/// Cargo names the directory of the binaries after their profile.
+/// Cargo puts the binaries of the release profile into a directory of that name.
 fn profile() -> String {
-    let directory = binaries().unwrap_or_default();
-    let name = directory.file_name().unwrap_or(UNKNOWN.as_ref());
-    name.to_string_lossy().into_owned()
+    let is_release = binaries().is_ok_and(|directory| directory.ends_with("release"));
+    if is_release { "release" } else { "debug" }.to_owned()
 }
 
 /// Git pathspec of the code under test. Changes to the lab do not invalidate results.
