@@ -299,7 +299,7 @@ mod tests {
         let object = "<Object><Key>a</Key></Object>";
         assert!(read_deletions(Body::from(object)).await.is_ok());
 
-        let endless = futures_util::stream::repeat(Ok::<_, BoxError>(object));
+        let endless = futures_util::stream::repeat(Ok::<_, std::fmt::Error>(object));
         assert!(read_deletions(Body::from_stream(endless)).await.is_err());
     }
 }
