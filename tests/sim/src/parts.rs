@@ -22,6 +22,8 @@ pub const NO_MOVE_RULE: &str = "no epoch rises unless a move is the remedy";
 
 /// For how long a unit may be shown as serving without a commit.
 const UNNOTICED_MAX: Micros = 15 * SECOND;
+/// The time that clients need to commit again after the end of an outage.
+const RETRY_MAX: Micros = 2 * SECOND;
 /// The time for a move and for the clients' retries, in addition to `restart_ms_max`.
 const MOVE_MAX: Micros = 15 * SECOND;
 const SAMPLE_INTERVAL: Micros = SECOND;
@@ -138,6 +140,10 @@ impl World {
             return;
         };
 
+        if !is_serving {
+            self.parts.unavailable_at[unit] = self.now;
+        }
+
         let status = &self.control.unit(unit).status;
         let epoch = status.epoch;
         let cure_max = self.options.timing(status.timing).restart_ms_max * MS + MOVE_MAX;
@@ -150,7 +156,7 @@ impl World {
             )
         };
 
-        if is_serving && gap > UNNOTICED_MAX {
+        if self.now - self.parts.unavailable_at[unit] > RETRY_MAX && gap > UNNOTICED_MAX {
             self.violate(VERDICT_RULE, describe);
         } else if fault.is_curable() && gap > cure_max {
             self.violate(CURE_RULE, describe);

@@ -61,6 +61,8 @@ pub struct Parts {
     pub(crate) responses: Vec<Responses>,
     /// When each unit last acknowledged a write to a client.
     pub(crate) committed_at: Vec<Micros>,
+    /// When each unit's verdict last said that requests cannot commit.
+    pub(crate) unavailable_at: Vec<Micros>,
 }
 
 impl Parts {
@@ -71,6 +73,7 @@ impl Parts {
             liveness: Default::default(),
             responses: vec![Responses::default(); units],
             committed_at: vec![0; units],
+            unavailable_at: vec![0; units],
         }
     }
 

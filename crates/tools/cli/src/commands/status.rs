@@ -553,14 +553,14 @@ fn fault_note(view: &UnitView, add: &mut impl FnMut(Tone, String)) {
     add(
         tone,
         format!(
-            "{} is {}{}: {}\n  remedy: {}",
+            "{} is {}{}: {}",
             view.unit.path(),
             view.health.state,
             place.unwrap_or_default(),
-            fault.message,
-            fault.remedy.advice()
+            fault.message
         ),
     );
+    add(Tone::Plain, format!("remedy: {}", fault.remedy.advice()));
 }
 
 fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, String)) {
