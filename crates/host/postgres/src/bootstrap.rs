@@ -130,6 +130,9 @@ impl Replica {
             self.archive_before_clone(from).await?;
         }
 
+        // An interrupted rewind may have left gigabytes.
+        self.remove_fetched_wal().await?;
+
         let staging = self.create_staging_dir().await?;
         let slot = slot_name(&self.settings.member);
         self.base_backup(from, &staging, &["--slot", &slot], NO_TIMEOUT)
@@ -291,6 +294,17 @@ impl Replica {
         );
 
         Ok(())
+    }
+
+    /// Holds the WAL for a rewind. It is outside the data directory, from which `pg_rewind` removes every file that the primary lacks.
+    pub(crate) fn fetched_wal_dir(&self) -> PathBuf {
+        self.settings.dir.join("fetched-wal")
+    }
+
+    pub(crate) async fn remove_fetched_wal(&self) -> Result<(), PostgresError> {
+        let dir = self.fetched_wal_dir();
+        self.run_blocking(move |_| files::remove_dir(&dir).map_err(file_error("remove", &dir)))
+            .await
     }
 
     pub(crate) async fn create_staging_dir(&self) -> Result<PathBuf, PostgresError> {

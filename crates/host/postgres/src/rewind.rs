@@ -20,6 +20,7 @@ use std::time::Duration;
 use dujiang_api::health::RepairStep;
 use dujiang_api::{DcId, Lsn};
 use dujiang_service::{files, lock};
+use nix::sys::statvfs::statvfs;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::Repository;
@@ -137,11 +138,6 @@ impl Replica {
         format!("FROM pg_replication_slots WHERE slot_name = {name}")
     }
 
-    /// Outside the data directory, from which `pg_rewind` removes every file that the primary lacks.
-    fn fetched_wal_dir(&self) -> PathBuf {
-        self.settings.dir.join("fetched-wal")
-    }
-
     /// Fetches the segments that the replay will need and that the primary's slot does not retain. Returns the redo point.
     async fn collect_wal(
         &self,
@@ -185,6 +181,7 @@ impl Replica {
                 return Ok(redo);
             }
 
+            self.check_room((retained - next) * SEGMENT_BYTES)?;
             for segment in next..retained {
                 let sample = Sample {
                     done_bytes: (segment - first) * SEGMENT_BYTES,
@@ -203,6 +200,22 @@ impl Replica {
             }
             next = retained;
         }
+    }
+
+    /// Fails if fetching `bytes` of WAL would take more than half of the free space, which the host's other databases need too.
+    fn check_room(&self, bytes: u64) -> Result<(), PostgresError> {
+        let dir = &self.settings.dir;
+        let disk = statvfs(dir).map_err(|errno| file_error("measure", dir)(errno.into()))?;
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        if bytes <= free / 2 {
+            return Ok(());
+        }
+
+        Err(PostgresError::State(format!(
+            "the rewind needs {} MiB of WAL, but only {} MiB of disk are free",
+            bytes >> 20,
+            free >> 20
+        )))
     }
 
     /// The number of the first segment that this replica's slot retains on the primary. Replaces a slot that was invalidated.
@@ -335,12 +348,6 @@ impl Replica {
             move_files(&dir, &pg_wal).map_err(file_error("move WAL into", &pg_wal))
         })
         .await
-    }
-
-    async fn remove_fetched_wal(&self) -> Result<(), PostgresError> {
-        let dir = self.fetched_wal_dir();
-        self.run_blocking(move |_| files::remove_dir(&dir).map_err(file_error("remove", &dir)))
-            .await
     }
 
     async fn run_pg_rewind(&self, from: &Upstream) -> Result<(), PostgresError> {

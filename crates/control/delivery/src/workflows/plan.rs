@@ -279,8 +279,9 @@ impl Plan {
                 .map_err(|error| vec![error])?;
 
         // A release that declares no size limit for its database keeps the current one.
-        let current =
-            application.and_then(|application| application.spec.database_options.size_mib);
+        let current = application
+            .as_ref()
+            .and_then(|application| application.spec.database_options.size_mib);
         spec.database_options.size_mib = spec.database_options.size_mib.or(current);
 
         let grants = Grants {

@@ -247,6 +247,11 @@ fn database_size_has_a_default_and_counts_toward_the_quota() {
     };
 
     let mut cloud = Cloud::new();
+    cloud.put(
+        "DataCenter",
+        "b",
+        json!({"region": "r", "network": "127.0.12.0/24", "gateway": {"port": 8080, "threads": 1}}),
+    );
     cloud.put("Tenant", "emei", json!({"quota": {"storage_gib": 4}}));
     cloud.put("Application", SHOP, application(false, json!({})));
     assert_eq!(size_mib(&cloud), None);

@@ -106,7 +106,9 @@ async fn full_database_can_be_read_and_emptied() {
             .await;
     }
 
-    let copy = database.client.copy_in::<_, &[u8]>("COPY small FROM STDIN");
+    // The driver closes its connection if a `COPY` fails before the server has read any data.
+    let loader = database.node.connect().await.unwrap();
+    let copy = loader.copy_in::<_, &[u8]>("COPY small FROM STDIN");
     let error = pin!(copy.await.unwrap()).finish().await.unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::DISK_FULL));
 
