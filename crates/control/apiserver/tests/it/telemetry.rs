@@ -234,7 +234,7 @@ async fn proxies_authorized_queries() {
         );
     }
 
-    // A hung collector is skipped.
+    // A hung collector fails one request, and is then skipped.
     collector(
         &server,
         "a",
@@ -242,6 +242,8 @@ async fn proxies_authorized_queries() {
         true,
     )
     .await;
+    let first = server.request(Method::GET, "/api/v1/labels").send().await;
+    assert_eq!(problem(first.unwrap()).await.code, Code::EngineFailed);
     assert_eq!(
         server.get("/api/v1/labels").await["request"],
         "GET /api/v1/labels"
