@@ -136,9 +136,12 @@ impl Primary {
     /// Starts a repeatable-read transaction.
     pub(crate) async fn begin_snapshot(&self) -> Result<(), Failure> {
         // The snapshot is taken by the first query, not by BEGIN.
+        // It then stays idle while the other units are read, which can outlast the server's limit for idle transactions.
         self.client
             .batch_execute(
-                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT count(*) FROM pg_class",
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+                 SET LOCAL idle_in_transaction_session_timeout = '1h';
+                 SELECT count(*) FROM pg_class",
             )
             .await
             .map_err(|error| self.failed("a snapshot", &error))
