@@ -93,10 +93,13 @@ groups:
       # Only the leader receives the hosts' reports, so only its verdict counts.
       - record: platform:unit:not_serving
         expr: group by (unit) (dujiang_control_unit_serving == 0 and on (dc, instance) platform:leader:timestamp_seconds)
+      # The label `fault` is `gateway@chengdu-1a`, or only the part if the fault has no host.
       - record: platform:unit:fault
         expr: |
-          group by (unit, fault) (label_join(
-            dujiang_control_unit_fault == 1 and on (dc, instance) platform:leader:timestamp_seconds, "fault", "@", "part", "host"))
+          group by (unit, fault) (label_replace(
+            label_join(
+              dujiang_control_unit_fault == 1 and on (dc, instance) platform:leader:timestamp_seconds, "fault", "@", "part", "host"),
+            "fault", "$1", "fault", "(.+)@"))
       # The failing part is not a label, because the alert would resolve and start again whenever the part changes.
       # `for` needs three scrapes in a row, so that a move or a successful failover pages nobody.
       - alert: UnitNotServing

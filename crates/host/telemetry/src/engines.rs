@@ -153,6 +153,9 @@ impl Engines {
         let storage = self.dir.join("metrics");
         let mut args = Self::prometheus_args(&storage, RETENTION_DAYS, RETENTION_SIZE, LOOKBACK);
         args.push("--web.enable-remote-write-receiver".to_owned());
+        // A reload that removes a remote write target, such as a standby that has stopped, blocks all queries and rules until
+        // the target's queue is flushed. The default would wait a minute for that.
+        args.push("--storage.remote.flush-deadline=2s".to_owned());
         self.metrics
             .apply_prometheus(args, &metrics, &storage)
             .await;

@@ -77,8 +77,7 @@ async fn lost_hosts_and_a_lost_region_reach_the_webhook() {
     let receiver = json!({"severities": ["critical"], "url": pager.listen().await,
         "template": r#"{"page": "${status}: ${summary} ${runbook}"}"#});
 
-    let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
-    let first = first.without_applications().unwrap();
+    let first = Cluster::prepare().unwrap().without_applications().unwrap();
     for dc in DATA_CENTERS {
         let spec = json!({"telemetry": {"receivers": {"pager": receiver}}});
         first.edit_manifest("DataCenter", dc, spec).unwrap();
