@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_bank_tools::end_of_day::CutOff;
-use dujiang_drill::health::Goal;
 use tokio::time::sleep;
 
 use crate::activity::Activity;
@@ -138,9 +137,9 @@ impl Testbed {
             let is_serving = match load {
                 Some(load) => load.history()?.ends_steadily(STEADY_DURATION),
                 // Without clients, the platform's own word is all there is.
-                None => status
-                    .as_ref()
-                    .is_some_and(|status| Goal::Serving.unmet(status).is_none()),
+                None => status.as_ref().is_some_and(|status| {
+                    status.units.values().all(|view| view.health.is_serving())
+                }),
             };
 
             let elapsed = now().saturating_sub(injected_at);

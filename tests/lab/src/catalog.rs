@@ -31,7 +31,7 @@ pub enum Victim {
     Collector,
     /// All Prometheus and Alertmanager servers.
     Monitoring,
-    /// One Prometheus server.
+    /// The Prometheus server that scrapes the data center and evaluates the alert rules.
     Prometheus,
     /// All PostgreSQL processes of the target units.
     Postgres,

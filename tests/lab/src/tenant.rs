@@ -52,7 +52,7 @@ pub(crate) fn add_to_manifest(cluster: &Cluster) -> io::Result<()> {
 /// Creates the tenant and its member as the operator, and signs the member in.
 pub(crate) fn sign_up(cluster: &Cluster) -> io::Result<()> {
     let operator = |args: &[&str], input: &str| run(cluster.command(args).into_std(), input);
-    let quota = json!({"cpu": 1, "memory_mib": 1024, "storage_gib": 1});
+    let quota = json!({"cpu": 1, "memory_mib": 1024, "storage_gib": 2});
     for resource in [
         json!({"kind": "Zone", "metadata": {"name": "dev-test"}, "spec": {"approval": false}}),
         json!({"kind": "Tenant", "metadata": {"name": TENANT}, "spec": {"quota": quota}}),

@@ -31,7 +31,7 @@ const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Enough for the test databases and their WAL.
 const DISK_MB: u32 = 900;
-/// Also has room for all that the hostile tenant is entitled to: its quota of 1 GiB, its WAL, files and logs.
+/// Also has room for all that the hostile tenant is entitled to: a database of 1 GiB, its WAL, files and logs.
 const SHARED_DISK_MB: u32 = 3_500;
 /// Bank operations per second. A higher rate leaves two CPUs no capacity for recovery.
 const RATE: u32 = 12;

@@ -48,9 +48,6 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
     }
 
     found.retain(|process| is_victim(process, victim, target));
-    if victim == Victim::Prometheus {
-        found.truncate(1);
-    }
     if found.is_empty() {
         let message = format!("no process of {victim:?} runs in {dc}");
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
@@ -85,7 +82,7 @@ fn is_victim(process: &Process, victim: Victim, target: &Target) -> bool {
         Victim::Cache => program.ends_with("redis-server") || program.ends_with("valkey-server"),
         Victim::Collector => *kind == Kind::Collector,
         Victim::Monitoring => *kind == Kind::Prometheus,
-        Victim::Prometheus => program.ends_with("prometheus"),
+        Victim::Prometheus => *kind == Kind::Prometheus && title.contains("/prometheus.yml"),
         Victim::Postmaster | Victim::Postmasters => *kind == Kind::Postmaster,
         Victim::Checkpointers => title.contains("checkpointer"),
         Victim::Postgres | Victim::Backend => true,
