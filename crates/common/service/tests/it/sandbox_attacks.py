@@ -132,7 +132,9 @@ def fill(file):
     with raises(OSError):
         fcntl.ioctl(file, FS_IOC_RESVSP64, struct.pack("hhqq24x", 0, 0, 0, MIB))
 
-    os.posix_fallocate(file.fileno(), 0, 8 * MIB)
+    # A sandbox with its own file system runs out of space. The program keeps what it has written.
+    with contextlib.suppress(OSError):
+        os.posix_fallocate(file.fileno(), 0, 8 * MIB)
     signal.pause()
 
 
@@ -148,7 +150,7 @@ def fill_hidden_files():
     left, _right = socket.socketpair()
     for _ in range(8):
         # After the block, only the socket's queue refers to the file.
-        with tempfile.TemporaryFile() as file:
+        with contextlib.suppress(OSError), tempfile.TemporaryFile(buffering=0) as file:
             file.write(bytes(MIB))
             socket.send_fds(left, [b"x"], [file.fileno()])
     signal.pause()

@@ -24,6 +24,8 @@ async fn tenant_primary(dir: &Path) -> Node {
     .await;
     node.replica.start().await.unwrap();
     node.promote(1, &set(0, &[])).await;
+    node.replica.set_sync(&set(0, &[])).await.unwrap();
+    node.replica.open_admission().await.unwrap();
     node
 }
 
