@@ -147,8 +147,12 @@ async fn stall_replication(
     let mut freezes = Vec::new();
     for dc in survivors {
         for unit in units {
-            let freeze =
-                processes::replica(&context.environment.data, dc, unit).and_then(Freeze::inject);
+            // The agent would restart a frozen postmaster, and the replica would catch up. A frozen WAL receiver stalls it too.
+            let replica = processes::replica(&context.environment.data, dc, unit);
+            let freeze = replica.and_then(|mut replica| {
+                replica.retain(|process| process.kind != processes::Kind::Postmaster);
+                Freeze::inject(replica)
+            });
             freezes.push(freeze.map_err(|error| {
                 Failure::because(format!("cannot freeze {unit} in {dc}"), &error)
             })?);
