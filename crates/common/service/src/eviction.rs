@@ -35,7 +35,8 @@ pub fn select<Client: Hash + Eq, Rank: Ord, Handle>(
         connections.push((candidate.rank, candidate.handle));
     }
 
-    if by_client.values().map(Vec::len).sum::<usize>() <= limit / GUARANTEED_PART {
+    // Rounding up keeps even the smallest server from closing each new connection during its handshake.
+    if by_client.values().map(Vec::len).sum::<usize>() <= limit.div_ceil(GUARANTEED_PART) {
         return Vec::new();
     }
 
@@ -66,5 +67,6 @@ mod tests {
         assert_eq!(evicted("abbcb", 8), [1]);
         assert_eq!(evicted(&format!("a{}", "b".repeat(40)), 128), [1, 2]);
         assert!(evicted("bb", 8).is_empty());
+        assert!(evicted("a", 2).is_empty());
     }
 }

@@ -114,7 +114,9 @@ mod tests {
     type Period = (Probe, Activity, u64);
 
     /// The second in which the process is found to be hung, and the reason.
-    fn first_hang(periods: &[Period]) -> Option<(u64, Hang)> {
+    type Found = Option<(u64, Hang)>;
+
+    fn first_hang(periods: &[Period]) -> Found {
         let mut liveness = Liveness::default();
         let samples = periods
             .iter()
@@ -129,7 +131,7 @@ mod tests {
     fn restarts_only_a_hung_process() {
         let ready = (Answered, Asleep, 1);
         let asleep = (TimedOut, Asleep, 3);
-        let cases: [(&str, &[Period], Option<(u64, Hang)>); 9] = [
+        let cases: [(&str, &[Period], Found); 9] = [
             (
                 "stopped",
                 &[ready, (TimedOut, Stopped, 9)],

@@ -100,7 +100,9 @@ impl Remedy {
     /// A sentence for an operator, which says what happens next.
     pub fn advice(self) -> &'static str {
         match self {
-            Self::Restart => "the host restarts a process that is hung or has exited",
+            Self::Restart => {
+                "the host restarts a process that is hung or has exited, but not one that is only overloaded"
+            }
             Self::Move => "the unit moves to another data center unless the fault ends first",
             Self::Failover => "the unit fails over",
             Self::Wait => "wait, and follow the runbook UnitNotServing if the fault lasts",

@@ -53,14 +53,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     options.create_dirs()?;
     let installation = Installation::find()?;
     let keyring = KeyringFile::load(&options);
-    let local_peers = AllowedPeers::roles(&[
-        Role::Gateway,
-        Role::DmzGateway,
-        Role::Telemetry,
-        Role::Application,
-    ])
-    .within(&options.dc);
-    let probe_client = mtls_client(&options.identity, local_peers)?;
+    let probe_client = probe_client(&options)?;
     let mut shared = Shared::new(options.clone())?;
     let mut shutdown = pin!(shutdown);
 
@@ -154,6 +147,19 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         member.stop().await;
     }
     Ok(())
+}
+
+/// The client that sends readiness probes to the processes of this data center.
+fn probe_client(options: &Options) -> Result<reqwest::Client, AgentError> {
+    let roles = [
+        Role::Gateway,
+        Role::DmzGateway,
+        Role::Telemetry,
+        Role::Application,
+    ];
+    let local_peers = AllowedPeers::roles(&roles).within(&options.dc);
+
+    mtls_client(&options.identity, local_peers)
 }
 
 /// Returns when the control plane rejects this host. An agent that was down or partitioned never sees its deletion.

@@ -21,7 +21,7 @@ const CASES: [(&str, Activity); 8] = [
 /// Runs one cell, and requires that its fault took effect and that nothing failed.
 async fn run(testbed: &mut Testbed, name: &str, phase: Activity) -> CaseResult {
     let result = testbed.run(Row::named(name).unwrap(), phase).await.unwrap();
-    println!("{name}, {phase}: {result:?}");
+    eprintln!("{name}, {phase}: {result:?}");
     assert!(
         result.failures.is_empty() && result.not_injected.is_none(),
         "{name}, {phase}: {result:#?}"

@@ -169,7 +169,7 @@ impl Cgroup {
         let bytes = sysinfo()?.ram_total() / 100 * TENANTS_MEMORY_PERCENT;
         match &self.0 {
             Hierarchies::V1 { memory, .. } => {
-                memory.set(Level::Tenants, "memory.limit_in_bytes", bytes)?
+                memory.set(Level::Tenants, "memory.limit_in_bytes", bytes)?;
             }
             Hierarchies::V2(all) => all.set(Level::Tenants, "memory.max", bytes)?,
         }

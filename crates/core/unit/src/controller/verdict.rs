@@ -22,7 +22,9 @@ use dujiang_api::verdict::{Fault, Health, Part, Remedy, Verdict};
 use super::failover::proven_candidate;
 use super::readiness::move_rejection;
 use crate::path::{HostPath, PartState};
-use crate::safety::{DISK_FULL_BYTES, may_relocate, required_disk_bytes};
+use crate::safety::{
+    DISK_FULL_BYTES, Rule, RuleViolation, may_relocate, reject, required_disk_bytes,
+};
 use crate::view::{View, streaming_of};
 
 /// A verdict, with the move that would remedy its fault.
@@ -55,7 +57,8 @@ pub(super) fn assess(view: &View) -> Assessment {
     if finding.remedy == Remedy::Move && view.unit.status.phase == Phase::Serving {
         match relocation_target(view, finding.part) {
             Ok(to) => relocation = Some(to),
-            Err(obstacle) => {
+            Err(violation) => {
+                let obstacle = violation.reason;
                 finding.message = format!("{}; the unit cannot move: {obstacle}", finding.message);
                 finding.remedy = Remedy::Operator;
             }
@@ -235,7 +238,7 @@ fn database_fault(view: &View, home: &ReplicaReport) -> Option<Finding> {
 
 /// A move is no remedy, because the limit is the same in every data center.
 fn size_limit(home: &ReplicaReport) -> Option<Finding> {
-    let message = "the database has reached its size limit, and can only be read or emptied";
+    let message = "the database has reached its size limit, and can only be read or emptied; see the runbook DatabaseFull";
 
     home.health
         .size_limit_reached
@@ -326,44 +329,44 @@ fn cache_fault(view: &View) -> Option<Finding> {
 }
 
 /// The data center that lacks the home's fault, preferably in the home's region, or else the reason why there is none.
-fn relocation_target(view: &View, part: Part) -> Result<DcId, String> {
-    may_relocate(view).map_err(|violation| violation.reason)?;
-
+fn relocation_target(view: &View, part: Part) -> Result<DcId, RuleViolation> {
     let mut candidates: Vec<&DcId> = view.others().collect();
     candidates.sort_by_key(|dc| !view.unit.status.is_in_home_region(dc));
 
     let mut first_obstacle = None;
     for dc in candidates {
-        match obstacle(view, dc, part) {
-            None => return Ok(dc.clone()),
-            Some(reason) => drop(first_obstacle.get_or_insert(reason)),
-        }
+        let Some(violation) = obstacle(view, dc, part) else {
+            // Checked last, because lifting the flap protection is useless advice while no target is fit.
+            return may_relocate(view).map(|()| dc.clone());
+        };
+        first_obstacle.get_or_insert(violation);
     }
 
-    Err(first_obstacle.unwrap_or_else(|| "there is no other replica".to_owned()))
+    Err(first_obstacle.unwrap_or_else(|| reject(Rule::TargetReady, "there is no other replica")))
 }
 
 /// Why a move to `to` would not remedy a fault of `part`, or is not allowed.
-fn obstacle(view: &View, to: &DcId, part: Part) -> Option<String> {
+fn obstacle(view: &View, to: &DcId, part: Part) -> Option<RuleViolation> {
     let hosts = &view.context.path.hosts;
     let Some(target) = hosts.get(to).filter(|target| target.is_ready()) else {
-        return Some(format!(
-            "the gateway or the application is not ready in {to} either"
-        ));
+        let reason = format!("the gateway or the application is not ready in {to} either");
+        return Some(reject(Rule::TargetReady, reason));
     };
 
     // During a rollout, the other data centers have yet to get the release that fails.
     let home = hosts.get(&view.unit.status.home);
     if part == Part::Instance && home.is_some_and(|home| home.revision != target.revision) {
-        return Some(format!("{to} runs another revision of the application"));
+        let reason = format!("{to} runs another revision of the application");
+        return Some(reject(Rule::TargetReady, reason));
     }
 
     // Replicas grow at the same rate, so a target with barely enough room would be next.
     let disk = view.context.hosts.get(to);
     let is_tight = disk.is_none_or(|disk| disk.disk_free_bytes < 2 * required_disk_bytes(disk));
     if part == Part::Disk && is_tight {
-        return Some(format!("the disk in {to} is nearly full too"));
+        let reason = format!("the disk in {to} is nearly full too");
+        return Some(reject(Rule::Capacity, reason));
     }
 
-    move_rejection(view, to).map(|violation| violation.reason)
+    move_rejection(view, to)
 }

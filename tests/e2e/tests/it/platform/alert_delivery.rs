@@ -64,7 +64,7 @@ impl Pager {
         }
 
         for (delay, page) in self.since(fault) {
-            println!("after {delay:.0?}: {page}");
+            eprintln!("after {delay:.0?}: {page}");
         }
         assert!(!has_arrived(misleading), "{misleading}");
     }

@@ -64,6 +64,7 @@ impl Harness {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one table of cases")]
 fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
@@ -232,14 +233,14 @@ fn overload_and_bad_releases_raise_no_epoch() {
     let cases: [fn(&mut Harness); 4] = [
         |unit| unit.host("a").instances = PartState::NotReady,
         |unit| {
-            ["a", "b", "c"]
-                .into_iter()
-                .for_each(|name| unit.host(name).instances = failed())
+            for name in ["a", "b", "c"] {
+                unit.host(name).instances = failed();
+            }
         },
         |unit| {
-            ["a", "b", "c"]
-                .into_iter()
-                .for_each(|name| unit.set_free_bytes(name, 0))
+            for name in ["a", "b", "c"] {
+                unit.set_free_bytes(name, 0);
+            }
         },
         |unit| {
             unit.host("a").instances = failed();
@@ -317,6 +318,12 @@ fn remedies_are_rate_limited() {
         "{}",
         fault.message
     );
+
+    // Another failover would not help if every data center has the fault.
+    harness.host("b").instances = failed();
+    harness.host("c").instances = failed();
+    let fault = verdict(&harness.view()).fault.unwrap();
+    assert!(fault.message.ends_with("either"), "{}", fault.message);
 }
 
 #[test]
