@@ -42,22 +42,3 @@ fn matrix_sample_passes() {
         }
     });
 }
-
-/// Each fault stays until the platform has cured it. How soon it does so, and how soon the status follows, depends on
-/// the machine, so only `make chaos` judges that.
-#[test]
-#[ignore = "engines: needs root for network namespaces and a loop device"]
-fn cures_frozen_gateway_frozen_instance_and_full_disk() {
-    let test = "faults::cures_frozen_gateway_frozen_instance_and_full_disk";
-    lab(test, |lab| async move {
-        let mut testbed = Testbed::set_up(&lab, Equipment::Disk, 1).await.unwrap();
-        for name in [
-            "freeze of the gateway",
-            "freeze of an instance without a sidecar",
-            "full disk",
-        ] {
-            let result = run(&mut testbed, name, Activity::Load).await;
-            assert!(result.cured_after_s.is_some(), "{name}: {result:#?}");
-        }
-    });
-}

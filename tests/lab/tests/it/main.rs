@@ -4,6 +4,7 @@
 
 mod faults;
 mod partition;
+mod remedies;
 mod router;
 mod sequences;
 

@@ -578,6 +578,6 @@ async fn every_account_number_field_resolves_legacy_numbers() {
         }
     }
 
-    let expected = "accounts transfers bulk-transfers bulk-transfers pain.001 pain.001 pacs.008 exchanges capture release resolution state";
+    let expected = "accounts transfers bulk-transfers bulk-transfers pain.001 pain.001 pacs.008 exchanges capture release resolution lost-postings state";
     assert_eq!(found.join(" "), expected);
 }
