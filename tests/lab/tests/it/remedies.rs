@@ -11,10 +11,11 @@ use dujiang_drill::processes::{Kind, Process};
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use dujiang_lab::disk::Disk;
 use dujiang_lab::testbed::first_dc;
+use dujiang_lab::topology::Lab;
 use nix::sys::signal::Signal;
 use tokio::time::{sleep, timeout};
 
-use crate::{RATE, lab};
+use crate::RATE;
 
 const DISK_MB: u32 = 900;
 /// Enough payments for each of the three units to get some.
@@ -73,46 +74,53 @@ async fn freeze_until_replaced(cluster: &Cluster, kind: &Kind, name: &str) -> Ep
     first_unit(&after.await).unit.status.epoch
 }
 
+async fn inject_each_fault() {
+    let cluster = Cluster::start().await.unwrap();
+    let status = cluster.wait_healthy().await.unwrap();
+    let epoch = first_unit(&status).unit.status.epoch;
+
+    for (seed, kind, name) in [
+        (1, Kind::Gateway, "gateway"),
+        (2, Kind::Application, "bank-0"),
+    ] {
+        let epoch_after = freeze_until_replaced(&cluster, &kind, name).await;
+        assert_eq!(epoch_after, epoch, "a restart of {name} needs no move");
+        assert_every_unit_pays(&cluster, seed).await;
+    }
+
+    // Installing the disk restarts the data center, which may cause a failover.
+    let disk = Disk::install(cluster.data(), &first_dc(), DISK_MB).unwrap();
+    until_serving(&cluster, |status| {
+        first_unit(status).unit.status.epoch > epoch
+    })
+    .await;
+    let status = cluster.wait_healthy().await.unwrap();
+    if first_unit(&status).unit.status.home != first_dc() {
+        cluster.dujiang(&["platform", "failback"]).await.unwrap();
+        cluster.wait_healthy().await.unwrap();
+    }
+
+    let filler = disk.fill(Duration::ZERO).unwrap();
+    until_serving(&cluster, |status| {
+        first_unit(status).unit.status.home != first_dc()
+    })
+    .await;
+    assert_every_unit_pays(&cluster, 3).await;
+
+    filler.end().unwrap();
+    cluster.wait_healthy().await.unwrap();
+    let report = cluster.verify().await.unwrap();
+    assert!(report.is_clean(), "{:#?}", report.violations);
+}
+
 #[test]
 #[ignore = "engines: needs root for a loop device"]
 fn cures_frozen_gateway_frozen_instance_and_full_disk() {
     let test = "remedies::cures_frozen_gateway_frozen_instance_and_full_disk";
-    lab(test, |_| async move {
-        let cluster = Cluster::start().await.unwrap();
-        let status = cluster.wait_healthy().await.unwrap();
-        let epoch = first_unit(&status).unit.status.epoch;
-
-        for (seed, kind, name) in [
-            (1, Kind::Gateway, "gateway"),
-            (2, Kind::Application, "bank-0"),
-        ] {
-            let epoch_after = freeze_until_replaced(&cluster, &kind, name).await;
-            assert_eq!(epoch_after, epoch, "a restart of {name} needs no move");
-            assert_every_unit_pays(&cluster, seed).await;
-        }
-
-        // Installing the disk restarts the data center, which may cause a failover.
-        let disk = Disk::install(cluster.data(), &first_dc(), DISK_MB).unwrap();
-        until_serving(&cluster, |status| {
-            first_unit(status).unit.status.epoch > epoch
-        })
-        .await;
-        let status = cluster.wait_healthy().await.unwrap();
-        if first_unit(&status).unit.status.home != first_dc() {
-            cluster.dujiang(&["platform", "failback"]).await.unwrap();
-            cluster.wait_healthy().await.unwrap();
-        }
-
-        let filler = disk.fill(Duration::ZERO).unwrap();
-        until_serving(&cluster, |status| {
-            first_unit(status).unit.status.home != first_dc()
-        })
-        .await;
-        assert_every_unit_pays(&cluster, 3).await;
-
-        filler.end().unwrap();
-        cluster.wait_healthy().await.unwrap();
-        let report = cluster.verify().await.unwrap();
-        assert!(report.is_clean(), "{:#?}", report.violations);
+    dujiang_lab::namespaces::test(test, || {
+        // The lab brings up the loopback interface. The cluster itself takes the lock that excludes other platforms.
+        let _lab = Lab::set_up(1).unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(inject_each_fault());
     });
 }
