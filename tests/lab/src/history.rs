@@ -24,12 +24,14 @@ pub enum Shown {
 }
 
 /// One reading of `/v1/status` for one unit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
     /// When the status was requested.
     pub at: Duration,
     /// What the status claimed.
     pub shown: Shown,
+    /// The message of the fault that the status named; empty if it named none.
+    pub fault: String,
 }
 
 /// A write that the client saw acknowledged.

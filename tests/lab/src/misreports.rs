@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dujiang_api::UnitId;
 
-use crate::history::{FiringAlert, History, STEADY_INTERVAL, Shown, UnitHistory, length};
+use crate::history::{FiringAlert, History, STEADY_INTERVAL, Sample, Shown, UnitHistory, length};
 
 /// How long the status may lag behind the clients.
 const STATUS_DELAY_MAX: Duration = Duration::from_secs(15);
@@ -40,10 +40,11 @@ pub fn find(history: &History) -> Vec<String> {
             ));
         }
 
-        if is_shown_unavailable_while_committing(unit) {
+        if let Some(sample) = shown_unavailable_while_committing(unit) {
             misreports.push(format!(
-                "{name} was shown as unavailable for {} s while its clients committed",
-                STATUS_DELAY_MAX.as_secs()
+                "{name} was shown as unavailable for {} s while its clients committed: {}",
+                STATUS_DELAY_MAX.as_secs(),
+                sample.fault
             ));
         }
     }
@@ -78,7 +79,7 @@ fn shown_committing_in(unit: &UnitHistory, gap: &Range<Duration>) -> Option<Dura
 
 /// Whether an alert reported the write gap in time.
 ///
-/// An alert counts if it names the unit. An alert without a unit, such as that of a lost data center, counts only if it
+/// An alert counts if it names the unit. An alert without a unit, such as `DataCenterUnreachable`, counts only if it
 /// was not already firing before the gap.
 fn has_alert(alerts: &[FiringAlert], unit: &UnitId, gap: &Range<Duration>) -> bool {
     let in_time = gap.start..=gap.start + ALERT_DELAY_MAX;
@@ -97,7 +98,8 @@ fn has_alert(alerts: &[FiringAlert], unit: &UnitId, gap: &Range<Duration>) -> bo
         })
 }
 
-fn is_shown_unavailable_while_committing(unit: &UnitHistory) -> bool {
+/// The first sample that still claimed an outage although the unit had been committing for too long.
+fn shown_unavailable_while_committing(unit: &UnitHistory) -> Option<&Sample> {
     let mut unavailable_since = None;
     for sample in &unit.samples {
         if sample.shown != Shown::Unavailable {
@@ -108,17 +110,16 @@ fn is_shown_unavailable_while_committing(unit: &UnitHistory) -> bool {
         let since = *unavailable_since.get_or_insert(sample.at);
         let window = sample.at.saturating_sub(STATUS_DELAY_MAX)..sample.at;
         if length(&(since..sample.at)) >= STATUS_DELAY_MAX && unit.is_steady(&window) {
-            return true;
+            return Some(sample);
         }
     }
 
-    false
+    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Sample;
     use crate::history::tests::{at, history};
 
     const HEALTHY: &str = "shown as healthy";
@@ -135,6 +136,7 @@ mod tests {
             } else {
                 Shown::Committing
             },
+            fault: String::new(),
         });
         history.units.values_mut().next().unwrap().samples = samples.collect();
         history

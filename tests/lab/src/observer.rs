@@ -88,7 +88,9 @@ async fn poll_status(control: Client, history: Arc<Mutex<History>>) {
                 Some(Health::Unavailable) => Shown::Unavailable,
                 Some(Health::Unknown) | None => Shown::Unknown,
             };
-            unit.samples.push(Sample { at, shown });
+            let fault = view.and_then(|view| view.health.fault.as_ref());
+            let fault = fault.map(|fault| fault.message.clone()).unwrap_or_default();
+            unit.samples.push(Sample { at, shown, fault });
         }
 
         tokio::time::sleep(STATUS_INTERVAL).await;

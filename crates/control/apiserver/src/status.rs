@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::host::Host;
 use dujiang_api::member::MemberReport;
+use dujiang_api::platform::DEV_TEST;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
 use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
@@ -108,6 +109,7 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
     UnitView {
         unit: unit.clone(),
         health: verdict(&observed.view(unit, None)),
+        dev_test: app.cache().is_in_zone(unit.scope(), DEV_TEST),
         waiting: app.unit(id).waiting(),
         replicas,
         rpo,

@@ -260,10 +260,15 @@ impl ResourceCache {
 
     /// Whether an environment is in the DMZ. Its zone cannot change.
     pub fn is_in_dmz(&self, environment: &Scope) -> bool {
+        self.is_in_zone(environment, DMZ)
+    }
+
+    /// Whether an environment is in the zone with this name. False if the environment is missing or unreadable.
+    pub fn is_in_zone(&self, environment: &Scope, zone: &str) -> bool {
         let record = environment
             .key()
             .and_then(|key| self.record(&key)?.document());
-        record.is_some_and(|record| record.spec["zone"] == DMZ)
+        record.is_some_and(|record| record.spec["zone"] == zone)
     }
 
     /// The hostnames under which clients reach the gateways, or with `is_dmz` the DMZ gateways.

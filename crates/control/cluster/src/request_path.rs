@@ -19,8 +19,10 @@ pub(crate) fn request_path(
     id: &UnitId,
     unit: &Unit,
 ) -> RequestPath {
-    let application = cache.applications.get(&unit.spec.application);
-    let Some(application) = application.filter(|_| !unit.spec.slots.is_empty()) else {
+    if unit.spec.slots.is_empty() {
+        return RequestPath::default();
+    }
+    let Some(application) = cache.applications.get(&unit.spec.application) else {
         return RequestPath::default();
     };
 

@@ -16,7 +16,7 @@ use dujiang_standards::{
 };
 use tokio::sync::OwnedMutexGuard;
 
-/// Concurrent subprocesses. Those of all tenants together take at most 2 GiB of memory.
+/// Concurrent subprocesses. The subprocesses of all tenants together take at most 2 GiB of memory.
 const PROCESSES: Capacity = Capacity {
     per_tenant: 1,
     shared: 4,

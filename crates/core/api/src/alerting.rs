@@ -1,7 +1,7 @@
 //! Alert receivers: where a data center's Alertmanager sends notifications, and with which credentials and template.
 //!
 //! A receiver never contains a credential. It names a file in [`CREDENTIALS_DIR`] on the hosts instead. It cannot name a
-//! path, because whoever may edit a data center could otherwise have a root key sent to a server of their choice.
+//! path, because a user who may edit a data center could otherwise have a root key sent to any server.
 
 use std::collections::BTreeSet;
 

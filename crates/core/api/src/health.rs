@@ -86,6 +86,8 @@ impl fmt::Display for RepairStep {
 pub enum Stall {
     /// The postmaster accepts no new connection.
     Connections,
+    /// The primary does not answer the agent's query of its state, so its standbys are unknown.
+    Queries,
     /// The primary does not complete the write probe.
     Writes,
 }

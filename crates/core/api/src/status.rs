@@ -100,6 +100,9 @@ pub struct UnitView {
     /// Whether requests can commit, and the part that fails.
     #[serde(default)]
     pub health: Verdict,
+    /// Whether the unit is in the zone `dev-test`, where an outage is a warning and pages nobody.
+    #[serde(default)]
+    pub dev_test: bool,
     /// The controller's wait reason.
     pub waiting: String,
     /// Replicas by data center, one for each in the spec.

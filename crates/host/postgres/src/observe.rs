@@ -1,6 +1,7 @@
 //! Observes a replica's data directory and server, as input for the agent state machine.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::report::StandbyReport;
@@ -20,6 +21,8 @@ use crate::replica::{Replica, SealCache};
 use crate::sql::{Session, field, flag};
 use crate::wal;
 
+/// The least time for an observation that follows a timeout, and must therefore log in again.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long reading the control file may take.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,8 +75,17 @@ impl Replica {
         }
 
         // The state machine learns of a stalled server before the last report would have become stale.
-        let limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
-        match timeout(limit, self.query_state()).await {
+        let mut limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
+        // A new session takes longer than a query. Under the same limit, an overloaded host would abandon one login after
+        // the other, which adds to the overload.
+        if self.has_timed_out.load(Ordering::Relaxed) {
+            limit = limit.max(LOGIN_TIMEOUT);
+        }
+
+        let answer = timeout(limit, self.query_state()).await;
+        self.has_timed_out.store(answer.is_err(), Ordering::Relaxed);
+
+        match answer {
             Ok(Ok(process)) => Ok(process),
             Ok(Err(error)) => {
                 tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "PostgreSQL did not respond");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
@@ -57,6 +58,8 @@ pub struct Replica {
     pub(crate) sealed: Mutex<SealCache>,
     /// Shared by observations and actions.
     pub(crate) session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    /// Whether the latest observation ended without an answer, and closed the shared session.
+    pub(crate) has_timed_out: AtomicBool,
     /// A session on the target of a planned move, until the replica follows an upstream or is detached.
     pub(crate) next_upstream: Mutex<Option<(Upstream, Session)>>,
     /// The guard's token and the newest timeline at the time when a move's preparation found no WAL to repair.
@@ -98,6 +101,7 @@ impl Replica {
             space_session: tokio::sync::Mutex::new(None),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
+            has_timed_out: AtomicBool::default(),
             next_upstream: Mutex::default(),
             verified_wal: Mutex::default(),
             probe: tokio::sync::Mutex::new(None),

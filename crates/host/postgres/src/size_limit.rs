@@ -82,8 +82,7 @@ impl Replica {
             status.used_bytes = Some(used);
 
             // Temporary files get what the data leaves, so that one large sort does not stop all writes.
-            let limit = limits.size_bytes().filter(|_| !limits.is_disk_full);
-            let available = limit.unwrap_or_default().saturating_sub(used) + limits.margin_bytes();
+            let available = limits.allowed_bytes().saturating_sub(used) + limits.margin_bytes();
             let owners = usage.excess_temporary_owners(available);
             if !owners.is_empty() {
                 terminate(session, &format!("pid IN ({})", join(owners))).await?;
@@ -138,11 +137,7 @@ impl Replica {
         let margin = status.limits.margin_bytes();
         let baseline_bytes = stored.map_or(used, |stored| stored.baseline_bytes.min(used));
         // A higher limit gives a closed database a new chance to be emptied.
-        let limit = status
-            .limits
-            .size_bytes()
-            .filter(|_| !status.limits.is_disk_full);
-        let ceiling = baseline_bytes.max(limit.unwrap_or_default()) + margin;
+        let ceiling = baseline_bytes.max(status.limits.allowed_bytes()) + margin;
 
         status.is_over_margin = used > ceiling;
         let was_closed = stored.is_some_and(|stored| stored.is_closed);

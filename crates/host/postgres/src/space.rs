@@ -34,6 +34,15 @@ impl SpaceLimits {
         self.size_mib.map(|size_mib| u64::from(size_mib) << 20)
     }
 
+    /// The size up to which the database may grow, in bytes. It is 0 on a full disk, and without a size limit.
+    pub(crate) fn allowed_bytes(self) -> u64 {
+        if self.is_disk_full {
+            return 0;
+        }
+
+        self.size_bytes().unwrap_or_default()
+    }
+
     /// By how much a database may exceed the size at which it was restricted.
     pub(crate) fn margin_bytes(self) -> u64 {
         match self.size_bytes() {
@@ -67,18 +76,18 @@ impl SpaceStatus {
 
     /// Why the database refuses new data, with the remedy; `None` if it accepts new data.
     pub fn restriction(&self) -> Option<String> {
-        let size_mib = self.limits.size_mib.filter(|_| self.is_limit_reached());
-        match size_mib {
-            Some(size_mib) if self.is_closed => Some(format!(
+        let is_limit_reached = self.is_limit_reached();
+        match self.limits.size_mib {
+            Some(size_mib) if is_limit_reached && self.is_closed => Some(format!(
                 "the database kept growing past its size limit of {size_mib} MiB, and refuses the application's connections; raise the database's size_mib"
             )),
-            Some(size_mib) => Some(format!(
+            Some(size_mib) if is_limit_reached => Some(format!(
                 "the database has reached its size limit of {size_mib} MiB; free space with TRUNCATE, DROP, or DELETE and VACUUM, or raise the database's size_mib"
             )),
-            None if self.limits.is_disk_full => Some(
+            _ if self.limits.is_disk_full => Some(
                 "the disk of the database's host is full; free space with TRUNCATE or DROP, or follow the runbook DatabaseFull".to_owned(),
             ),
-            None => None,
+            _ => None,
         }
     }
 

@@ -103,11 +103,19 @@ groups:
       # The failing part is not a label, because the alert would resolve and start again whenever the part changes.
       # `for` needs three scrapes in a row, so that a move or a successful failover pages nobody.
       - alert: UnitNotServing
-        expr: platform:unit:not_serving
+        expr: platform:unit:not_serving unless on (unit) dujiang_control_unit_dev_test
         for: 20s
         labels: { severity: critical }
         annotations:
           summary: 'Unit {{ $labels.unit }} is not serving (failing part: {{ printf `platform:unit:fault{unit=%q} or on () label_replace(vector(1), "fault", "?", "", "")` $labels.unit | query | sortByLabel "fault" | first | label "fault" }})'
+          runbook_url: docs/runbooks/UnitNotServing.md
+      # A developer who breaks an application must not be able to page the operator.
+      - alert: UnitNotServing
+        expr: platform:unit:not_serving and on (unit) dujiang_control_unit_dev_test
+        for: 20s
+        labels: { severity: warning }
+        annotations:
+          summary: "Unit {{ $labels.unit }} in the zone dev-test is not serving"
           runbook_url: docs/runbooks/UnitNotServing.md
       - alert: UnitDegraded
         expr: group by (unit) (platform:unit:fault) unless platform:unit:not_serving
@@ -237,7 +245,8 @@ groups:
           summary: "The replica of unit {{ $labels.unit }} in {{ $labels.dc }} has damaged files"
           runbook_url: docs/runbooks/ReplicaDamaged.md
       - alert: DatabaseFull
-        expr: max by (unit) (dujiang_agent_database_full) == 1
+        # In the zone dev-test, UnitNotServing warns instead.
+        expr: max by (unit) (dujiang_agent_database_full) == 1 unless on (unit) dujiang_control_unit_dev_test
         for: 15s
         labels: { severity: critical }
         annotations:

@@ -133,6 +133,8 @@ tests:
       - { series: 'dujiang_control_unit_fault{unit="frozen",dc="a",part="gateway",host="a1",remedy="restart"}', values: "_x7 1x20" }
       - { series: 'dujiang_control_unit_serving{unit="slow",dc="a"}', values: "1x30" }
       - { series: 'dujiang_control_unit_fault{unit="slow",dc="a",part="standby",host="a1",remedy="restart"}', values: "_x7 1x20" }
+      - { series: 'dujiang_control_unit_serving{unit="trial",dc="a"}', values: "1x6 0x20" }
+      - { series: 'dujiang_control_unit_dev_test{unit="trial",dc="a"}', values: "1x30" }
       # A follower has no verdict.
       - { series: 'dujiang_control_unit_serving{unit="away",dc="b"}', values: "1x30" }
       - { series: 'dujiang_control_unit_serving{unit="slow",dc="b"}', values: "0x30" }
@@ -147,6 +149,10 @@ tests:
           - exp_labels: { severity: critical, unit: frozen }
             exp_annotations:
               summary: "Unit frozen is not serving (failing part: gateway@a1)"
+              runbook_url: docs/runbooks/UnitNotServing.md
+          - exp_labels: { severity: warning, unit: trial }
+            exp_annotations:
+              summary: "Unit trial in the zone dev-test is not serving"
               runbook_url: docs/runbooks/UnitNotServing.md
       - { eval_time: 3m, alertname: UnitDegraded }
       - eval_time: 200s

@@ -56,7 +56,7 @@ async fn assert_every_unit_pays(cluster: &Cluster, seed: u64) {
 async fn freeze_until_replaced(cluster: &Cluster, kind: &Kind, name: &str) -> Epoch {
     let pid_if_ready = |status: &Status| {
         let instance = status.agents[&first_dc()].instances.get(name)?;
-        instance.pid.filter(|_| instance.ready)
+        if instance.ready { instance.pid } else { None }
     };
     let before = until_serving(cluster, |status| pid_if_ready(status).is_some()).await;
 

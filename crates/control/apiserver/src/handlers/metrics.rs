@@ -195,6 +195,9 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
         "1 while requests are known to commit",
         |view| Some(view.health.is_serving().into()),
     );
+    gauge("unit_dev_test", "1 in the zone dev-test", |view| {
+        view.dev_test.then_some(1)
+    });
     gauge(
         "unit_sync_replication_required",
         "1 if durability is synchronous",

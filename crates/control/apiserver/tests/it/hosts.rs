@@ -23,7 +23,7 @@ async fn add_second_host(server: &TestServer) {
     server
         .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
         .await;
-    while server.get("/v1/routing").await["mesh"]["a2"].is_null() {}
+    server.wait_for_cache().await;
 }
 
 async fn request(server: &TestServer, kind: &str, host: &str) -> Response {
@@ -218,7 +218,8 @@ async fn removal_revokes_certificates_and_name() {
     assert_eq!(request(&server, "drain-host", "a2").await.status(), 201);
     while server.get("/v1/hosts/a2").await["status"]["phase"] != "drained" {}
     assert_eq!(delete().await.status(), 204);
-    while !server.get("/v1/routing").await["mesh"]["a2"].is_null() {}
+    server.wait_for_cache().await;
+    assert!(server.get("/v1/routing").await["mesh"]["a2"].is_null());
 
     for caller in [SECOND, "dc/a/host/a2/gateway"] {
         let denied = problem(

@@ -147,6 +147,13 @@ impl TestServer {
         settled.expect("the controllers keep running").unwrap();
     }
 
+    /// Waits until the server's cache has every write so far.
+    ///
+    /// The routing table is no substitute, because the server publishes a table just before the cache that it was built from.
+    pub(crate) async fn wait_for_cache(&self) {
+        self.app().cache.linearizable().await.unwrap();
+    }
+
     /// Moves the paused clock in one jump, and lets the controllers react.
     pub(crate) async fn advance(&self, duration: Duration) {
         self.settle().await;

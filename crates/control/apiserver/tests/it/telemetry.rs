@@ -41,14 +41,16 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
         }
 
         // These queries make Prometheus time out, and the collector fail.
-        match request.uri().query().filter(|_| is_fragile) {
-            Some("query=slow") => {
+        match request.uri().query() {
+            Some("query=slow") if is_fragile => {
                 let timed_out = Response::builder()
                     .status(503)
                     .header("content-type", "application/json");
                 return Ok(timed_out.body(String::new()).unwrap());
             }
-            Some("query=fatal") => return Err(std::io::Error::other("out of memory")),
+            Some("query=fatal") if is_fragile => {
+                return Err(std::io::Error::other("out of memory"));
+            }
             _ => {}
         }
 
@@ -109,9 +111,7 @@ async fn proxies_authorized_queries() {
             .await;
     }
 
-    server
-        .wait_for("/v1/routing", |table| !table["mesh"]["b"].is_null())
-        .await;
+    server.wait_for_cache().await;
 
     let unavailable = server
         .request(Method::GET, "/api/v1/labels")

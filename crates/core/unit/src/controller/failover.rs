@@ -504,7 +504,7 @@ fn awaited_replica(
     let is_worth_waiting = waited_ms < view.timing.home_grace_ms
         && !has_failed_path(view, home)
         && may_take_over(view, home).is_ok();
-    if let Some(report) = view.fresh(home).filter(|_| is_worth_waiting) {
+    if is_worth_waiting && let Some(report) = view.fresh(home) {
         if memory.home_stopped_cleanly {
             return Some(format!(
                 "{home} shut down cleanly; waiting for it to restart"

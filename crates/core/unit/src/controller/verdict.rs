@@ -165,7 +165,7 @@ fn path_fault(view: &View) -> Option<Finding> {
         database_fault(view, home),
         size_limit(home),
         gateway_or_instance_fault(view),
-        missing_standby(view),
+        missing_standby(view, home),
         failing_requests(view),
         low_disk(view),
         cache_fault(view),
@@ -233,6 +233,9 @@ fn database_fault(view: &View, home: &ReplicaReport) -> Option<Finding> {
         // The sessions that are already open may still commit.
         Stall::Connections => database(Remedy::Restart, "the primary accepts no new connection")
             .unless(is_succeeding(view)),
+        // An overloaded primary is slow to answer its agent, but still commits.
+        Stall::Queries => database(Remedy::Wait, "the primary does not answer queries in time")
+            .unless(is_succeeding(view)),
     })
 }
 
@@ -285,7 +288,12 @@ fn gateway_or_instance_fault(view: &View) -> Option<Finding> {
     Some(Finding::unavailable(part, remedy, message).unless(is_only_busy))
 }
 
-fn missing_standby(view: &View) -> Option<Finding> {
+fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
+    // An agent that gets no answer from its primary lists no standby, although the standbys may be streaming.
+    if matches!(home.health.stall, Some(Stall::Queries | Stall::Connections)) {
+        return None;
+    }
+
     let set = view.unit.status.desired_set()?;
     let streaming = streaming_of(view.home_standbys()?);
     if streaming.intersection(&set.members).count() >= usize::from(set.required_acks) {

@@ -96,7 +96,7 @@ impl ReplicaTask {
                 }
 
                 self.local.health = health;
-                self.local.health.stall = self.stall(now);
+                self.local.health.stall = self.stall(responds, now);
                 self.stale = false;
                 if self.is_settled() {
                     self.error = None;
@@ -122,8 +122,8 @@ impl ReplicaTask {
         self.observe_at = now + self.observation_interval(now);
     }
 
-    /// What the running server fails to do in time.
-    fn stall(&self, now: Instant) -> Option<Stall> {
+    /// What the running server fails to do in time. `responds` is whether the server has answered the latest observation.
+    fn stall(&self, responds: bool, now: Instant) -> Option<Stall> {
         let is_probe_overdue = self.probing.is_some() && now > self.probe_at + WRITE_STALL_MIN;
         let is_probe_failing = self.probe_failures.error.is_some();
 
@@ -131,6 +131,8 @@ impl ReplicaTask {
             Some(Stall::Writes)
         } else if self.postmaster.is_unresponsive() {
             Some(Stall::Connections)
+        } else if self.is_primary() && !responds {
+            Some(Stall::Queries)
         } else {
             None
         }

@@ -143,12 +143,19 @@ fn check_units(status: &Status) -> Finding {
         join(views.map(describe_unit))
     };
 
-    let down = names(|view| !view.health.is_serving());
+    let down = names(|view| !view.health.is_serving() && !view.dev_test);
+    let down_in_dev_test = names(|view| !view.health.is_serving() && view.dev_test);
     let faulty = names(|view| view.health.fault.is_some());
     let degraded = names(|view| view.rpo.durability.fully_replicated != ConditionStatus::True);
     if !down.is_empty() {
         UNITS.failed(
             format!("not known to serve: {down}"),
+            "follow the runbook UnitNotServing",
+        )
+    } else if !down_in_dev_test.is_empty() {
+        // Developers break their applications every day, which says nothing about the platform.
+        UNITS.warning(
+            format!("not known to serve, in the zone dev-test: {down_in_dev_test}"),
             "follow the runbook UnitNotServing",
         )
     } else if !faulty.is_empty() {

@@ -37,6 +37,15 @@ impl Harness {
         &mut self.reports.get_mut(&dc(name)).unwrap().report
     }
 
+    /// Reports a primary as its agent does when the query of the primary's state has timed out.
+    fn miss_observation(&mut self, name: &str) {
+        let report = self.replica(name);
+        report.health.stall = Some(Stall::Queries);
+        if let ReplicaState::Primary { standbys, .. } = &mut report.state {
+            standbys.clear();
+        }
+    }
+
     fn set_free_bytes(&mut self, name: &str, disk_free_bytes: u64) {
         let stats = HostStats {
             cpus: 2,
@@ -69,7 +78,7 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 16] = [
+    let cases: [Case; 18] = [
         (
             "reserved space in use",
             |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
@@ -151,6 +160,23 @@ fn verdict_names_the_failing_part_and_its_remedy() {
             Unavailable,
             Part::Database,
             Remedy::Restart,
+        ),
+        (
+            "silent primary",
+            |unit| unit.miss_observation("a"),
+            Unavailable,
+            Part::Database,
+            Remedy::Wait,
+        ),
+        (
+            "overloaded primary",
+            |unit| {
+                unit.miss_observation("a");
+                unit.context.path.responses.record(1, 0, unit.now_ms);
+            },
+            Degraded,
+            Part::Database,
+            Remedy::Wait,
         ),
         (
             "stalled disk",
