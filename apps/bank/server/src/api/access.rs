@@ -381,15 +381,34 @@ impl Access {
                 .reply();
         }
 
+        let find_reapplied = || {
+            Box::pin(gaps::replay_reapplied(
+                &self.state.gaps,
+                &self.context,
+                &order,
+            ))
+        };
+        if let Some(result) = find_reapplied().await? {
+            return result.reply();
+        }
+
         // The key is bound to the task, not to the request, so a retry may use another endpoint.
         let task = Task::from_instruction(&order, value_day);
         let content = serde_json::to_vec(&task).map_err(|error| internal_error(&error))?;
         let caller = caller_name(self.principal.claims());
-        Box::pin(self.execute(
-            &RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]),
-            task,
-        ))
-        .await
+        let key = RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]);
+        let reply = Box::pin(self.execute(&key, task)).await;
+
+        // Officers may have booked the posting again between the first lookup and the task.
+        let is_rejected = match &reply {
+            Ok(reply) => reply.outcome.status() >= 400,
+            Err(failure) => matches!(failure, Failure::Rejected(_)),
+        };
+        if is_rejected && let Some(result) = find_reapplied().await? {
+            return result.reply();
+        }
+
+        reply
     }
 
     /// Submits instructions, each authorized as by [`Access::submit`]. Results are in input order.

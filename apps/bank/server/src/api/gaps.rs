@@ -10,7 +10,9 @@ use http::{HeaderValue, Method};
 use tokio::sync::RwLock;
 use uuid::{Uuid, Version};
 
+use crate::engine::decide::KeyUse;
 use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction, Receipt};
+use crate::engine::keys::UsedKeys;
 use crate::ledger::posting::PostingKind;
 use crate::policy::scope::Scope;
 
@@ -176,6 +178,46 @@ impl BookedPayments {
             }),
             replayed: true,
         })
+    }
+}
+
+/// The original response, if the instruction repeats a request whose posting officers have booked again from the loss report.
+///
+/// A teller's request runs as a task, whose stored response was lost with the posting. The task would find the key on the
+/// posting and respond with `idempotency.key_reused`, which tells the teller to enter the request again with a new key.
+pub(super) async fn replay_reapplied(
+    cache: &GapCache,
+    context: &UnitContext,
+    order: &PostingInstruction,
+) -> Result<Option<InstructionResult>, Failure> {
+    if cache.state(context).await? == GapState::Absent {
+        return Ok(None);
+    }
+
+    let receipt = context.write(&FindReapplied(order)).await?;
+    Ok(receipt.map(|receipt| InstructionResult {
+        outcome: Ok(receipt),
+        replayed: true,
+    }))
+}
+
+struct FindReapplied<'a>(&'a PostingInstruction);
+
+impl TransactionBody for FindReapplied<'_> {
+    type Output = Option<Receipt>;
+    async fn run(&self, tx: &Transaction) -> Result<Option<Receipt>, Failure> {
+        let order = self.0;
+        let key = order.key.as_str();
+        let used_keys = UsedKeys::read(tx, &[key]).await?;
+        let receipt = match used_keys.by_key()?.remove(key) {
+            Some(KeyUse::Posted(prior)) => prior.reapplied_receipt(order),
+            _ => None,
+        };
+
+        if receipt.is_some() {
+            tx.query(FORCE_COMMIT_RECORD, &[]).await?;
+        }
+        Ok(receipt)
     }
 }
 

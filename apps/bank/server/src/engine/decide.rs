@@ -74,6 +74,11 @@ impl PriorPosting {
             && (self.text == instruction.text || self.text == REAPPLIED_TEXT)
     }
 
+    /// The original response, if officers have booked this posting again and the instruction is a retry of its request.
+    pub(crate) fn reapplied_receipt(&self, instruction: &PostingInstruction) -> Option<Receipt> {
+        (self.text == REAPPLIED_TEXT && self.matches(instruction)).then(|| self.receipt())
+    }
+
     /// The original response, regardless of the posting's current state.
     fn receipt(&self) -> Receipt {
         Receipt {

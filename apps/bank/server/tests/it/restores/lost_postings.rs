@@ -1,5 +1,7 @@
 //! Tests that a posting of the loss report is booked exactly once.
 
+use dujiang_api::protocol::scoped_key;
+use dujiang_sdk::key_scope;
 use serde_json::{Value, json};
 
 use super::{close_day_and_audit, column};
@@ -54,10 +56,22 @@ async fn lost_transfer_is_booked_once_by_officers_or_its_channel() {
     // The officers come first, and twice.
     assert_eq!(reapply(&world, &path, &rows[1]).await.status, 201);
     assert_eq!(reapply(&world, &path, &rows[1]).await.status, 409);
-    let retry = world.post(&transfers, "reapplied", transfer).await;
+    let retry = world.post(&transfers, "reapplied", transfer.clone()).await;
     assert_eq!(retry.text("posting"), rows[1]["posting"]);
 
-    assert_eq!(world.balance(&payee).await, 200);
+    // A teller's retry takes another path than a channel's, and must not be told to use a new key either.
+    let mut row = rows[1].clone();
+    row["posting"] = json!(uuid::Uuid::now_v7().to_string());
+    row["key"] = json!(scoped_key(&key_scope("officer/0000/gu"), "till"));
+    assert_eq!(reapply(&world, &path, &row).await.status, 201);
+
+    let teller = tokens::token("officer", "0000", "gu");
+    let retry = world
+        .send(&teller, "POST", &transfers, "till", transfer)
+        .await;
+    assert_eq!(retry.text("posting"), row["posting"]);
+
+    assert_eq!(world.balance(&payee).await, 300);
     invariants::audit(&world).await;
     close_day_and_audit(&world).await;
 }
