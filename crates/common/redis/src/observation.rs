@@ -90,7 +90,9 @@ impl Observation {
             Err(error) => return Err(error),
         };
         let users = connection.run("ACL LIST").await?;
-        let info = connection.run("INFO replication server memory").await?;
+        let info = connection
+            .run("INFO replication server memory persistence")
+            .await?;
 
         Ok(Self {
             marker,
@@ -112,6 +114,13 @@ impl Observation {
     /// Whether it is the primary of an epoch that it has not sealed.
     pub(crate) fn is_unsealed_primary(&self) -> bool {
         self.field("role") == Some("master") && !self.marker.is_sealed
+    }
+
+    /// The bytes that were appended to the append-only file since its last rewrite.
+    pub(crate) fn aof_growth_bytes(&self) -> u64 {
+        let current = self.number("aof_current_size").unwrap_or_default();
+        let base = self.number("aof_base_size").unwrap_or_default();
+        current.saturating_sub(base)
     }
 
     /// The offset that the replica on `host` has acknowledged.

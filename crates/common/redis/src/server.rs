@@ -24,6 +24,10 @@ const SUBSCRIBER_HEAD_START: Duration = Duration::from_millis(250);
 const CONFIGURE_INTERVAL_MS: u64 = 5_000;
 /// Deleting a user closes its connections, so those of recent epochs remain until their relays have read the refusals.
 const CLOSED_USERS_MAX: usize = 4;
+/// Between two rewrites, the append-only file may grow by twice the memory limit plus this many MiB.
+const AOF_HEADROOM_MIB: u64 = 256;
+/// More replicas than any cache has. As `min-replicas-to-write`, this makes a primary refuse every write with `NOREPLICAS`.
+const UNREACHABLE_REPLICA_COUNT: u32 = 1000;
 
 /// What the agent knows about a cache.
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +49,11 @@ pub struct Directive<'a> {
 }
 
 impl Directive<'_> {
+    /// By how many bytes the append-only file may grow between two rewrites.
+    fn aof_growth_bytes_max(&self) -> u64 {
+        (2 * u64::from(self.memory_mib) + AOF_HEADROOM_MIB) << 20
+    }
+
     /// Whether the leader may be about to promote a replica.
     fn must_fence(&self, report: &CacheReport) -> bool {
         let has_lost_replica = self.status.in_sync_replicas().any(|(host, _)| {
@@ -124,6 +133,7 @@ impl Server {
             history: OffsetHistory::default(),
             upstream: None,
             configure_at_ms: 0,
+            is_aof_full: false,
         })
     }
 }
@@ -137,6 +147,8 @@ struct Process {
     history: OffsetHistory,
     upstream: Option<CacheRoute>,
     configure_at_ms: u64,
+    /// Whether the append-only file has exceeded [`Directive::aof_growth_bytes_max`].
+    is_aof_full: bool,
 }
 
 impl Process {
@@ -149,6 +161,12 @@ impl Process {
         let (observed, report) = self.observe(directive).await?;
         if self.keys != directive.keys {
             self.replace_keys(&observed, directive.keys).await?;
+        }
+
+        let is_aof_full = observed.aof_growth_bytes() > directive.aof_growth_bytes_max();
+        if is_aof_full != self.is_aof_full {
+            self.is_aof_full = is_aof_full;
+            self.configure_at_ms = 0;
         }
 
         // Data of a later epoch proves that the record is outdated.
@@ -192,20 +210,39 @@ impl Process {
         self.connection.run(line).await.map(drop)
     }
 
-    /// Sets the memory limit, and reloads the certificate.
+    /// Sets the memory limit, reloads the certificate, and bounds the append-only file.
+    ///
+    /// The server rewrites that file by itself. But a rewrite can fail, for example for lack of memory, and the server then waits up
+    /// to an hour while the file grows. A primary with a full file therefore refuses writes until a rewrite has succeeded.
     async fn configure(&mut self, directive: Directive<'_>) -> Result<(), Error> {
         let memory_mib = directive.memory_mib;
         self.configure_at_ms = directive.now_ms + CONFIGURE_INTERVAL_MS;
 
+        let min_replicas = if self.is_aof_full {
+            UNREACHABLE_REPLICA_COUNT
+        } else {
+            0
+        };
         self.run(&format!(
-            "CONFIG SET maxmemory {memory_mib}mb tls-cert-file ../{IDENTITY_FILE}"
+            "CONFIG SET maxmemory {memory_mib}mb min-replicas-to-write {min_replicas} tls-cert-file ../{IDENTITY_FILE}"
         ))
-        .await
+        .await?;
+
+        if !self.is_aof_full {
+            return Ok(());
+        }
+
+        match self.run("BGREWRITEAOF").await {
+            // The server refuses while a rewrite is running.
+            Err(Error::Reply(_)) => Ok(()),
+            result => result,
+        }
     }
 
-    /// A full server would refuse the marker. No client is admitted until a promotion has set the limit again.
+    /// A full server would refuse the marker. No client is admitted until a promotion has set the limits again.
     async fn mark(&mut self, epoch: Epoch, is_sealed: bool) -> Result<(), Error> {
-        self.run("CONFIG SET maxmemory 0").await?;
+        self.run("CONFIG SET maxmemory 0 min-replicas-to-write 0")
+            .await?;
         self.connection
             .call(write_marker(EpochMarker { epoch, is_sealed }))
             .await

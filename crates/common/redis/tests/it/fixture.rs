@@ -65,11 +65,9 @@ impl Member {
         ca.bundle(&subject)
             .write(&dir.path().join(IDENTITY_FILE))
             .unwrap();
-        fs::write(
-            dir.path().join("server.conf"),
-            durable_config(address, &host, key),
-        )
-        .unwrap();
+        // The server then behaves as it does after failed rewrites of its append-only file.
+        let config = durable_config(address, &host, key) + "auto-aof-rewrite-percentage 0\n";
+        fs::write(dir.path().join("server.conf"), config).unwrap();
 
         Self {
             state: CacheHost {

@@ -150,3 +150,24 @@ async fn large_command_needs_authentication() {
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len());
     assert_eq!(cache.send(&[&set, "STRLEN k"]).await, [":1048576"]);
 }
+
+#[tokio::test]
+#[ignore = "extended: writes 300 MB"]
+async fn full_append_only_file_stops_writes_until_it_is_rewritten() {
+    let mut cache = Fixture::start().await;
+    let overwrite = format!("SET key {}", "x".repeat(60_000));
+    for _ in 0..51 {
+        assert_eq!(cache.send(&[overwrite.as_str(); 100]).await, [""; 0]);
+    }
+
+    cache.step().await;
+    let refusal = cache.send(&["INCR count"]).await;
+    assert!(refusal[0].starts_with("-NOREPLICAS"), "{refusal:?}");
+
+    let resumes = async {
+        while cache.send(&["INCR count"]).await != [":1"] {
+            cache.step().await;
+        }
+    };
+    timeout(Duration::from_secs(60), resumes).await.unwrap();
+}
