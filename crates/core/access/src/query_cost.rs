@@ -5,8 +5,8 @@
 //! * It allocates a point for every step of a subquery before it counts any sample. `vector(1)[200d:1ms]` has 17 billion steps.
 //! * `label_replace` and `label_join` can copy a label value several times, so nested calls make the value grow exponentially.
 //!
-//! The scanner estimates both from the text alone. It reads only strings, comments, parentheses and brackets, and therefore
-//! accepts any function. Prometheus reports syntax errors.
+//! The scanner estimates both from the text alone. It reads only strings, comments, parentheses, braces and brackets, and
+//! therefore accepts any function. Prometheus reports syntax errors.
 
 use jiff::Timestamp;
 
@@ -99,7 +99,9 @@ pub fn check_expression(expression: &str, span_s: f64) -> Result<(), CostError> 
         match token.as_bytes()[0] {
             b'#' | b' ' | b'\t' | b'\n' | b'\r' => continue,
             b'(' => estimate.open(previous)?,
-            b')' => estimate.close(),
+            // A selector is a group of its own, because the commas between its matchers separate no arguments.
+            b'{' => estimate.open("")?,
+            b')' | b'}' => estimate.close(),
             b'[' => estimate.current.add_range(token)?,
             b',' => estimate.current.commas += 1,
             b'"' | b'\'' | b'`' => estimate.current.add_string(token),
@@ -130,7 +132,7 @@ struct Estimate<'a> {
     created_label_bytes: usize,
 }
 
-/// The text between a pair of parentheses, or the whole expression.
+/// The text between a pair of parentheses or braces, or the whole expression.
 #[derive(Default)]
 struct Group<'a> {
     /// The token before the opening parenthesis.
@@ -345,6 +347,7 @@ mod tests {
         for call in [
             r#"label_replace(INNER, "a", "$1$1", "a", "(.*)")"#,
             r#"label_replace (INNER, "a", (("\x241\x241")), "a", "(.*)")"#,
+            r#"label_replace(INNER or up{a="",b=""}, "a", "$1$1", "a", "(.*)")"#,
             r#"abs(label_join(INNER, "a", "", "a", "a"))"#,
         ] {
             let nested = (0..20).fold("up".to_owned(), |inner, _| call.replace("INNER", &inner));
