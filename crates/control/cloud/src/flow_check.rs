@@ -220,10 +220,12 @@ fn is_enforced(cluster: &Cluster, inventory: &Inventory, application: &Applicati
         .filter(|(name, instance)| is_own(name) && instance.revision > 0 && !instance.waiting)
         .collect();
 
+    let has_current_rules = |isolation: Option<&Isolation>| match isolation {
+        Some(Isolation::Enforced { egress, .. }) => *egress == flows.egress,
+        _ => false,
+    };
     !instances.is_empty()
         && instances
             .iter()
-            .all(|(_, instance)| {
-            matches!(&instance.isolation, Some(Isolation::Enforced { egress, .. }) if *egress == flows.egress)
-        })
+            .all(|(_, instance)| has_current_rules(instance.isolation.as_ref()))
 }

@@ -190,9 +190,14 @@ pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult
 /// Starts a run if the branch has a new head, and records any failure in the pipeline's status. Returns the run's name.
 pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
     let seen = app.require::<PipelineSpec>(name).await?;
-    let head = resolve(app, &seen)
-        .await
-        .and_then(|commit| check_queue(app, name, seen.scope()).map(|()| commit));
+    let head = resolve(app, &seen).await.and_then(|commit| {
+        // Only a new commit starts a run, so a full queue is no error for an idle pipeline.
+        if seen.status.commit.as_ref() != Some(&commit) {
+            check_queue(app, name, seen.scope())?;
+        }
+        Ok(commit)
+    });
+
     transaction(|| async {
         let mut pipeline = app.require::<PipelineSpec>(name).await?;
         let mut txn = Txn::new();

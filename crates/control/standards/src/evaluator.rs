@@ -34,7 +34,7 @@ impl Turns {
     }
 }
 
-/// Each tenant runs one subprocess at a time, so tenants take turns for the shared ones.
+/// Each tenant runs one subprocess at a time, so tenants take turns for the shared slots.
 #[derive(Debug)]
 pub(crate) struct Queues {
     jobs: Shares,

@@ -316,7 +316,19 @@ async fn observe(
         seen.canary.add(&sample.canary);
     }
 
-    for check in &records.stage.analysis.checks {
+    let checks = &records.stage.analysis.checks;
+    if checks.is_empty() {
+        return Ok(seen);
+    }
+
+    // One slot serves all queries, so that the tenant's other queries delay a rollback only once.
+    let environment = records.environment();
+    let Ok(_slot) = Activity::TelemetryQuery.start(app, &environment).await else {
+        seen.checks = vec![[None; 2]; checks.len()];
+        return Ok(seen);
+    };
+
+    for check in checks {
         let mut values = [None; 2];
         for (value, operator) in values.iter_mut().zip(["=", "!="]) {
             let query = check.query.replace(
@@ -324,13 +336,7 @@ async fn observe(
                 &format!("process=\"{id}\",revision{operator}\"{revision}\""),
             );
             // An invalid query is missing data, as it is when Prometheus rejects it.
-            let Ok(query) = restrict_query(app, &records.environment(), &query) else {
-                continue;
-            };
-            let Ok(_slot) = Activity::TelemetryQuery
-                .start(app, &records.environment())
-                .await
-            else {
+            let Ok(query) = restrict_query(app, &environment, &query) else {
                 continue;
             };
             *value = proxy::query(app, &query)
