@@ -122,13 +122,17 @@ fn erase_logs(
             continue;
         };
 
-        let is_unused = if let Some(unit) = name.strip_prefix("postgres-") {
-            !dir.join("units").join(unit).exists()
-        } else {
-            application_of(name).is_some_and(|application| !is_assigned(&application))
-                && !dir.join(format!("run/{name}.json")).exists()
-        };
-        if is_unused && entry.metadata()?.modified()?.elapsed().unwrap_or_default() >= retention {
+        // A name can have both meanings: `postgres-tool-0` is a replica of the unit `tool-0`, or an instance of `postgres-tool`.
+        let unit = name.strip_prefix("postgres-");
+        let application = application_of(name);
+        if unit.is_none() && application.is_none() {
+            continue;
+        }
+
+        let is_used = unit.is_some_and(|unit| dir.join("units").join(unit).exists())
+            || application.is_some_and(|application| is_assigned(&application))
+            || dir.join(format!("run/{name}.json")).exists();
+        if !is_used && entry.metadata()?.modified()?.elapsed().unwrap_or_default() >= retention {
             remove_log(&entry.path())?;
         }
     }
@@ -154,7 +158,7 @@ mod tests {
     fn erases_the_logs_of_departed_applications() {
         let dir = tempfile::tempdir().unwrap();
         let kept = "log/gateway.log log/dmz-gateway.log log/shop-0.log log/postgres-shop.log units/shop \
-                    log/stopping-0.log run/stopping-0.json";
+                    log/stopping-0.log run/stopping-0.json log/postgres-tool-0.log run/postgres-tool-0.json";
         let erased = "log/blog-0.log log/blog-0.log.1 log/blog-cache.log log/blog-proxy.log log/postgres-blog.log";
         for path in kept.split(' ').chain(erased.split(' ')) {
             let path = dir.path().join(path);

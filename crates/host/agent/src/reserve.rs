@@ -4,7 +4,7 @@
 //! the ballast, and the host's primaries refuse new data, so that the released space lasts. When there is room again, the
 //! agent restores the ballast and the primaries resume.
 //!
-//! Whatever has filled the disk may also take the released space. The ballast is therefore released in two halves, and the
+//! The program that has filled the disk may also take the released space. The ballast is therefore released in two halves, and the
 //! second half only when the free space has stopped falling.
 
 use std::fs::File;

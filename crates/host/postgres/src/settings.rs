@@ -119,7 +119,7 @@ pub enum ListenMode {
     Socket,
 }
 
-/// Sizes of a PostgreSQL server in MiB, and the patience with its repairs.
+/// Sizes of a PostgreSQL server in MiB, and how long a repair may make no progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tuning {
     /// `shared_buffers`.

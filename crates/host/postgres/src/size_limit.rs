@@ -58,7 +58,17 @@ impl Replica {
             session
         };
 
-        let status = Box::pin(self.check_space(&session, limits)).await?;
+        let status = match Box::pin(self.check_space(&session, limits)).await {
+            Ok(status) => status,
+            Err(error) => {
+                // On a full disk every check can fail. A new session for each retry would cost a fork and a login.
+                if error.sqlstate().is_some() {
+                    *slot = Some(session);
+                }
+                return Err(error);
+            }
+        };
+
         *lock(&self.space) = status;
         if status.check_interval().is_some() {
             *slot = Some(session);
@@ -128,7 +138,7 @@ impl Replica {
         }
         write_restriction::add_triggers(session).await?;
 
-        // The statements that were running have grown the database until now, which is no offense.
+        // The statements that were running have grown the database until now. That growth does not count toward the margin.
         let mut used = status.used_bytes.unwrap_or_default();
         if stored.is_none() {
             used = self.counted_bytes(&self.measure_usage().await?);

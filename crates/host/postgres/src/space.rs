@@ -24,7 +24,7 @@ const TEMPORARY_PREFIX: &str = "pgsql_tmp";
 pub struct SpaceLimits {
     /// The application's size limit for each database, in MiB.
     pub size_mib: Option<u32>,
-    /// Whether the host has run out of disk space, and lives on its reserve.
+    /// Whether the host has run out of disk space, and uses its reserved space.
     pub is_disk_full: bool,
 }
 

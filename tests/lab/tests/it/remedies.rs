@@ -88,7 +88,7 @@ async fn inject_each_fault() {
         assert_every_unit_pays(&cluster, seed).await;
     }
 
-    // Installing the disk restarts the data center, which may cause a failover.
+    // Installing the disk kills the primary, so an election raises the epoch. That election may choose another home.
     let disk = Disk::install(cluster.data(), &first_dc(), DISK_MB).unwrap();
     until_serving(&cluster, |status| {
         first_unit(status).unit.status.epoch > epoch

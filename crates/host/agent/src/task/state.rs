@@ -37,7 +37,7 @@ pub(crate) struct TaskContext {
     pub(crate) report_now: Arc<Notify>,
     /// True when the host shuts down.
     pub(crate) stopping: watch::Receiver<bool>,
-    /// True while the host has run out of disk space, and lives on its reserve.
+    /// True while the host has run out of disk space, and uses its reserved space.
     pub(crate) is_disk_full: watch::Receiver<bool>,
 }
 

@@ -64,6 +64,16 @@ impl Database {
         }
     }
 
+    /// One check adds triggers only for a limited time, which may not suffice on a busy machine.
+    async fn check_until_tables_are_restricted(&self) {
+        let unrestricted = "pg_class WHERE relname IN ('big', 'small', 'part')
+            AND oid NOT IN (SELECT tgrelid FROM pg_trigger WHERE tgname = 'dujiang_refuse_growth')";
+        self.check_until("the triggers", async |_| {
+            self.count(unrestricted).await == 0
+        })
+        .await;
+    }
+
     async fn run(&self, sql: &str) {
         self.client.batch_execute(sql).await.unwrap();
     }
@@ -90,6 +100,7 @@ async fn full_database_can_be_read_and_emptied() {
 
     database.run(FILL).await;
     assert!(database.check().await.is_limit_reached());
+    Box::pin(database.check_until_tables_are_restricted()).await;
     for sql in [
         FILL,
         "INSERT INTO small VALUES (3)",
@@ -147,6 +158,7 @@ async fn full_disk_restricts_a_database_without_a_limit() {
         is_disk_full: true,
     };
     assert!(!database.check().await.is_limit_reached());
+    Box::pin(database.check_until_tables_are_restricted()).await;
     database.assert_refuses(FILL, "disk").await;
 
     // A new primary knows of the restriction only from the database.
