@@ -90,7 +90,7 @@ chaos: ## inject network, disk, clock and process faults; writes docs/reference/
 	@scripts/install-deps chaos
 	@scripts/build-console
 	$(RELEASE) --bins
-	$(TARGET)/release/chaos $(ARGS)
+	DUJIANG_BUILT=$(abspath $(TARGET))/release $(TARGET)/release/chaos $(ARGS)
 
 bench: ## failover, gateway and cloud benchmarks against their peers; ARGS=build measures a first build
 ifneq ($(ARGS),build)

@@ -43,7 +43,6 @@ impl Testbed {
         let mut result = CaseResult::default();
         let before = self.status().await?;
 
-        let quiet_from = now();
         let mut cut_off = self.lead_in(row.fault, &target).await?;
         let started_at = now();
         let mut faulty = started_at..started_at;
@@ -84,7 +83,8 @@ impl Testbed {
                 judge_gap(&mut result, row, history.longest_gap(started_at));
             }
             if phase.is_single_fault() && row.fault == Fault::HostileTenant {
-                judge_payments(&mut result, &history, &(quiet_from..started_at), &faulty);
+                let quiet = started_at.saturating_sub(QUIET_DURATION)..started_at;
+                judge_payments(&mut result, &history, &quiet, &faulty);
             }
         }
 
@@ -96,7 +96,9 @@ impl Testbed {
     async fn lead_in(&self, fault: Fault, target: &Target) -> Result<CutOff, CaseError> {
         match fault {
             Fault::HostileTenant => {
-                // End-of-day processing would add to the latency, for which the tenant is not to blame.
+                // End-of-day processing and a new platform's first backups would add to the latency, for which the tenant
+                // is not to blame.
+                self.cluster().dujiang(&["db", "backup", "--all"]).await?;
                 sleep(QUIET_DURATION).await;
                 return Ok(CutOff::default());
             }

@@ -3,6 +3,7 @@
 use std::io;
 use std::process::Stdio;
 use std::thread;
+use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
@@ -19,6 +20,9 @@ use crate::link::Link;
 use crate::tenant;
 use crate::topology::Lab;
 use crate::victims::{self, Target};
+
+/// Includes at least one write probe, and is shorter than a lease.
+const DIVERGENCE_DURATION: Duration = Duration::from_secs(1);
 
 /// An injected fault that has not been healed.
 #[derive(Debug)]
@@ -135,6 +139,13 @@ impl Injector {
                     return Err(missing("a powered-on data center"));
                 }
 
+                // Without its links, a primary writes WAL that no standby has, and then needs a rewind. The links stay down
+                // after the power cut, because the kernel would still deliver what the killed processes have sent.
+                if fault == Fault::PowerCutAfterWrites {
+                    self.lab.isolate(Lab::network_of(target.dc.as_str()));
+                    thread::sleep(DIVERGENCE_DURATION);
+                }
+
                 self.power_off(&target.dc)?;
                 Undo::PowerOn
             }
@@ -190,7 +201,12 @@ impl Injector {
             }
             // This skips the processes that the platform has killed and replaced.
             Undo::Thaw(frozen) => signal_all(&frozen, Signal::SIGCONT)?,
-            Undo::PowerOn => set_power(self.cluster.data(), dc, true)?,
+            Undo::PowerOn => {
+                if active.fault == Fault::PowerCutAfterWrites {
+                    self.lab.heal();
+                }
+                set_power(self.cluster.data(), dc, true)?;
+            }
             Undo::Reboot => {
                 self.power_off(dc)?;
                 self.disk()?.repair()?;

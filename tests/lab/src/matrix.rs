@@ -113,9 +113,9 @@ A cell is **ok** if all of the following hold:
 * The status and the alerts agreed with the clients. No unit was shown as healthy or degraded after 15 s without a commit, or as unavailable
   for 15 s while it committed. A critical alert fired for any unit that did not commit for 60 s.
 * No epoch was raised by a stall of the leader, of the disk, or of the agent for 1 s, or by the hostile tenant, except mid-move and mid-failover.
-* After *sustained writes* of 200 MiB since the last checkpoint, the old primary rejoined by rewind.
+* After *sustained writes* of 200 MiB since the last checkpoint, the old primary rejoined by rewind. Its links fail a second before its power.
 * No request of the bank failed beside the *hostile tenant*. That is a dev/test application which takes all the CPU, memory, processes, disk,
-  output and connections that it can for 45 s, without end-of-day processing.
+  output and connections that it can for 45 s, without end-of-day processing or backups.
 
 The time is the longest client-side write gap of any unit. **Missed**: the cell is ok, but missed a target under load. The targets are a write
 gap of 15 s after a freeze or a full disk, and twice the quiet p99 latency beside the hostile tenant. **Inconclusive**: the fault could not be

@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 const TENANT: &str = "neighbor";
 const ENVIRONMENT: &str = "neighbor/games/dev";
 const APPLICATION: &str = "hostile";
+/// A synchronous database needs a second data center. The application attacks there too.
+const STANDBY_DC: &str = "chengdu-2";
 const PROGRAM: &str = "hostile.py";
 /// The program forks once for each attack, so several of its processes prove that it is attacking.
 const ATTACKING_PROCESSES_MIN: usize = 5;
@@ -94,7 +96,7 @@ pub(crate) fn attack(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
             "memory_mib": 256,
             "database": true,
             "cache": {"memory_mib": 16},
-            "data_centers": [dc],
+            "data_centers": [dc.as_str(), STANDBY_DC],
             "instances": 1,
             "routes": [],
         },
