@@ -461,7 +461,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Archives a destination's next segments, at least one. If that is gone, archiving resumes at the segment `current`.
+    /// Archives a destination's next segments, at least one. If the first is gone, archiving resumes at the next one that exists.
     async fn push_next(
         &self,
         destination: &mut Destination,
@@ -472,8 +472,17 @@ impl Archiver {
         let timeline = history.timeline_of_segment(destination.next);
         let file = pg_wal.join(wal::file_name(timeline, destination.next));
         if !file.try_exists().map_err(file_error("find", &file))? {
-            self.record_gap(destination, current).await?;
-            destination.next = current;
+            // A rewind may need the later segments, although no restore can cross the gap.
+            let exists = |number: &u64| {
+                let name = wal::file_name(history.timeline_of_segment(*number), *number);
+                pg_wal.join(name).exists()
+            };
+            let resume = (destination.next + 1..current)
+                .find(exists)
+                .unwrap_or(current);
+
+            self.record_gap(destination, resume).await?;
+            destination.next = resume;
             return Ok(());
         }
 
