@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::testbed::{CaseError, Testbed, unit};
 use crate::victims::Target;
 
-const PHASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Exceeds the 30 s for which a move waits for the checkpoint that prepares it, which a frozen checkpointer never writes.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Short enough to observe holding and sealing, which take a few hundred milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An immediate shutdown takes a fraction of a second.

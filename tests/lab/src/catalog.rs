@@ -43,6 +43,8 @@ pub enum Victim {
     Backend,
     /// The checkpointers of the target units. While a checkpointer is frozen, a fast shutdown does not finish.
     Checkpointers,
+    /// The WAL senders of the target units. While they are frozen, commits wait for a standby.
+    WalSenders,
 }
 
 /// A fault of the links of one data center.
@@ -249,6 +251,7 @@ pub const ROWS: &[Row] = &[
     freeze("freeze of an instance without a sidecar", Victim::Bank),
     freeze("freeze of a postmaster alone", Victim::Postmaster),
     row("freeze of a postmaster, then kill -9 of the instance", Fault::FreezePostmasterAndKillBank).with_gap_target(),
+    freeze("freeze of the WAL senders", Victim::WalSenders),
     freeze("freeze of a guard", Victim::Guard),
     freeze("freeze of the telemetry collector", Victim::Collector),
     freeze("freeze of Prometheus", Victim::Prometheus),

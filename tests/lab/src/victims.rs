@@ -32,7 +32,7 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
 
     let mut found = Vec::new();
     match victim {
-        Victim::Postgres | Victim::Postmasters | Victim::Checkpointers => {
+        Victim::Postgres | Victim::Postmasters | Victim::Checkpointers | Victim::WalSenders => {
             for unit in &target.units {
                 found.extend(processes::replica(cluster.data(), dc, unit)?);
             }
@@ -85,6 +85,7 @@ fn is_victim(process: &Process, victim: Victim, target: &Target) -> bool {
         Victim::Prometheus => *kind == Kind::Prometheus && title.contains("/prometheus.yml"),
         Victim::Postmaster | Victim::Postmasters => *kind == Kind::Postmaster,
         Victim::Checkpointers => title.contains("checkpointer"),
+        Victim::WalSenders => title.contains("walsender"),
         Victim::Postgres | Victim::Backend => true,
     }
 }

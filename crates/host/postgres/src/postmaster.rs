@@ -2,6 +2,9 @@
 //!
 //! The agent's other checks use sessions that stay open. Those sessions keep working while the postmaster is hung, although
 //! no client can connect any more.
+//!
+//! A stopped WAL sender blocks commits, and keeps its replication slot from the standby's next connection. Only that process is
+//! terminated, and the standby then connects again.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -21,6 +24,8 @@ use crate::replica::Replica;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each connection costs the postmaster a fork, so connections are rarer than samples.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(5);
+/// A WAL sender is terminated if two scans in a row find it stopped.
+const WAL_SENDER_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What [`Replica::watch_postmaster`] has found.
@@ -64,10 +69,38 @@ impl Replica {
                     lock(&watch.findings).hang = Some(hang);
                     kill_server(&run.process);
                 }
+                () = self.terminate_stopped_wal_senders(&run.process) => {}
             }
             lock(&watch.findings).is_unresponsive = false;
         }
     }
+
+    /// Runs until the future is dropped.
+    async fn terminate_stopped_wal_senders(&self, guard: &Process) {
+        let mut suspects = Vec::new();
+        loop {
+            sleep(WAL_SENDER_SCAN_INTERVAL).await;
+
+            let stopped = stopped_wal_senders(guard);
+            for &pid in stopped.iter().filter(|pid| suspects.contains(*pid)) {
+                tracing::error!(unit = %self.settings.unit, pid, "terminating a stopped WAL sender");
+                // SIGKILL would crash the whole server. A stopped process handles SIGTERM once it continues.
+                for signal in [Signal::SIGTERM, Signal::SIGCONT] {
+                    // This fails only if the process has exited.
+                    let _ = kill(Pid::from_raw(pid), signal);
+                }
+            }
+            suspects = stopped;
+        }
+    }
+}
+
+/// The process IDs of the server's WAL senders that a signal has stopped.
+fn stopped_wal_senders(guard: &Process) -> Vec<i32> {
+    let backends = children_of(guard.pid()).into_iter().flat_map(children_of);
+    backends
+        .filter(|&pid| is_stopped(pid) && proc::cmdline(pid).concat().contains(": walsender "))
+        .collect()
 }
 
 /// Samples the guard and its postmaster until one of them is hung.

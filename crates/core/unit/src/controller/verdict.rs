@@ -295,7 +295,9 @@ fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
     }
 
     let set = view.unit.status.desired_set()?;
-    let streaming = streaming_of(view.home_standbys()?);
+    let mut streaming = streaming_of(view.home_standbys()?);
+    // The primary keeps listing the standby of a hung WAL sender as streaming. Only the standby notices the silence.
+    streaming.retain(|dc| !view.fresh(dc).is_some_and(has_lost_upstream));
     if streaming.intersection(&set.members).count() >= usize::from(set.required_acks) {
         return None;
     }
@@ -310,6 +312,16 @@ fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
     };
     let message = "no standby acknowledges commits";
     Some(Finding::unavailable(Part::Standby, remedy, message))
+}
+
+fn has_lost_upstream(standby: &ReplicaReport) -> bool {
+    matches!(
+        standby.state,
+        ReplicaState::Following {
+            streaming: false,
+            ..
+        }
+    )
 }
 
 /// Covers every fault that no probe finds, such as a release that answers each request with an error.

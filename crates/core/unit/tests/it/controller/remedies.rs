@@ -78,7 +78,7 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 18] = [
+    let cases: [Case; 19] = [
         (
             "reserved space in use",
             |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
@@ -160,6 +160,20 @@ fn verdict_names_the_failing_part_and_its_remedy() {
             Unavailable,
             Part::Database,
             Remedy::Restart,
+        ),
+        (
+            "hung WAL senders",
+            |unit| {
+                for name in ["b", "c"] {
+                    if let ReplicaState::Following { streaming, .. } = &mut unit.replica(name).state
+                    {
+                        *streaming = false;
+                    }
+                }
+            },
+            Unavailable,
+            Part::Standby,
+            Remedy::Wait,
         ),
         (
             "silent primary",
