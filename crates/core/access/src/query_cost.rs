@@ -1,11 +1,12 @@
 //! Refuses PromQL queries for which Prometheus would allocate memory without a bound.
 //!
-//! Prometheus limits the samples that a query loads, but two allocations escape that limit:
+//! Prometheus limits the samples that a query loads, but three allocations escape that limit:
 //!
 //! * It allocates a point for every step of a subquery before it counts any sample. `vector(1)[200d:1ms]` has 17 billion steps.
 //! * `label_replace` and `label_join` can copy a label value several times, so nested calls make the value grow exponentially.
+//! * `count_values` can create a new series at every step, and each series gets a point for every step.
 //!
-//! The scanner estimates both from the text alone. It reads only strings, comments, parentheses, braces and brackets, and
+//! The scanner estimates them from the text alone. It reads only strings, comments, parentheses, braces and brackets, and
 //! therefore accepts any function. Prometheus reports syntax errors.
 
 use jiff::Timestamp;
@@ -16,6 +17,8 @@ const DEPTH_MAX: usize = 64;
 const RANGE_STEPS_MAX: f64 = 11_000.0;
 /// The steps of all subqueries together. A month at a resolution of one minute fits.
 const SUBQUERY_STEPS_MAX: f64 = 50_000.0;
+/// The steps of the range, and of all subqueries, in an expression with `count_values`.
+const COUNT_VALUES_STEPS_MAX: f64 = 1_000.0;
 /// The step of `[1h:]` in seconds, which is the collectors' evaluation interval.
 const DEFAULT_STEP_S: f64 = 10.0;
 /// The assumed length of a stored label value.
@@ -43,6 +46,8 @@ pub enum CostError {
     TooManyRangeSteps,
     #[error("the subqueries have more than 50,000 steps; choose a larger step or a shorter range")]
     TooManySubquerySteps,
+    #[error("count_values allows at most 1,000 steps; choose a larger step or a shorter range")]
+    TooManyCountValuesSteps,
     #[error("label_replace and label_join would create too long label values; use fewer calls")]
     LabelsTooLong,
     #[error("a range must look like [5m], and a subquery like [1h:1m]")]
@@ -76,10 +81,13 @@ pub fn check_request(parameters: &[(String, String)]) -> Result<(), CostError> {
     let times = single("start", parse_time)?.zip(single("end", parse_time)?);
     let span_s = times.map_or(0.0, |(start, end)| (end - start).abs());
 
-    if let Some(step_s) = single("step", parse_duration)?
-        && (span_s / step_s).floor() > RANGE_STEPS_MAX
-    {
+    let step_s = single("step", parse_duration)?;
+    let range_steps = step_s.map_or(0.0, |step_s| (span_s / step_s).floor());
+    if range_steps > RANGE_STEPS_MAX {
         return Err(CostError::TooManyRangeSteps);
+    }
+    if range_steps > COUNT_VALUES_STEPS_MAX && values("query").any(has_count_values) {
+        return Err(CostError::TooManyCountValuesSteps);
     }
 
     values("query").try_for_each(|expression| check_expression(expression, span_s))
@@ -114,14 +122,23 @@ pub fn check_expression(expression: &str, span_s: f64) -> Result<(), CostError> 
     }
 
     let whole = &estimate.current;
-    if whole.steps + span_s * whole.steps_per_second > SUBQUERY_STEPS_MAX {
+    let subquery_steps = whole.steps + span_s * whole.steps_per_second;
+    if subquery_steps > SUBQUERY_STEPS_MAX {
         return Err(CostError::TooManySubquerySteps);
+    }
+    if subquery_steps > COUNT_VALUES_STEPS_MAX && has_count_values(expression) {
+        return Err(CostError::TooManyCountValuesSteps);
     }
     if estimate.created_label_bytes > CREATED_LABEL_BYTES_MAX {
         return Err(CostError::LabelsTooLong);
     }
 
     Ok(())
+}
+
+/// Prometheus accepts the name of an aggregation operator in any case.
+fn has_count_values(expression: &str) -> bool {
+    expression.to_lowercase().contains("count_values")
 }
 
 /// The state of a scan.
@@ -289,6 +306,23 @@ fn parse_duration(text: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn count_values_gets_few_steps() {
+        let refused = Err(CostError::TooManyCountValuesSteps);
+        let subquery = |range| format!(r#"max_over_time(COUNT_VALUES("v", up)[{range}:1s])"#);
+        assert_eq!(check_expression(&subquery("10m"), 0.0), Ok(()));
+        assert_eq!(check_expression(&subquery("1h"), 0.0), refused);
+
+        let range = [
+            ("query", r#"count_values("v", up)"#),
+            ("start", "0"),
+            ("end", "3600"),
+            ("step", "1"),
+        ];
+        let range = range.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(check_request(&range), refused);
+    }
 
     /// Checks parameters in the form `name=value&name=value`, without any encoding.
     fn check(form: &str) -> Result<(), CostError> {
