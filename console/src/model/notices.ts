@@ -82,7 +82,7 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     const found = view.health?.fault;
     const fault = found ? { part: found.part, host: found.host ?? null, remedy: found.remedy } : undefined;
 
-    if (unitTone(state) === 'critical') add('critical', { name: 'notServing', unit, fault }, found?.message);
+    if (unitTone(state) === 'critical') add(view.dev_test ? 'warning' : 'critical', { name: 'notServing', unit, fault }, found?.message);
     else if (state.name === 'serving' && found) add('warning', { name: 'unitFault', unit, fault }, found.message);
   }
 

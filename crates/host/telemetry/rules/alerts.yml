@@ -80,7 +80,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "The control plane has no leader, so units cannot move or fail over"
+          summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
           runbook_url: docs/runbooks/NoLeader.md
       - alert: MetricsMissing
         expr: platform:data_center:unobserved
@@ -136,8 +136,8 @@ groups:
           runbook_url: docs/runbooks/LeaseLost.md
       - alert: ErrorRateHigh
         expr: |
-          sum by (dc) (rate(dujiang_gateway_requests_total{status="5xx"}[2m]))
-            / sum by (dc) (rate(dujiang_gateway_requests_total[2m])) > 0.01
+          sum by (dc) (rate(dujiang_gateway_requests_total{status="5xx"}[2m]) unless on (unit) dujiang_control_unit_dev_test)
+            / sum by (dc) (rate(dujiang_gateway_requests_total[2m]) unless on (unit) dujiang_control_unit_dev_test) > 0.01
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -176,6 +176,7 @@ groups:
             and on (unit, objective)
               sum_over_time(unit:slo_errors:rate2m[5m]) / on (unit) group_left sum_over_time(unit:requests:rate2m[5m])
               > on (unit, objective) 6.72 * unit:error_budget:ratio
+            unless on (unit) dujiang_control_unit_dev_test
         for: 2m
         labels: { severity: critical }
         annotations:

@@ -42,7 +42,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "The control plane has no leader, so units cannot move or fail over"
+              summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
               runbook_url: docs/runbooks/NoLeader.md
 
   - name: lost data center that is a whole region
@@ -194,7 +194,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "The control plane has no leader, so units cannot move or fail over"
+              summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
               runbook_url: docs/runbooks/NoLeader.md
 
   - name: witness and gateway down
