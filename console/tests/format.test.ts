@@ -13,7 +13,7 @@ test('selects duration units', () => {
 });
 
 test('formats sizes like the CLI', () => {
-  expect([0, 1_023, 1_024, 5 * 2 ** 20, 3 * 2 ** 40].map(formatBytes)).toEqual(['0 B', '1023 B', '1 KiB', '5 MiB', '3 TiB']);
+  expect([0, 1_023, 1_024, 1_700 * 2 ** 20, 3 * 2 ** 40].map(formatBytes)).toEqual(['0 B', '1023 B', '1 KiB', '1.6 GiB', '3 TiB']);
 });
 
 test('keeps milliseconds in offsets', () => {

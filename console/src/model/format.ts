@@ -22,10 +22,10 @@ export function durationFormatter(suffixes: [second: string, minute: string, hou
 
 const SIZES = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
 
-/** Rounds down to a binary unit, like the CLI. */
+/** Rounds down to a tenth of a binary unit, like the CLI. */
 export function formatBytes(count: number): string {
   const step = Math.min(SIZES.length - 1, count < 1 ? 0 : Math.floor(Math.log2(count) / 10));
-  return `${Math.floor(count / 1024 ** step)} ${SIZES[step]}`;
+  return `${step === 0 ? Math.floor(count) : Math.floor((10 * count) / 1024 ** step) / 10} ${SIZES[step]}`;
 }
 
 /** Formats a ratio with up to four decimals: `99.995%`. */

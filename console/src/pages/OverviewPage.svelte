@@ -16,7 +16,7 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
   import { formatClock } from '../model/format';
-  import { idOf } from '../model/scope';
+  import { idOf, withNames } from '../model/scope';
   import { summarize } from '../model/summary';
   import { isDegraded, unitState } from '../model/unit';
   import { poolNotices } from '../model/workload-notices';
@@ -43,7 +43,7 @@
   {@const summary = summarize(status)}
   <h1>
     <StatusLabel tone={stale ? 'warning' : summary.tone}>
-      {stale ? `${formatClock(status.at)}: ` : ''}{t().overview.headline(summary)}
+      {stale ? `${formatClock(status.at)}: ` : ''}{withNames(t().overview.headline(summary))}
     </StatusLabel>
   </h1>
   <p class="subtitle">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>

@@ -112,7 +112,10 @@ impl Inventory {
             .collect()
     }
 
-    /// Scrape targets on all hosts of a data center. A standalone control server is scraped only by the first data center.
+    /// Scrape targets on all hosts of a data center.
+    ///
+    /// A standalone control server belongs to no data center. Every data center scrapes such a server, so that the loss of one
+    /// data center does not look like the loss of the leader.
     pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
         let target = |process: &str, address| Target {
             process: process.to_owned(),
@@ -139,10 +142,9 @@ impl Inventory {
                 .iter()
                 .find(|host| host.spec.control_address() == *address)
         };
-        let local = control.iter().filter(|address| {
-            owner(address).map_or(self.first(), |host| Some(host.spec.dc.as_str()))
-                == Some(dc.as_str())
-        });
+        let local = control
+            .iter()
+            .filter(|address| owner(address).is_none_or(|host| host.spec.dc == *dc));
         targets.extend(local.map(|address| target("control", *address)));
 
         if self.data_center(dc).is_some() {
@@ -195,7 +197,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn scrapes_standalone_control_server_once() {
+    fn every_data_center_scrapes_standalone_control_server() {
         let standalone = ["127.0.1.1:7000".parse().unwrap()];
         let of = |name, control: &[SocketAddr]| {
             let targets = inventory().targets(&dc(name), control);
@@ -205,7 +207,7 @@ pub(crate) mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(of("a", &standalone), ["127.0.1.1:7000"]);
-        assert_eq!(of("b", &standalone), [""; 0]);
+        assert_eq!(of("b", &standalone), ["127.0.1.1:7000"]);
 
         let each = [
             "127.0.11.1:7000".parse().unwrap(),

@@ -18,14 +18,16 @@ pub fn rounded(value: f64) -> String {
     format!("{value:.1}")
 }
 
-/// Formats a size, rounded down to a binary unit.
+/// Formats a size, rounded down to a tenth of a binary unit: `5 MiB`, `1.6 GiB`.
 pub fn bytes(count: u64) -> String {
     let exponent = (count.max(1).ilog2() / 10).min(4);
-    format!(
-        "{} {}",
-        count >> (10 * exponent),
-        ["B", "KiB", "MiB", "GiB", "TiB"][exponent as usize]
-    )
+    let unit = ["B", "KiB", "MiB", "GiB", "TiB"][exponent as usize];
+    let tenths = (u128::from(count) * 10) >> (10 * exponent);
+
+    match (tenths / 10, tenths % 10) {
+        (whole, 0) => format!("{whole} {unit}"),
+        (whole, tenth) => format!("{whole}.{tenth} {unit}"),
+    }
 }
 
 /// Formats milliseconds as seconds with one decimal.
@@ -60,8 +62,8 @@ mod tests {
     #[test]
     fn formats_sizes_lag_and_ages() {
         assert_eq!(
-            [0, 1023, 1024, 5 << 20, 3 << 40].map(bytes),
-            ["0 B", "1023 B", "1 KiB", "5 MiB", "3 TiB"]
+            [0, 1023, 1024, 1700 << 20, 3 << 40].map(bytes),
+            ["0 B", "1023 B", "1 KiB", "1.6 GiB", "3 TiB"]
         );
 
         let value = ReplicationLag {

@@ -289,13 +289,19 @@ fn gateway_or_instance_fault(view: &View) -> Option<Finding> {
 }
 
 fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
-    // An agent that gets no answer from its primary lists no standby, although the standbys may be streaming.
-    if matches!(home.health.stall, Some(Stall::Queries | Stall::Connections)) {
-        return None;
-    }
-
     let set = view.unit.status.desired_set()?;
-    let mut streaming = streaming_of(view.home_standbys()?);
+    let listed = view.home_standbys()?;
+
+    // An agent that gets no answer from its primary lists no standby. The reports of the standbys then decide.
+    let mut streaming = if listed.is_empty() && home.health.stall.is_some() {
+        let others = view.others().cloned();
+        others
+            .filter(|dc| view.fresh(dc).is_some_and(is_following))
+            .collect()
+    } else {
+        streaming_of(listed)
+    };
+
     // The primary keeps listing the standby of a hung WAL sender as streaming. Only the standby notices the silence.
     streaming.retain(|dc| !view.fresh(dc).is_some_and(has_lost_upstream));
     if streaming.intersection(&set.members).count() >= usize::from(set.required_acks) {
@@ -312,6 +318,10 @@ fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
     };
     let message = "no standby acknowledges commits";
     Some(Finding::unavailable(Part::Standby, remedy, message))
+}
+
+fn is_following(standby: &ReplicaReport) -> bool {
+    matches!(standby.state, ReplicaState::Following { .. })
 }
 
 fn has_lost_upstream(standby: &ReplicaReport) -> bool {

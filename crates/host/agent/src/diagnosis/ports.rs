@@ -1,6 +1,7 @@
 //! Checks that the platform's ports are free before an installation, and reachable after it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -46,8 +47,15 @@ pub(super) fn check_free(gateway_port: u16) -> Finding {
     }
 }
 
-/// The listeners of the hosts and replicas in an assignment, each with a description.
-pub(super) fn peers(assignment: &Assignment) -> BTreeMap<SocketAddr, String> {
+/// A listener that this host must be able to reach.
+pub(super) struct Peer {
+    description: String,
+    /// Whether the peer is a database replica, which does not listen while it is initialized, rewound or cloned.
+    is_replica: bool,
+}
+
+/// The listeners of the hosts and replicas in an assignment.
+pub(super) fn peers(assignment: &Assignment) -> BTreeMap<SocketAddr, Peer> {
     let mut peers = BTreeMap::new();
     for (name, host) in &assignment.hosts {
         let spec = &host.spec;
@@ -71,14 +79,22 @@ pub(super) fn peers(assignment: &Assignment) -> BTreeMap<SocketAddr, String> {
             .into_iter()
             .filter(|(is_expected, ..)| *is_expected)
         {
-            peers.insert(address, format!("{process} on {name}"));
+            let peer = Peer {
+                description: format!("{process} on {name}"),
+                is_replica: false,
+            };
+            peers.insert(address, peer);
         }
     }
 
     for (id, unit) in &assignment.units {
         for dc in &unit.spec.replicas {
             if let Some((_, address)) = assignment.replica(id, dc) {
-                peers.insert(address, format!("{} in {dc}", unit.path()));
+                let peer = Peer {
+                    description: format!("{} in {dc}", unit.path()),
+                    is_replica: true,
+                };
+                peers.insert(address, peer);
             }
         }
     }
@@ -87,40 +103,58 @@ pub(super) fn peers(assignment: &Assignment) -> BTreeMap<SocketAddr, String> {
 }
 
 /// Opens a TCP connection to each peer.
-pub(super) async fn check_reachable(peers: BTreeMap<SocketAddr, String>) -> Finding {
-    let mut probes = Vec::new();
-    for (address, description) in peers {
-        probes.push(probe(address, description));
+pub(super) async fn check_reachable(peers: BTreeMap<SocketAddr, Peer>) -> Finding {
+    let results = join_all(peers.keys().copied().map(connect)).await;
+
+    let mut unreachable = Vec::new();
+    let mut stopped_replicas = Vec::new();
+    for ((address, peer), result) in peers.iter().zip(results) {
+        let Err(cause) = result else { continue };
+
+        let description = &peer.description;
+        if peer.is_replica && cause == ErrorKind::ConnectionRefused {
+            stopped_replicas.push(format!("{description} at {address}"));
+        } else {
+            unreachable.push(format!("{description} at {address} ({cause})"));
+        }
     }
 
-    let count = probes.len();
-    let unreachable: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
-    if unreachable.is_empty() {
-        PORTS.passed(format!("connected to {count} listeners"))
-    } else {
+    if !unreachable.is_empty() {
         PORTS.failed(
             format!("cannot connect to {}", unreachable.join("; ")),
             "if `dujiang status` shows that they run, open these ports in the firewalls between the hosts",
         )
+    } else if !stopped_replicas.is_empty() {
+        PORTS.warning(
+            format!("these replicas do not listen: {}", stopped_replicas.join("; ")),
+            "see their state in `dujiang status`; a replica does not listen while it is initialized or repaired",
+        )
+    } else {
+        PORTS.passed(format!("connected to {} listeners", peers.len()))
     }
 }
 
-/// The peer and the cause, if it is unreachable.
-async fn probe(address: SocketAddr, description: String) -> Option<String> {
-    let cause = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => return None,
-        Ok(Err(error)) => error.kind().to_string(),
-        Err(_) => "timed out".to_owned(),
-    };
-
-    Some(format!("{description} at {address} ({cause})"))
+async fn connect(address: SocketAddr) -> Result<(), ErrorKind> {
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.kind()),
+        Err(_) => Err(ErrorKind::TimedOut),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use dujiang_api::diagnosis::Outcome;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+
+    fn peer(description: &str, is_replica: bool) -> Peer {
+        Peer {
+            description: description.to_owned(),
+            is_replica,
+        }
+    }
 
     #[tokio::test]
     async fn names_only_the_unreachable_peer() {
@@ -130,13 +164,16 @@ mod tests {
         let address = closed.local_addr().unwrap();
 
         let peers = [
-            (open.local_addr().unwrap(), "agent".to_owned()),
-            (address, "etcd".to_owned()),
+            (open.local_addr().unwrap(), peer("agent", false)),
+            (address, peer("etcd", false)),
         ];
         let finding = check_reachable(peers.into()).await;
         assert_eq!(
             finding.detail,
             format!("cannot connect to etcd at {address} (connection refused)")
         );
+
+        let finding = check_reachable([(address, peer("unit-1", true))].into()).await;
+        assert_eq!(finding.outcome, Outcome::Warning);
     }
 }

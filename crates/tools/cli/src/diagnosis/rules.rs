@@ -43,13 +43,10 @@ pub(super) fn of_status(status: &Status) -> Vec<Finding> {
         CONTROL_PLANE.passed(format!("the leader is {}", status.leader))
     };
 
-    let mut findings = vec![
-        leader,
-        check_store(status),
-        check_units(status),
-        check_gateways(status),
-        check_version(status),
-    ];
+    let mut findings = vec![leader, check_store(status)];
+    findings.extend(check_units(status));
+    findings.extend([check_gateways(status), check_version(status)]);
+
     for (name, host) in &status.hosts {
         findings.push(check_agent(host).on(name.as_str()));
 
@@ -137,43 +134,57 @@ fn describe_unit(view: &UnitView) -> String {
     )
 }
 
-fn check_units(status: &Status) -> Finding {
-    let names = |has_problem: fn(&UnitView) -> bool| {
-        let views = status.units.values().filter(|view| has_problem(view));
-        join(views.map(describe_unit))
-    };
-
-    let down = names(|view| !view.health.is_serving() && !view.dev_test);
-    let down_in_dev_test = names(|view| !view.health.is_serving() && view.dev_test);
-    let faulty = names(|view| view.health.fault.is_some());
-    let degraded = names(|view| view.rpo.durability.fully_replicated != ConditionStatus::True);
-    if !down.is_empty() {
-        UNITS.failed(
-            format!("not known to serve: {down}"),
-            "follow the runbook UnitNotServing",
-        )
-    } else if !down_in_dev_test.is_empty() {
-        // Developers break their applications every day, which says nothing about the platform.
-        UNITS.warning(
-            format!("not known to serve, in the zone dev-test: {down_in_dev_test}"),
-            "follow the runbook UnitNotServing",
-        )
-    } else if !faulty.is_empty() {
-        UNITS.warning(
-            format!("serving despite a fault: {faulty}"),
-            "follow the runbook UnitDegraded",
-        )
-    } else if !degraded.is_empty() {
-        UNITS.warning(
-            format!("not fully replicated: {degraded}"),
-            "follow the runbook DurabilityDegraded",
-        )
-    } else {
-        UNITS.passed(format!(
-            "all {} serve and are fully replicated",
-            status.units.len()
-        ))
+/// One finding for each kind of problem, so that the problem of one unit never hides another unit's problem.
+fn check_units(status: &Status) -> Vec<Finding> {
+    let mut down = Vec::new();
+    let mut down_in_dev_test = Vec::new();
+    let mut faulty = Vec::new();
+    let mut degraded = Vec::new();
+    for view in status.units.values() {
+        let group = match (view.health.is_serving(), view.dev_test) {
+            (false, false) => &mut down,
+            (false, true) => &mut down_in_dev_test,
+            _ if view.health.fault.is_some() => &mut faulty,
+            _ if view.rpo.durability.fully_replicated != ConditionStatus::True => &mut degraded,
+            _ => continue,
+        };
+        group.push(describe_unit(view));
     }
+
+    let mut findings = Vec::new();
+    if !down.is_empty() {
+        findings.push(UNITS.failed(
+            format!("not known to serve: {}", join(down)),
+            "follow the runbook UnitNotServing",
+        ));
+    }
+    if !faulty.is_empty() {
+        findings.push(UNITS.warning(
+            format!("serving despite a fault: {}", join(faulty)),
+            "follow the runbook UnitDegraded",
+        ));
+    }
+    if !degraded.is_empty() {
+        findings.push(UNITS.warning(
+            format!("not fully replicated: {}", join(degraded)),
+            "follow the runbook DurabilityDegraded",
+        ));
+    }
+
+    // Developers break their applications every day, which says nothing about the platform.
+    if !down_in_dev_test.is_empty() {
+        let names = join(down_in_dev_test);
+        findings.push(UNITS.warning(
+            format!("not known to serve, in the zone dev-test: {names}"),
+            "follow the runbook UnitNotServing",
+        ));
+    }
+
+    if findings.is_empty() {
+        let count = status.units.len();
+        findings.push(UNITS.passed(format!("all {count} serve and are fully replicated")));
+    }
+    findings
 }
 
 fn check_version(status: &Status) -> Finding {

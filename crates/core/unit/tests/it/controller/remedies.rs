@@ -193,6 +193,18 @@ fn verdict_names_the_failing_part_and_its_remedy() {
             Remedy::Wait,
         ),
         (
+            "hung postmaster without a standby, while reads succeed",
+            |unit| {
+                unit.miss_observation("a");
+                unit.replica("a").health.stall = Some(Stall::Connections);
+                unit.context.path.responses.record(1, 0, unit.now_ms);
+                unit.reports.retain(|reporter, _| *reporter == dc("a"));
+            },
+            Unavailable,
+            Part::Standby,
+            Remedy::Operator,
+        ),
+        (
             "stalled disk",
             |unit| unit.replica("a").health.stall = Some(Stall::Writes),
             Unavailable,
