@@ -14,12 +14,14 @@ pub(crate) const SPACE: u8 = 0x40;
 const SHIFT_OUT: u8 = 0x0E;
 const SHIFT_IN: u8 = 0x0F;
 const LINE_FEED: u8 = 0x25;
+/// Fewer ASCII digits could well be binary data in an alphanumeric item.
+const ASCII_DIGITS_MIN: usize = 4;
 
 /// Why the tables of a code page cannot be built from the system's converters.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum CodePageError {
-    #[error("the code page {ccsid} is not one of {CCSIDS:?}")]
+    #[error("the code page {ccsid} is not one of {CCSIDS:?}; only EBCDIC is supported")]
     Unknown { ccsid: u16 },
     #[error("cannot run iconv: {error}; install libc-bin")]
     Iconv { error: io::Error },
@@ -42,17 +44,45 @@ pub struct CodePage {
     pub(crate) plain: [u8; 256],
     /// The codec's option of that name.
     pub(crate) allows_dbcs_bytes: bool,
+    /// The codec's option of that name.
+    pub(crate) allows_cut_text: bool,
 }
 
-/// Whether the bytes have double-byte codes between a shift-out and a shift-in.
+fn without_padding(mut bytes: &[u8]) -> &[u8] {
+    while let [rest @ .., SPACE] = bytes {
+        bytes = rest;
+    }
+    bytes
+}
+
+/// Whether no shift-in follows the last shift-out.
+fn ends_shifted(bytes: &[u8]) -> bool {
+    let last_shift = bytes
+        .iter()
+        .rfind(|byte| matches!(**byte, SHIFT_OUT | SHIFT_IN));
+    last_shift == Some(&SHIFT_OUT)
+}
+
+/// Whether the bytes have double-byte codes after a shift-out, up to a shift-in or up to the end of a text that was cut.
 pub(crate) fn has_shifted_pairs(bytes: &[u8]) -> bool {
-    bytes.split(|byte| *byte == SHIFT_OUT).skip(1).any(|run| {
+    let mut runs = without_padding(bytes)
+        .split_inclusive(|byte| *byte == SHIFT_OUT)
+        .skip(1);
+    runs.any(|run| {
         let length = run
             .iter()
             .take_while(|byte| (0x40..=0xFE).contains(*byte))
             .count();
-        length > 0 && length.is_multiple_of(2) && run.get(length) == Some(&SHIFT_IN)
+        let is_closed = length.is_multiple_of(2) && run.get(length) == Some(&SHIFT_IN);
+
+        length >= 2 && (is_closed || length == run.len())
     })
+}
+
+/// Whether the bytes end with ASCII spaces, or are ASCII digits. Both are control characters in EBCDIC.
+pub(crate) fn looks_like_ascii(bytes: &[u8]) -> bool {
+    bytes.ends_with(b"  ")
+        || (bytes.len() >= ASCII_DIGITS_MIN && bytes.iter().all(u8::is_ascii_digit))
 }
 
 /// Converts each sequence on its own line, which stays empty if the sequence is invalid.
@@ -144,6 +174,7 @@ impl CodePage {
             codes,
             plain,
             allows_dbcs_bytes: false,
+            allows_cut_text: false,
         })
     }
 
@@ -187,10 +218,21 @@ impl CodePage {
     }
 
     /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.
+    ///
+    /// Text that was cut before its shift-in is an error, unless the codec allows it. Half a character at its end is then dropped.
     pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, ValueError> {
+        let can_shift = !is_graphic && self.is_mixed();
+        if can_shift && ends_shifted(bytes) {
+            if !self.allows_cut_text {
+                return Err(ValueError::MissingShiftIn);
+            }
+
+            // A later MOVE to a longer item appends spaces, which must not pair up with half a character.
+            bytes = without_padding(bytes);
+        }
+
         let mut text = String::new();
         let mut is_shifted = is_graphic;
-        let can_shift = !is_graphic && self.is_mixed();
         while let [first, rest @ ..] = bytes {
             if can_shift && *first == [SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)] {
                 is_shifted = !is_shifted;
@@ -217,10 +259,13 @@ impl CodePage {
             bytes = rest;
         }
 
-        if is_shifted == is_graphic {
-            Ok(text)
-        } else {
-            Err(ValueError::MissingShiftIn)
+        Ok(text)
+    }
+
+    /// Removes the final shift-in of encoded text if only that byte exceeds `size`, and the codec allows cut text.
+    pub(crate) fn cut_shift_in(&self, encoded: &mut Vec<u8>, size: usize) {
+        if self.allows_cut_text && self.is_mixed() && encoded.len() == size + 1 {
+            encoded.pop_if(|last| *last == SHIFT_IN);
         }
     }
 

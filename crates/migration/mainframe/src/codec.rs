@@ -8,10 +8,11 @@ use crate::field::{FieldType, TextEncoding};
 use crate::layout::{Area, Item, Layout};
 use crate::nulls;
 use crate::number::{Number, Representation};
-use crate::options::{CodecOptions, NationalSymbol, TableSize};
+use crate::options::{CodecOptions, NationalSymbol, TableSize, VarcharSize};
 use crate::padding;
 use crate::picture::Usage;
 use crate::selection::Selection;
+use crate::varchar;
 
 /// The member of a decoded record that holds the bytes that its values do not determine, in hexadecimal by offset.
 pub(crate) const BYTES_KEY: &str = "_bytes";
@@ -37,6 +38,10 @@ pub struct Codec {
     pub(crate) root: Item,
     pub(crate) code_page: CodePage,
     table_size: Option<TableSize>,
+    /// `None` if the layout has no `VARCHAR`, or the options leave its size open.
+    varchar_size: Option<VarcharSize>,
+    /// Whether the layout has a `VARCHAR` that is only assumed to be padded.
+    pub(crate) assumes_padding: bool,
     /// The name of the first field that moves up when a table shrinks.
     pub(crate) first_moved: Option<String>,
     pub(crate) allows_undeclared: bool,
@@ -130,6 +135,34 @@ fn movable<'a>(items: &[&'a Item]) -> Vec<&'a Item> {
     fields
 }
 
+fn invalid(rule: &str, cause: RuleError) -> CodecError {
+    CodecError::Rule {
+        text: rule.to_owned(),
+        cause,
+    }
+}
+
+fn parse_selections(
+    rules: &[String],
+    root: &Item,
+    code_page: &CodePage,
+) -> Result<Vec<Selection>, CodecError> {
+    let mut selections: Vec<Selection> = Vec::new();
+    for text in rules {
+        let selection =
+            Selection::parse(text, root, code_page).map_err(|cause| invalid(text, cause))?;
+        if selections
+            .iter()
+            .any(|earlier| earlier.contradicts(&selection))
+        {
+            return Err(invalid(text, RuleError::Contradicted));
+        }
+        selections.push(selection);
+    }
+
+    Ok(selections)
+}
+
 impl Codec {
     /// Fails if a rule is invalid, the meaning of `PIC N` is open, or the offsets of `SYNC` items would depend on the data.
     pub fn new(
@@ -137,13 +170,23 @@ impl Codec {
         mut code_page: CodePage,
         options: &CodecOptions,
     ) -> Result<Self, CodecError> {
-        let invalid = |text: &str, cause| CodecError::Rule {
-            text: text.to_owned(),
-            cause,
-        };
         code_page.allows_dbcs_bytes = options.allows_dbcs_bytes;
+        code_page.allows_cut_text = options.allows_cut_text;
 
         let mut root = layout.root;
+        let has_varchar = varchar::link_all(&mut root);
+        let varchar_size = if has_varchar {
+            options.varchar_size
+        } else {
+            None
+        };
+        if varchar_size == Some(VarcharSize::Unpadded) {
+            if root.alignment > 1 {
+                return Err(CodecError::SyncWithUnpadded);
+            }
+            varchar::mark_moved(&mut root);
+        }
+
         root.update(&mut |item| apply_options(item, options));
         for name in &options.padded {
             padding::allow(name, &mut root).map_err(|cause| invalid(name, cause))?;
@@ -176,19 +219,7 @@ impl Codec {
             .find(|item| !item.is_filler())
             .map(|item| item.name().to_owned());
 
-        let mut selections: Vec<Selection> = Vec::new();
-        for text in &options.selections {
-            let selection =
-                Selection::parse(text, &root, &code_page).map_err(|cause| invalid(text, cause))?;
-            if selections
-                .iter()
-                .any(|earlier| earlier.contradicts(&selection))
-            {
-                return Err(invalid(text, RuleError::Contradicted));
-            }
-            selections.push(selection);
-        }
-
+        let selections = parse_selections(&options.selections, &root, &code_page)?;
         let last_id = items.len();
         let has_variants = items
             .iter()
@@ -208,6 +239,8 @@ impl Codec {
             root,
             code_page,
             table_size: options.table_size,
+            varchar_size,
+            assumes_padding: has_varchar && varchar_size.is_none(),
             first_moved,
             allows_undeclared: options.allows_undeclared,
             last_id,
@@ -218,6 +251,10 @@ impl Codec {
 
     /// Fails if the options leave a convention open that only the length of a variable record would verify.
     pub fn check_fixed(&self) -> Result<(), CodecError> {
+        if self.varchar_size == Some(VarcharSize::Unpadded) {
+            return Err(CodecError::FixedUnpadded);
+        }
+
         match (&self.first_moved, self.table_size) {
             (Some(item), None) => Err(CodecError::AmbiguousTableSize { item: item.clone() }),
             _ => Ok(()),
@@ -274,7 +311,11 @@ impl Codec {
     ) -> Result<&'a Item, FieldError> {
         let mut unmatched = None;
         for selection in self.selections_of(area) {
-            let field = &selection.discriminator;
+            let Some(test) = &selection.test else {
+                return Ok(&area.variants[selection.variant]);
+            };
+
+            let field = &test.discriminator;
             let start = occurrences[..field.tables.len()]
                 .last()
                 .map_or(field.offset, |table| {
@@ -283,7 +324,7 @@ impl Codec {
 
             if record
                 .get(start..start + field.size)
-                .is_some_and(|bytes| selection.matches(bytes))
+                .is_some_and(|bytes| test.matches(bytes))
             {
                 return Ok(&area.variants[selection.variant]);
             }
@@ -295,7 +336,7 @@ impl Codec {
             Err(FieldError::new(
                 field,
                 start,
-                "no selection covers its value; in --select, X'C100' stands for bytes",
+                "no selection covers its value; in --select, X'C100' stands for bytes, and *:ITEM takes any other record",
             ))
         })
     }
@@ -337,9 +378,37 @@ impl Codec {
             .ok_or_else(|| FieldError::new(item, offset, reason()))
     }
 
+    /// The bytes of an elementary item that hold its value: all, except in a `VARCHAR`. `numbers` has the last value of each item.
+    pub(crate) fn value_size(
+        item: &Item,
+        numbers: &[i128],
+        offset: usize,
+    ) -> Result<usize, FieldError> {
+        let Some(length) = item.length_id.map(|id| numbers[id]) else {
+            return Ok(item.size);
+        };
+
+        varchar::used_bytes(item, length).ok_or_else(|| {
+            FieldError::new(
+                item,
+                offset,
+                format!("the length {length} does not fit this VARCHAR"),
+            )
+        })
+    }
+
+    /// The bytes that an elementary item takes when its value takes `used`.
+    pub(crate) fn field_length(&self, item: &Item, used: usize) -> usize {
+        if self.varchar_size == Some(VarcharSize::Unpadded) {
+            used
+        } else {
+            item.size
+        }
+    }
+
     /// The bytes that a table takes when its occurrences take `used`.
     pub(crate) fn table_length(&self, item: &Item, used: usize) -> usize {
-        if self.table_size == Some(TableSize::Full) {
+        if self.table_size == Some(TableSize::Full) && item.counter.is_some() {
             item.extent()
         } else {
             used

@@ -70,11 +70,30 @@ impl<'a> Decoder<'a> {
         is_variable: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), FieldError> {
+        let mut result = self.record(record, is_variable, out);
+        if let Err(error) = &mut result
+            && self.codec.assumes_padding
+            && record.len() < self.codec.record_length()
+        {
+            error.reason.push_str(
+                "; pass --varchar unpadded if a VARCHAR takes only its length, or else padded",
+            );
+        }
+        result
+    }
+
+    fn record(
+        &mut self,
+        record: &[u8],
+        is_variable: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), FieldError> {
         let length = self.values(record, out)?;
         out.pop();
         out.extend((out.last() != Some(&b'{')).then_some(b','));
         if is_variable && record.len() != length {
-            if record.len() > length || !self.codec.has_variants {
+            // A record may lack the unused end of a redefined area, unless a VARCHAR could explain the missing bytes too.
+            if record.len() > length || !self.codec.has_variants || self.codec.assumes_padding {
                 return Err(FieldError::of_record(
                     0..record.len(),
                     format!(
@@ -216,7 +235,8 @@ impl<'a> Decoder<'a> {
         out: &mut Vec<u8>,
     ) -> Result<usize, FieldError> {
         if let Some(field) = &item.field {
-            let range = offset..offset + item.size;
+            let size = Codec::value_size(item, &self.numbers, offset)?;
+            let range = offset..offset + size;
             let bytes = record.get(range.clone()).ok_or_else(|| {
                 FieldError::new(
                     item,
@@ -239,8 +259,8 @@ impl<'a> Decoder<'a> {
             self.numbers[item.id] = decoded.number;
             self.position = range.end;
             self.irregular
-                .extend((!decoded.is_canonical || bytes.len() < item.size).then_some(range));
-            return Ok(item.size);
+                .extend((!decoded.is_canonical || bytes.len() < size).then_some(range));
+            return Ok(self.codec.field_length(item, size));
         }
 
         if item.alignment > 1 {

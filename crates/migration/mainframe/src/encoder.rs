@@ -150,20 +150,18 @@ impl<'a> Encoder<'a> {
     ) -> Result<usize, FieldError> {
         let error = |reason: String| FieldError::new(item, offset, reason);
         if let Some(field) = &item.field {
-            if let (Value::Null, Some(fill)) = (value, item.null_fills.first()) {
-                self.record[offset..offset + item.size].fill(*fill);
-                self.numbers[item.id] = NO_COUNT;
-                return Ok(item.size);
-            }
-
-            self.numbers[item.id] = field
-                .encode(
-                    value,
-                    &self.codec.code_page,
-                    &mut self.record[offset..offset + item.size],
-                )
-                .map_err(|cause| error(cause.to_string()))?;
-            return Ok(item.size);
+            let size = Codec::value_size(item, &self.numbers, offset)?;
+            let bytes = &mut self.record[offset..offset + size];
+            self.numbers[item.id] =
+                if let (Value::Null, Some(fill)) = (value, item.null_fills.first()) {
+                    bytes.fill(*fill);
+                    NO_COUNT
+                } else {
+                    field
+                        .encode(value, &self.codec.code_page, bytes)
+                        .map_err(|cause| error(cause.to_string()))?
+                };
+            return Ok(self.codec.field_length(item, size));
         }
 
         let object = value

@@ -12,7 +12,7 @@ pub enum ValueError {
         kind: &'static str,
         ccsid: u16,
     },
-    #[error("a shift-in is missing")]
+    #[error("a shift-in is missing; if a MOVE has cut the text, pass --allow-cut-text")]
     MissingShiftIn,
     #[error("it is not UTF-16")]
     InvalidUtf16,
@@ -24,6 +24,10 @@ pub enum ValueError {
         "it ends with a double-byte EBCDIC space, so it is hardly UTF-16; pass --nsymbol dbcs, or --allow-dbcs-bytes"
     )]
     UnexpectedPadding,
+    #[error(
+        "it looks like ASCII or GBK, and only EBCDIC is supported; transfer the dataset in binary, or pass --allow-dbcs-bytes if the item holds binary data"
+    )]
+    UnexpectedAscii,
     #[error("it is infinite or not a number; see --floats")]
     NotFinite,
     #[error("it does not match its picture")]
@@ -101,7 +105,7 @@ pub enum RuleError {
     NotUnsignedInteger,
     #[error("the copybook has several {name}; qualify it, as in GROUP.{name}")]
     Ambiguous { name: String },
-    #[error("expected FIELD=VALUE:ITEM or CONDITION:ITEM")]
+    #[error("expected FIELD=VALUE:ITEM, CONDITION:ITEM or *:ITEM")]
     Syntax,
     #[error("{variant} neither redefines an item nor is redefined")]
     NotRedefined { variant: String },
@@ -109,8 +113,16 @@ pub enum RuleError {
     Unknown { kind: &'static str, name: String },
     #[error("a discriminator must be an elementary item")]
     GroupDiscriminator,
-    #[error("{name} is in another table, or follows a variable one")]
+    #[error("{name} is in another table, or follows a variable one or an unpadded VARCHAR")]
     UnreachableDiscriminator { name: String },
+    #[error("a discriminator can be neither a floating-point item nor the text of a VARCHAR")]
+    UnsupportedDiscriminator,
+    #[error("{literal} is not supported for this item; state its bytes, as in X'7D'")]
+    UnsupportedLiteral { literal: String },
+    #[error("a packed or binary item can be compared only with a number, not with {literal}")]
+    NumericLiteral { literal: String },
+    #[error("{low} THRU {high} has no values in the order of EBCDIC")]
+    EmptyRange { low: String, high: String },
     #[error("{literal} does not have {size} bytes")]
     LiteralLength { literal: String, size: usize },
     #[error(transparent)]
@@ -131,6 +143,10 @@ pub enum CodecError {
     AmbiguousTableSize { item: String },
     #[error("{item} may be UTF-16 or double-byte EBCDIC; pass --nsymbol national or dbcs")]
     AmbiguousNational { item: String },
+    #[error("records with an unpadded VARCHAR differ in length; pass --records rdw or bdw")]
+    FixedUnpadded,
+    #[error("SYNC is not supported in a record with an unpadded VARCHAR")]
+    SyncWithUnpadded,
     #[error("the rule {text}: {cause}")]
     Rule { text: String, cause: RuleError },
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::code_page::{CodePage, SPACE, has_shifted_pairs};
+use crate::code_page::{CodePage, SPACE, has_shifted_pairs, looks_like_ascii};
 use crate::error::ValueError;
 use crate::float;
 use crate::number::{Number, Representation};
@@ -65,8 +65,8 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
     is_plain
 }
 
-/// Fails for text that decodes, but to noise, because it is double-byte EBCDIC.
-fn check_not_dbcs(
+/// Fails for text that decodes, but to noise, because it is double-byte EBCDIC or ASCII.
+fn check_encoding(
     encoding: TextEncoding,
     bytes: &[u8],
     code_page: &CodePage,
@@ -79,6 +79,7 @@ fn check_not_dbcs(
         TextEncoding::Alphanumeric if !code_page.is_mixed() && has_shifted_pairs(bytes) => {
             Err(ValueError::UnexpectedShifts)
         }
+        TextEncoding::Alphanumeric if looks_like_ascii(bytes) => Err(ValueError::UnexpectedAscii),
         TextEncoding::National if bytes.ends_with(&[SPACE; 2]) => {
             Err(ValueError::UnexpectedPadding)
         }
@@ -132,7 +133,7 @@ impl FieldType {
                 encoding,
                 is_justified,
             } => {
-                check_not_dbcs(*encoding, bytes, code_page)?;
+                check_encoding(*encoding, bytes, code_page)?;
                 let text = if *encoding == TextEncoding::National {
                     let units: Vec<u16> = bytes
                         .chunks_exact(2)
@@ -207,10 +208,12 @@ impl FieldType {
                         text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
                         [0, b' '],
                     ),
-                    _ => (
-                        code_page.encode(text, *encoding == TextEncoding::Graphic)?,
-                        [SPACE; 2],
-                    ),
+                    TextEncoding::Graphic => (code_page.encode(text, true)?, [SPACE; 2]),
+                    TextEncoding::Alphanumeric => {
+                        let mut encoded = code_page.encode(text, false)?;
+                        code_page.cut_shift_in(&mut encoded, bytes.len());
+                        (encoded, [SPACE; 2])
+                    }
                 };
 
                 let padding =

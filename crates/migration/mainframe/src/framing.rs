@@ -6,8 +6,12 @@ use crate::trailer::WithoutTrailer;
 
 const WORD: usize = 4;
 const BLOCK_MAX: usize = 32_760;
+/// The bytes at the start of a file from which its kind is judged.
+const SAMPLE_BYTES: usize = 4_096;
+/// The ASCII spaces, digits and punctuation marks that a sample needs to count as text.
+const ASCII_BYTES_MIN: usize = 4;
 
-/// A file whose size contradicts its record format.
+/// A file whose size or first bytes contradict its record format.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum FramingError {
@@ -19,6 +23,14 @@ pub enum FramingError {
         length: usize,
         remainder: u64,
     },
+    #[error(
+        "the file is in Db2's IXF format, which is not supported; unload the table with DSNTIAUL or UNLOAD"
+    )]
+    Ixf,
+    #[error(
+        "the file is lines of ASCII, GBK or UTF-8 text, such as Db2's DEL format; only EBCDIC records that were transferred in binary are supported"
+    )]
+    TextLines,
 }
 
 /// How records are delimited.
@@ -93,6 +105,34 @@ impl Framing {
             }),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if the first bytes of a file show a format that is not supported, and that could decode to noise.
+    pub fn check_start(self, start: &[u8]) -> Result<(), FramingError> {
+        let start = start.get(self.header_bytes.into()..).unwrap_or_default();
+        let sample = &start[..start.len().min(SAMPLE_BYTES)];
+
+        // The first record of PC/IXF has six digits with its length, its type H, and the identifier IXF.
+        if sample
+            .get(6..)
+            .is_some_and(|rest| rest.starts_with(b"HIXF"))
+        {
+            return Err(FramingError::Ixf);
+        }
+
+        // EBCDIC text has no ASCII line feeds, digits or commas. Packed and binary numbers can, but also have other low bytes.
+        let is_text = sample
+            .iter()
+            .all(|byte| *byte >= b' ' || b"\t\r\n".contains(byte));
+        let ascii_count = sample
+            .iter()
+            .filter(|byte| (b' '..=b'9').contains(*byte))
+            .count();
+        if is_text && sample.contains(&b'\n') && ascii_count >= ASCII_BYTES_MIN {
+            return Err(FramingError::TextLines);
+        }
+
+        Ok(())
     }
 
     fn word(self, content: usize) -> io::Result<[u8; WORD]> {

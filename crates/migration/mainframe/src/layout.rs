@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::error::EntryError;
 use crate::field::FieldType;
 use crate::number::{Number, NumberFormat, Representation};
-use crate::options::Dialect;
+use crate::options::{CompFormat, Dialect};
 use crate::parser::{Entry, FILLER, entries};
 use crate::picture::{Description, SIZE_MAX, Usage};
 use crate::source::{CopybookError, expand};
@@ -42,6 +42,8 @@ pub(crate) struct Item {
     pub(crate) conditions: Vec<Entry>,
     /// The ID of the counter of `DEPENDING ON`.
     pub(crate) counter: Option<usize>,
+    /// For the text of a `VARCHAR`, the ID of the item that holds its length. The codec sets it.
+    pub(crate) length_id: Option<usize>,
     /// The names of the groups that contain it, innermost first.
     pub(crate) groups: Vec<String>,
     /// The IDs of the tables that contain it, outermost first, and its own if it is one.
@@ -51,7 +53,7 @@ pub(crate) struct Item {
     /// The bytes that make it null if it is filled with one of them. Null is encoded with the first.
     pub(crate) null_fills: Vec<u8>,
     pub(crate) may_be_padded: bool,
-    /// Whether a table with `DEPENDING ON` starts before it.
+    /// Whether a table with `DEPENDING ON`, or an unpadded `VARCHAR`, starts before it.
     pub(crate) follows_variable_table: bool,
     /// The strictest `SYNC` boundary within it.
     pub(crate) alignment: usize,
@@ -465,12 +467,44 @@ impl Layout {
         library: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, CopybookError> {
         let mut tokens = Vec::new();
-        let mut root = Item::default();
         expand(file, text, dialect.source_format, library, 0, &mut tokens)?;
+        let entries = entries(&tokens)?;
+        let layout = Self::build(dialect, file, entries.clone())?;
 
-        let entries = entries(&tokens)?.into_iter().peekable();
+        // If the readings of COMP differ in length, the records show a wrong reading. Otherwise nothing does.
+        let first_comp = entries
+            .iter()
+            .find(|entry| entry.usage == Some(Usage::Computational));
+        if let (None, Some(entry)) = (dialect.comp, first_comp) {
+            let packed = Dialect {
+                comp: Some(CompFormat::Packed),
+                ..dialect
+            };
+            let other = Self::build(packed, file, entries.clone());
+            if other.is_ok_and(|other| other.record_length() == layout.record_length()) {
+                return Err(entry.start.error(format!(
+                    "{}: COMP is binary on z/OS and packed on IBM i, and the record has the same length on both; pass --comp binary or packed",
+                    entry.name
+                )));
+            }
+        }
+
+        Ok(layout)
+    }
+
+    fn build(dialect: Dialect, file: &str, mut entries: Vec<Entry>) -> Result<Self, CopybookError> {
+        for entry in &mut entries {
+            if entry.usage == Some(Usage::Computational) {
+                entry.usage = Some(match dialect.comp {
+                    Some(CompFormat::Packed) => Usage::Packed,
+                    Some(CompFormat::Binary) | None => Usage::Binary,
+                });
+            }
+        }
+
+        let mut root = Item::default();
         let mut builder = Builder {
-            entries,
+            entries: entries.into_iter().peekable(),
             count: 0,
             path: Vec::new(),
             counters: Vec::new(),

@@ -14,6 +14,7 @@ mod float;
 mod framing;
 mod layout;
 mod lines;
+mod literal;
 mod names;
 mod nulls;
 mod number;
@@ -25,6 +26,7 @@ mod selection;
 mod source;
 mod stream;
 mod trailer;
+mod varchar;
 
 pub use code_page::{CCSIDS, CodePage, CodePageError};
 pub use codec::{Codec, FieldError};
@@ -33,7 +35,8 @@ pub use framing::{Framing, FramingError, RecordFormat};
 pub use layout::{Layout, LayoutError, LayoutRow, find_member, read_text};
 pub use number::NumberFormat;
 pub use options::{
-    CodecOptions, DecimalPoint, Dialect, FloatFormat, NationalSymbol, SourceFormat, TableSize,
+    CodecOptions, CompFormat, DecimalPoint, Dialect, FloatFormat, NationalSymbol, SourceFormat,
+    TableSize, VarcharSize,
 };
 pub use source::CopybookError;
 pub use stream::{

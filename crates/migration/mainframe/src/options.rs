@@ -20,6 +20,24 @@ pub enum DecimalPoint {
     Comma,
 }
 
+/// How an item with `USAGE COMP` is stored. `COMP-3`, `COMP-4` and `BINARY` mean the same on both systems.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CompFormat {
+    /// As a binary integer, on z/OS.
+    Binary,
+    /// As packed decimal, on IBM i.
+    Packed,
+}
+
+/// The space that the text of a Db2 `VARCHAR` takes in a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VarcharSize {
+    /// The column's maximum length.
+    Padded,
+    /// The length of the value, so the following items move up, as with `UNLOAD ... NOPAD`.
+    Unpadded,
+}
+
 /// What `PIC N` without `USAGE` means, by the compiler option `NSYMBOL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NationalSymbol {
@@ -55,12 +73,15 @@ pub struct Dialect {
     pub source_format: Option<SourceFormat>,
     /// Needed if a picture has a comma that could be its decimal point.
     pub decimal_point: Option<DecimalPoint>,
+    /// Needed if the record has the same length in both formats. Otherwise `COMP` is binary.
+    pub comp: Option<CompFormat>,
 }
 
 /// The conventions of a dataset. A name in a rule can be qualified, as in `GROUP.FIELD`.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conventions")]
 pub struct CodecOptions {
-    /// `FIELD=VALUE:ITEM` or `CONDITION:ITEM`; the first match wins. An area without any is read as its first item.
+    /// `FIELD=VALUE:ITEM`, `CONDITION:ITEM`, or `*:ITEM` for any other record; the first match wins. An area without any is read as its first item.
     pub selections: Vec<String>,
     /// `ITEM=spaces`, `ITEM=low-values` or `ITEM=high-values`. A group stands for its zoned, packed and edited numbers.
     pub nulls: Vec<String>,
@@ -76,6 +97,10 @@ pub struct CodecOptions {
     pub has_full_range_binary: bool,
     /// Whether bytes outside all items may be other than spaces and low-values.
     pub allows_undeclared: bool,
-    /// Whether single-byte and UTF-16 text may look like double-byte EBCDIC.
+    /// Whether text may look like another encoding: double-byte EBCDIC, or ASCII.
     pub allows_dbcs_bytes: bool,
+    /// Whether double-byte text may end without its shift-in, because a `MOVE` to a shorter item has cut the text.
+    pub allows_cut_text: bool,
+    /// Padded by default. A variable record that is too short for that reading is rejected.
+    pub varchar_size: Option<VarcharSize>,
 }

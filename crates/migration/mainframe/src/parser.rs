@@ -39,6 +39,8 @@ const FIGURATIVE_CONSTANTS: [&str; 7] = [
     "QUOTE",
     "NULL",
 ];
+/// Precedes a literal that is repeated to the length of its item, as in `ALL '9'`.
+pub(crate) const ALL: &str = "ALL ";
 pub(crate) const FILLER: &str = "FILLER";
 
 /// An `OCCURS` clause.
@@ -164,13 +166,18 @@ impl<'a> Words<'a> {
         }
     }
 
+    /// One end of a range: a name without its qualifiers, or a literal with its `ALL`.
+    fn bound(&mut self) -> Result<String, EntryError> {
+        let prefix = if self.accept(&["ALL"]) { ALL } else { "" };
+        Ok(format!("{prefix}{}", self.qualified_name()?.swap_remove(0)))
+    }
+
     fn range(&mut self) -> Result<(String, String), EntryError> {
         self.accept(&["IS", "ARE"]);
-        self.accept(&["ALL"]);
 
-        let first = self.qualified_name()?.swap_remove(0);
+        let first = self.bound()?;
         let last = if self.accept(&["THRU", "THROUGH"]) {
-            self.qualified_name()?.swap_remove(0)
+            self.bound()?
         } else {
             first.clone()
         };
@@ -180,7 +187,7 @@ impl<'a> Words<'a> {
     fn literal_range(&mut self) -> Result<(String, String), EntryError> {
         let (first, last) = self.range()?;
         for word in [&first, &last] {
-            if !is_literal(word) {
+            if !is_literal(word.trim_start_matches(ALL)) {
                 return Err(EntryError::InvalidLiteral { word: word.clone() });
             }
         }

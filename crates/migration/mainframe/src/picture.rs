@@ -20,6 +20,8 @@ pub(crate) enum Usage {
     Packed,
     Binary,
     NativeBinary,
+    /// Plain `COMP`. The layout replaces it by `Binary` or `Packed`, according to the dialect.
+    Computational,
     /// With its size.
     Float(usize),
     /// An address or an index, with its size.
@@ -33,7 +35,8 @@ impl Usage {
             "DISPLAY-1" => Self::Graphic,
             "NATIONAL" => Self::National,
             "COMP-3" | "PACKED-DECIMAL" => Self::Packed,
-            "COMP" | "COMP-4" | "BINARY" => Self::Binary,
+            "COMP" => Self::Computational,
+            "COMP-4" | "BINARY" => Self::Binary,
             "COMP-5" => Self::NativeBinary,
             "COMP-1" => Self::Float(4),
             "COMP-2" => Self::Float(8),

@@ -1,80 +1,31 @@
 //! Discriminators, which select one of the items that redefine an area.
 
-use data_encoding::HEXUPPER_PERMISSIVE;
-use serde_json::Value;
-
 use crate::code_page::CodePage;
 use crate::error::RuleError;
 use crate::field::FieldType;
 use crate::layout::Item;
+use crate::literal::{Key, key, numeric};
 use crate::names::{find_item, refers_to, unique};
-use crate::number::{Number, Representation};
 use crate::parser::Entry;
 
-/// Selects a variant if a field is within some range.
+/// The test of a rule that takes every record, as in `*:DETAIL`.
+const ANY: &str = "*";
+
+/// Selects a variant of a redefined area.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
     /// The ID of the area's first variant, and the index of the selected one.
     pub(crate) area: usize,
     pub(crate) variant: usize,
+    /// `None` for a rule that takes every record.
+    pub(crate) test: Option<Test>,
+}
+
+/// Holds if a field is within one of some inclusive ranges.
+#[derive(Debug, Clone)]
+pub(crate) struct Test {
     pub(crate) discriminator: Item,
     ranges: Vec<(Key, Key)>,
-}
-
-/// A value in COBOL's order: numbers by magnitude, and text by its EBCDIC bytes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
-    Number(i128),
-    Bytes(Vec<u8>),
-}
-
-fn numeric(item: &Item) -> Option<&Number> {
-    match &item.field {
-        Some(FieldType::Number(number))
-            if !matches!(number.representation, Representation::Edited(_)) =>
-        {
-            Some(number)
-        }
-        _ => None,
-    }
-}
-
-/// The key of a literal of level 88, or of a value on the command line.
-fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, RuleError> {
-    let text = literal.trim_matches(['"', '\'']);
-    let mut bytes = vec![0; item.size];
-    let hexadecimal = literal
-        .strip_prefix(['X', 'x'])
-        .and_then(|rest| rest.strip_prefix(['"', '\'']));
-    match (numeric(item), literal.trim_end_matches('S'), hexadecimal) {
-        (Some(_), "ZERO" | "ZEROE", _) => Ok(Key::Number(0)),
-        (Some(number), ..) => Ok(Key::Number(number.parse(text)?)),
-        (_, "ZERO" | "ZEROE", _) => Ok(Key::Bytes(vec![0xF0; item.size])),
-        (_, "LOW-VALUE", _) => Ok(Key::Bytes(bytes)),
-        (_, "HIGH-VALUE", _) => Ok(Key::Bytes(vec![0xFF; item.size])),
-        (.., Some(digits)) => {
-            let bytes = HEXUPPER_PERMISSIVE
-                .decode(digits.trim_end_matches(['"', '\'']).as_bytes())
-                .ok()
-                .filter(|bytes| bytes.len() == item.size);
-            bytes
-                .map(Key::Bytes)
-                .ok_or_else(|| RuleError::LiteralLength {
-                    literal: literal.to_owned(),
-                    size: item.size,
-                })
-        }
-        (_, word, _) => {
-            let field = item.field.as_ref().ok_or(RuleError::GroupDiscriminator)?;
-            field.encode(
-                &Value::from(if word == "SPACE" { "" } else { text }),
-                code_page,
-                &mut bytes,
-            )?;
-
-            Ok(Key::Bytes(bytes))
-        }
-    }
 }
 
 /// The first item of the redefined area that has this variant, and the variant's index.
@@ -111,17 +62,55 @@ fn find_condition<'a>(root: &'a Item, reference: &str) -> Result<(&'a Item, &'a 
 }
 
 impl Selection {
-    /// Parses `FIELD=VALUE:VARIANT` or `CONDITION:VARIANT`.
+    /// Parses `FIELD=VALUE:VARIANT`, `CONDITION:VARIANT` or `*:VARIANT`.
     pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, RuleError> {
         let (test, variant) = text.rsplit_once(':').ok_or(RuleError::Syntax)?;
         let (first, variant) = find_variant(root, variant)?;
-        let (item, ranges) = if let Some((name, value)) = test.split_once('=') {
+        let test = match test {
+            ANY => None,
+            _ => Some(Test::parse(test, root, first, code_page)?),
+        };
+
+        Ok(Self {
+            area: first.id,
+            variant,
+            test,
+        })
+    }
+
+    /// Whether this rule takes every record that `later` would read as another variant.
+    pub(crate) fn contradicts(&self, later: &Self) -> bool {
+        let takes_all = match (&self.test, &later.test) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(own), Some(other)) => own.covers(other),
+        };
+
+        self.area == later.area && self.variant != later.variant && takes_all
+    }
+}
+
+impl Test {
+    /// Parses `FIELD=VALUE` or `CONDITION`, for the area whose first variant is `first`.
+    fn parse(
+        text: &str,
+        root: &Item,
+        first: &Item,
+        code_page: &CodePage,
+    ) -> Result<Self, RuleError> {
+        let (item, literals) = if let Some((name, value)) = text.split_once('=') {
             (
-                find_item(root, name)?,
+                find_item(root, name)?.clone(),
                 vec![(value.to_owned(), value.to_owned())],
             )
         } else {
-            let (item, condition) = find_condition(root, test)?;
+            let (item, condition) = find_condition(root, text)?;
+            let mut item = item.clone();
+
+            // A condition pads its literal on the right, even for an item with `JUSTIFIED`.
+            if let Some(FieldType::Text { is_justified, .. }) = &mut item.field {
+                *is_justified = false;
+            }
             (item, condition.ranges.clone())
         };
 
@@ -135,30 +124,34 @@ impl Selection {
                 name: item.name().to_owned(),
             });
         }
+        if item.length_id.is_some() || matches!(item.field, Some(FieldType::Float(_))) {
+            return Err(RuleError::UnsupportedDiscriminator);
+        }
 
-        let range = |(low, high): &(String, String)| {
-            Ok((key(item, low, code_page)?, key(item, high, code_page)?))
-        };
+        let mut ranges = Vec::new();
+        for (low, high) in literals {
+            let range = (key(&item, &low, code_page)?, key(&item, &high, code_page)?);
+            if range.0 > range.1 {
+                return Err(RuleError::EmptyRange { low, high });
+            }
+            ranges.push(range);
+        }
+
         Ok(Self {
-            area: first.id,
-            variant,
-            discriminator: item.clone(),
-            ranges: ranges.iter().map(range).collect::<Result<_, RuleError>>()?,
+            discriminator: item,
+            ranges,
         })
     }
 
-    /// Whether it takes every record that `later` would read as another variant.
-    pub(crate) fn contradicts(&self, later: &Self) -> bool {
-        let covers = |(first, last): &(Key, Key)| {
+    /// Whether this test holds for every record for which `other` holds.
+    fn covers(&self, other: &Self) -> bool {
+        let has_range = |(first, last): &(Key, Key)| {
             self.ranges
                 .iter()
                 .any(|(low, high)| low <= first && last <= high)
         };
 
-        self.area == later.area
-            && self.variant != later.variant
-            && self.discriminator.id == later.discriminator.id
-            && later.ranges.iter().all(covers)
+        self.discriminator.id == other.discriminator.id && other.ranges.iter().all(has_range)
     }
 
     /// Whether the discriminator's bytes select the variant.

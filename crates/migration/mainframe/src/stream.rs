@@ -10,7 +10,7 @@ use crate::codec::{BLOCK_KEY, Codec, FieldError};
 use crate::decoder::Decoder;
 use crate::encoder;
 use crate::error::CodecError;
-use crate::framing::{Framing, RecordReader, RecordWriter};
+use crate::framing::{Framing, FramingError, RecordReader, RecordWriter};
 use crate::layout::Item;
 
 const FLUSH_BYTES: usize = 256 << 10;
@@ -40,6 +40,9 @@ pub enum StreamError {
     /// The codec's options do not suffice for fixed records.
     #[error(transparent)]
     Codec(#[from] CodecError),
+    /// The file is not in a supported format.
+    #[error(transparent)]
+    Framing(#[from] FramingError),
     /// Decoding has not kept them.
     #[error("a file's header and trailer cannot be encoded; encode the records alone")]
     HeaderOrTrailer,
@@ -175,11 +178,12 @@ fn append_row(cells: impl Iterator<Item = String>, out: &mut Vec<u8>) -> io::Res
 /// Decodes a file. An invalid record goes to the observer. Invalid framing ends the conversion, after the preceding records.
 pub fn decode(
     (codec, framing): (&Codec, Framing),
-    input: impl BufRead,
+    mut input: impl BufRead,
     (format, mut output): (OutputFormat, impl Write),
     observer: &mut dyn DecodeObserver,
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
+    framing.check_start(input.fill_buf()?)?;
     let mut reader = RecordReader::new(input, framing, codec.record_length());
     let mut decoder = Decoder::new(codec);
     let mut record = Vec::new();
@@ -250,10 +254,11 @@ pub fn decode(
 /// Passes each record's number, counted from 1, and its JSON object or reject to `visit`, whose error ends the reading.
 pub fn for_each_record(
     (codec, framing): (&Codec, Framing),
-    input: impl BufRead,
+    mut input: impl BufRead,
     mut visit: impl FnMut(u64, Result<Value, Reject>) -> io::Result<()>,
 ) -> Result<(), StreamError> {
     check_length(codec, framing)?;
+    framing.check_start(input.fill_buf()?)?;
     let mut reader = RecordReader::new(input, framing, codec.record_length());
     let mut decoder = Decoder::new(codec);
     let mut record = Vec::new();

@@ -2,8 +2,8 @@
 
 use dujiang_api::validation::join;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, DecimalPoint, Dialect, FloatFormat, Framing, Layout,
-    NationalSymbol, RecordFormat, SourceFormat, TableSize,
+    CodePage, Codec, CodecOptions, CompFormat, DecimalPoint, Dialect, FloatFormat, Framing, Layout,
+    NationalSymbol, RecordFormat, SourceFormat, TableSize, VarcharSize,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -26,6 +26,9 @@ pub struct Dataset {
     /// `period` or `comma`, in edited pictures.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimal_point: Option<String>,
+    /// `binary` (z/OS) or `packed` (IBM i): the meaning of `COMP`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comp: Option<String>,
     /// The CCSID; 37 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code_page: Option<u16>,
@@ -40,6 +43,9 @@ pub struct Dataset {
     /// `shrink` or `full`: the size of a table with `DEPENDING ON`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub occurs: Option<String>,
+    /// `padded` (the default) or `unpadded`: the size of a Db2 `VARCHAR`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub varchar: Option<String>,
     /// `national` or `dbcs`: the meaning of `PIC N`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nsymbol: Option<String>,
@@ -54,6 +60,9 @@ pub struct Dataset {
     pub allow_undeclared: bool,
     /// Whether single-byte and UTF-16 text may look like double-byte EBCDIC.
     pub allow_dbcs_bytes: bool,
+    /// Whether double-byte text may end without its shift-in.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_cut_text: bool,
     /// Whether binary items may exceed their picture.
     pub trunc_bin: bool,
     /// Whether the length in a descriptor word excludes the word.
@@ -97,8 +106,13 @@ impl Dataset {
             ("period", DecimalPoint::Period),
             ("comma", DecimalPoint::Comma),
         ];
+        let comps = [
+            ("binary", CompFormat::Binary),
+            ("packed", CompFormat::Packed),
+        ];
 
         Ok(Dialect {
+            comp: choose("comp", self.comp.as_deref(), &comps)?,
             source_format: choose("source_format", self.source_format.as_deref(), &formats)?,
             decimal_point: choose("decimal_point", self.decimal_point.as_deref(), &points)?,
         })
@@ -114,6 +128,10 @@ impl Dataset {
             ("hex", FloatFormat::Hexadecimal),
             ("ieee", FloatFormat::Ieee),
         ];
+        let varchars = [
+            ("padded", VarcharSize::Padded),
+            ("unpadded", VarcharSize::Unpadded),
+        ];
 
         Ok(CodecOptions {
             selections: self.select.clone(),
@@ -125,6 +143,8 @@ impl Dataset {
             has_full_range_binary: self.trunc_bin,
             allows_undeclared: self.allow_undeclared,
             allows_dbcs_bytes: self.allow_dbcs_bytes,
+            allows_cut_text: self.allow_cut_text,
+            varchar_size: choose("varchar", self.varchar.as_deref(), &varchars)?,
         })
     }
 

@@ -3,7 +3,7 @@
 use std::io::BufReader;
 
 use dujiang_mainframe::{
-    CodecOptions, DecimalPoint, Dialect, FloatFormat, Framing, Layout, NationalSymbol,
+    CodecOptions, CompFormat, DecimalPoint, Dialect, FloatFormat, Framing, Layout, NationalSymbol,
     OutputFormat, RecordFormat, Reject, TableSize, for_each_record,
 };
 use serde_json::{Value, json};
@@ -227,4 +227,91 @@ fn skips_the_header_and_the_trailer_of_a_stream() {
         assert!(dataset.text(&file[..length], OutputFormat::Csv).is_err());
     }
     assert!(dataset.encode("").unwrap_err().contains("trailer"));
+}
+
+#[test]
+fn comp_is_packed_on_ibm_i() {
+    let copybook = "01 R. 05 BAL PIC S9(13)V99 COMP.";
+    let error = Layout::parse("a", copybook, &|_| None).unwrap_err();
+    assert!(error.message.contains("--comp binary or packed"), "{error}");
+
+    let read = |comp, copybook: &str, bytes: &str| {
+        let dialect = Dialect {
+            comp,
+            ..Dialect::default()
+        };
+        let parsed = Layout::parse_in(dialect, "a", copybook, &|_| None).unwrap();
+        let dataset = Dataset::of(parsed, 37, &CodecOptions::default()).unwrap();
+        dataset.round_trip(&hex(bytes)).remove(0)
+    };
+    let packed = Some(CompFormat::Packed);
+    assert_eq!(read(packed, copybook, "000000000100000F")["BAL"], "1000.00");
+    assert_eq!(
+        read(Some(CompFormat::Binary), copybook, "000000000100000F")["BAL"],
+        "167772.31"
+    );
+
+    // A group passes its usage on, and COMP-4 is binary on both systems.
+    let mixed = "01 R. 05 G COMPUTATIONAL. 10 A PIC S9(4). 05 B PIC S9(4) COMP-4.";
+    assert_eq!(
+        read(packed, mixed, "00012C 0010"),
+        json!({"G": {"A": 12}, "B": 16})
+    );
+    assert_eq!(
+        read(None, mixed, "0012 0010"),
+        json!({"G": {"A": 18}, "B": 16})
+    );
+}
+
+#[test]
+fn cut_name_needs_its_option_and_loses_only_half_a_character() {
+    let options = CodecOptions {
+        allows_cut_text: true,
+        ..CodecOptions::default()
+    };
+    let whole = iconv("欧阳娜娜子".as_bytes(), 1388);
+
+    // A MOVE cuts the name to `kept` bytes, and a second MOVE pads the result.
+    for (kept, name) in [
+        (11, "欧阳娜娜子"),
+        (10, "欧阳娜娜"),
+        (9, "欧阳娜娜"),
+        (3, "欧"),
+    ] {
+        for padding in 0..3 {
+            let copybook = format!(
+                "01 R. 05 NAME PIC X({}). 05 BAL PIC S9(5)V99 COMP-3.",
+                kept + padding
+            );
+            let record = [&whole[..kept], &vec![0x40; padding], &hex("0012345C")].concat();
+
+            let decoded = &Dataset::with(&copybook, 1388, &options).round_trip(&record)[0];
+            assert_eq!(decoded["NAME"], name, "{kept}+{padding}");
+            assert_eq!(decoded["BAL"], "123.45");
+
+            for (ccsid, remedy) in [(1388, "--allow-cut-text"), (37, "--code-page")] {
+                let reject =
+                    Dataset::with(&copybook, ccsid, &CodecOptions::default()).reject(&record);
+                assert!(reject.reason.contains(remedy), "{reject:?}");
+            }
+        }
+    }
+
+    let short = Dataset::with("01 A PIC X(4).", 1388, &options);
+    assert!(
+        short
+            .encode(r#"{"A": "欧阳"}"#)
+            .unwrap_err()
+            .contains("needs 6 bytes")
+    );
+}
+
+#[test]
+fn ascii_and_gbk_text_never_becomes_noise() {
+    let dataset = Dataset::new("01 R. 05 NAME PIC X(6). 05 BAL PIC S9(5)V99 COMP-3.");
+    // The last name is 李娜 in GBK.
+    for name in [b"LINA  ", b"620001", b"\xC0\xEE\xC4\xC8  "] {
+        let reject = dataset.reject(&[&name[..], &hex("0012345C")].concat());
+        assert!(reject.reason.contains("only EBCDIC"), "{reject:?}");
+    }
 }

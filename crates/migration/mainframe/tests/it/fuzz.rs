@@ -52,7 +52,11 @@ proptest! {
 
 #[test]
 fn mixed_text_round_trips_with_any_shifts() {
-    let dataset = Dataset::with("01 A PIC X(6).", 1388, &CodecOptions::default());
+    let options = CodecOptions {
+        allows_cut_text: true,
+        ..CodecOptions::default()
+    };
+    let dataset = Dataset::with("01 A PIC X(6).", 1388, &options);
     let alphabet = [0x0E, 0x0F, 0x40, 0x5B, 0xCF];
     for number in 0..5_usize.pow(6) {
         assert_round_trips(

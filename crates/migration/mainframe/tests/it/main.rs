@@ -4,9 +4,11 @@
 
 mod carddemo;
 mod copybooks;
+mod db2;
 mod dialects;
 mod fuzz;
 mod peers;
 mod random_copybooks;
 mod records;
+mod selections;
 mod support;

@@ -237,7 +237,10 @@ fn chinese_fields_start_unshifted() {
             .unwrap();
         assert_eq!(
             (&*text, &*rejects[0].reason),
-            ("{\"A\":\"ABCDEF\",\"B\":\"\"}\n", "a shift-in is missing")
+            (
+                "{\"A\":\"ABCDEF\",\"B\":\"\"}\n",
+                "a shift-in is missing; if a MOVE has cut the text, pass --allow-cut-text"
+            )
         );
     }
 

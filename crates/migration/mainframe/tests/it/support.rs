@@ -2,13 +2,18 @@
 
 use data_encoding::HEXUPPER;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecError, CodecOptions, Framing, Layout, OutputFormat, RecordFormat, Reject,
-    TableSize, decode, encode,
+    CodePage, Codec, CodecError, CodecOptions, CompFormat, Dialect, Framing, Layout, OutputFormat,
+    RecordFormat, Reject, TableSize, decode, encode,
 };
 use serde_json::Value;
 
+/// The layout on z/OS.
 pub(crate) fn layout(copybook: &str) -> Result<Layout, String> {
-    Layout::parse("test.cpy", copybook, &|_| None).map_err(|error| error.to_string())
+    let dialect = Dialect {
+        comp: Some(CompFormat::Binary),
+        ..Dialect::default()
+    };
+    Layout::parse_in(dialect, "test.cpy", copybook, &|_| None).map_err(|error| error.to_string())
 }
 
 pub(crate) fn hex(text: &str) -> Vec<u8> {

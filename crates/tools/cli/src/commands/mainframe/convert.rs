@@ -75,6 +75,9 @@ pub(super) struct Source {
     /// The decimal point of edited pictures; needed if a comma could be one
     #[arg(long, value_parser = ["period", "comma"])]
     decimal_point: Option<String>,
+    /// Whether COMP is binary, as on z/OS, or packed, as on IBM i; needed if both give the same record length [default: binary]
+    #[arg(long, value_parser = ["binary", "packed"])]
+    comp: Option<String>,
 }
 
 impl Source {
@@ -82,6 +85,7 @@ impl Source {
         let conventions = dujiang_migration::Dataset {
             source_format: self.reference_format.clone(),
             decimal_point: self.decimal_point.clone(),
+            comp: self.comp.clone(),
             ..dujiang_migration::Dataset::default()
         };
 
@@ -98,15 +102,18 @@ pub(super) struct Dataset {
     copybook: PathBuf,
     #[command(flatten)]
     source: Source,
-    /// 037, 500, 1047, 1140, or Chinese 935 or 1388
+    /// An EBCDIC code page: 037, 500, 1047, 1140, or Chinese 935 or 1388
     #[arg(long, value_name = "CCSID", default_value = "037")]
     code_page: u16,
-    /// Selects an item of REDEFINES, as FIELD=VALUE:ITEM, FIELD=X'HEX':ITEM or CONDITION:ITEM; can be repeated
+    /// Selects an item of REDEFINES, as FIELD=VALUE:ITEM, FIELD=X'HEX':ITEM, CONDITION:ITEM, or *:ITEM for any other record; can be repeated
     #[arg(long, value_name = "RULE")]
     select: Vec<String>,
     /// Whether the fields after a table with DEPENDING ON move up, or the table keeps its full size
     #[arg(long, value_parser = ["shrink", "full"])]
     occurs: Option<String>,
+    /// Whether a Db2 VARCHAR takes its maximum length, or only the length of its value [default: padded]
+    #[arg(long, value_parser = ["padded", "unpadded"])]
+    varchar: Option<String>,
     /// Whether PIC N is UTF-16 or double-byte EBCDIC; needed with a Chinese code page
     #[arg(long, value_parser = ["national", "dbcs"])]
     nsymbol: Option<String>,
@@ -122,9 +129,12 @@ pub(super) struct Dataset {
     /// Allow data in slack bytes and after the last item
     #[arg(long)]
     allow_undeclared: bool,
-    /// Allow single-byte and UTF-16 text that looks like double-byte EBCDIC
+    /// Allow text that looks like another encoding: double-byte EBCDIC, or ASCII
     #[arg(long)]
     allow_dbcs_bytes: bool,
+    /// Allow double-byte text that a MOVE has cut before its shift-in; half a character is dropped
+    #[arg(long)]
+    allow_cut_text: bool,
     /// Allow binary items to exceed their picture, as with TRUNC(BIN)
     #[arg(long)]
     trunc_bin: bool,
@@ -173,6 +183,8 @@ impl Dataset {
             padded: self.padded.clone(),
             allow_undeclared: self.allow_undeclared,
             allow_dbcs_bytes: self.allow_dbcs_bytes,
+            allow_cut_text: self.allow_cut_text,
+            varchar: self.varchar.clone(),
             trunc_bin: self.trunc_bin,
             length_excludes_header: self.length_excludes_header,
             little_endian: self.little_endian,
@@ -208,6 +220,22 @@ fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
         .map(|metadata| metadata.len());
 
     Ok((BufReader::with_capacity(BUFFER_BYTES, file), size))
+}
+
+/// Opens a dataset like [`open`]. Fails if its first bytes or its size contradict the framing.
+fn open_dataset(path: &Path, framing: Framing) -> Result<(impl BufRead, Option<u64>), Failure> {
+    let (mut reader, size) = open(path)?;
+    let start = reader.fill_buf().map_err(Failure::file("read", path))?;
+    framing.check_start(start).map_err(Failure::usage)?;
+    framing
+        .check_size(size.unwrap_or_default())
+        .map_err(|cause| {
+            Failure::usage(cause).hint(
+                "check the copybook, --records, --record-length, --file-header and --file-trailer",
+            )
+        })?;
+
+    Ok((reader, size))
 }
 
 fn show(progress: &Progress, totals: Totals, size: Option<u64>) {
@@ -268,12 +296,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             output,
         } => {
             let (codec, framing) = dataset.load()?;
-            let (reader, size) = open(input)?;
-            framing
-                .check_size(size.unwrap_or_default())
-                .map_err(|cause| {
-                    Failure::usage(cause).hint("check the copybook, --records, --record-length, --file-header and --file-trailer")
-                })?;
+            let (reader, size) = open_dataset(input, framing)?;
 
             let format = if output == "csv" {
                 OutputFormat::Csv
