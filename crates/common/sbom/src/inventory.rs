@@ -128,6 +128,8 @@ pub enum ReadError {
     Json(#[from] serde_json::Error),
     #[error("invalid XML: {0}")]
     Xml(#[from] quick_xml::Error),
+    #[error("invalid TOML in line {line}: {message}")]
+    Toml { line: usize, message: String },
     #[error("it is not {0}")]
     Format(&'static str),
 }

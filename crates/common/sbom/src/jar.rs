@@ -1,9 +1,9 @@
 //! Finds the libraries in a Java archive, including those that Spring Boot nests and that a shading plugin merges.
 
+use crate::archive::Archive;
 use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 use crate::license;
 use crate::xml::Element;
-use crate::zip::{self, Entry};
 
 /// The largest archive that callers should read into memory.
 pub const BYTES_MAX: u64 = 256 << 20;
@@ -32,22 +32,34 @@ fn read_nested(
     depth: u8,
     budget: &mut usize,
 ) -> Result<Inventory, ReadError> {
-    let entries = zip::entries(archive)
-        .filter(|_| depth <= DEPTH_MAX)
-        .ok_or(UNREADABLE)?;
+    if depth > DEPTH_MAX {
+        return Err(UNREADABLE);
+    }
+    let mut archive = Archive::open(archive).ok_or(UNREADABLE)?;
+    let names = std::mem::take(&mut archive.names);
+
     let mut inventory = Inventory::default();
-    for entry in &entries {
-        if let Some(dir) = entry.name.strip_suffix("/pom.properties") {
+    if archive.has_hidden_entries {
+        inventory.gaps.insert(
+            "it has repeated or unlisted entries, which are not read; supply the build's own SBOM"
+                .to_owned(),
+        );
+    }
+    for (index, name) in names.iter().enumerate() {
+        if let Some(dir) = name.strip_suffix("/pom.properties") {
+            let properties = archive.content(index, budget).ok_or(UNREADABLE)?;
+            let pom = text_of(&mut archive, &format!("{dir}/pom.xml"), budget)?;
             inventory
                 .components
-                .push(described(&entries, dir, budget).ok_or(UNREADABLE)?);
+                .push(described(dir, &String::from_utf8_lossy(&properties), &pom));
         }
     }
 
-    let manifest = text_of(&entries, "META-INF/MANIFEST.MF", budget).unwrap_or_default();
-    let nested: Vec<&Entry<'_>> = entries
+    let manifest = text_of(&mut archive, "META-INF/MANIFEST.MF", budget)?;
+    let nested: Vec<(usize, &String)> = names
         .iter()
-        .filter(|entry| is_archive(&entry.name))
+        .enumerate()
+        .filter(|(_, name)| is_archive(name))
         .collect();
     let is_merged = depth == 0
         && nested.is_empty()
@@ -68,39 +80,41 @@ fn read_nested(
     });
     inventory.components.extend(named);
 
-    for entry in nested {
-        let content = entry.content(budget).ok_or(UNREADABLE);
-        let found =
-            content.and_then(|content| read_nested(&entry.name, &content, depth + 1, budget));
-        inventory.add(&entry.name, found);
+    for (index, name) in nested {
+        let content = archive.content(index, budget).ok_or(UNREADABLE);
+        let found = content.and_then(|content| read_nested(name, &content, depth + 1, budget));
+        inventory.add(name, found);
     }
 
     Ok(inventory)
 }
 
-fn text_of(entries: &[Entry<'_>], name: &str, budget: &mut usize) -> Option<String> {
-    let entry = entries.iter().find(|entry| entry.name == name)?;
-    Some(String::from_utf8_lossy(&entry.content(budget)?).into_owned())
+/// The text of an entry, which is empty if the archive lacks the entry.
+fn text_of(archive: &mut Archive<'_>, name: &str, budget: &mut usize) -> Result<String, ReadError> {
+    let Some(index) = archive.find(name) else {
+        return Ok(String::new());
+    };
+
+    let content = archive.content(index, budget).ok_or(UNREADABLE)?;
+    Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
-/// The library whose metadata Maven has put in `dir`.
-fn described(entries: &[Entry<'_>], dir: &str, budget: &mut usize) -> Option<Component> {
-    let properties = text_of(entries, &format!("{dir}/pom.properties"), budget)?;
+/// The library whose `pom.properties` and `pom.xml` Maven has put in `dir`.
+fn described(dir: &str, properties: &str, pom: &str) -> Component {
     let property = |prefix: &str| {
         properties
             .lines()
             .find_map(|line| line.trim().strip_prefix(prefix))
     };
 
-    let pom = text_of(entries, &format!("{dir}/pom.xml"), budget).unwrap_or_default();
-    let pom = Element::parse(&pom).unwrap_or_default();
+    let pom = Element::parse(pom).unwrap_or_default();
     let licenses: Vec<&str> = pom
         .all("licenses/license/name")
         .into_iter()
         .map(|name| name.text.trim())
         .collect();
 
-    Some(Component {
+    Component {
         group: property("groupId=").map(str::to_owned),
         // Maven's reference says that the user may select any of them.
         license: license::expression(&licenses, "OR"),
@@ -109,7 +123,7 @@ fn described(entries: &[Entry<'_>], dir: &str, budget: &mut usize) -> Option<Com
             property("artifactId=").unwrap_or(dir),
             property("version="),
         )
-    })
+    }
 }
 
 /// Reads `ARTIFACT-VERSION.jar`.

@@ -3,6 +3,7 @@
 //!
 //! An [`Inventory`] also says what it could not determine, so that an incomplete list never looks like a clean one.
 
+mod archive;
 pub mod cyclonedx;
 mod inventory;
 pub mod jar;
@@ -11,6 +12,5 @@ pub mod manifests;
 pub mod osv;
 mod version;
 mod xml;
-mod zip;
 
 pub use inventory::{Component, Ecosystem, Inventory, ReadError};

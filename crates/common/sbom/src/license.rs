@@ -1,16 +1,26 @@
 //! Turns declared licenses into SPDX expressions (SPDX 2.3, annex D), and those into conjunctive normal form.
 
-use std::iter::Peekable;
-use std::str::SplitWhitespace;
+use spdx::expression::{ExprNode, ExpressionReq, Operator};
+use spdx::{AdditionItem, Expression, LicenseItem, ParseMode};
 
 /// The prefix of a license that was not recognized.
 pub const UNRECOGNIZED: &str = "LicenseRef-";
 
-/// Bounds the nesting of an expression.
+/// Older crates write a choice as `MIT/Apache-2.0`. The crate's guesses at imprecise names are not used, because they
+/// would also recognize a name that only starts like a known one.
+const PARSE_MODE: ParseMode = ParseMode {
+    allow_imprecise_license_names: false,
+    allow_unknown: true,
+    ..ParseMode::LAX
+};
+/// Bounds the work for one expression.
 const EXPRESSION_BYTES_MAX: usize = 1_024;
 const CLAUSES_MAX: usize = 64;
 
-/// The identifiers that libraries commonly use, without the suffixes `-only`, `-or-later` and `+`.
+/// The identifiers that count as recognized, without the suffixes `-only`, `-or-later` and `+`.
+///
+/// SPDX lists many more, including restrictive licenses such as `Elastic-2.0`. A rule that names only the prohibited
+/// licenses would pass those, so they stay unrecognized, and are reported as not examined.
 const IDENTIFIERS: &str = "0BSD AFL-2.1 AFL-3.0 AGPL-1.0 AGPL-3.0 Apache-1.1 Apache-2.0 Artistic-2.0 BlueOak-1.0.0 BSD-1-Clause \
     BSD-2-Clause BSD-3-Clause BSL-1.0 BUSL-1.1 CC-BY-3.0 CC-BY-4.0 CC-BY-NC-3.0 CC-BY-NC-4.0 CC-BY-NC-ND-4.0 CC-BY-NC-SA-4.0 \
     CC-BY-SA-4.0 CC0-1.0 CDDL-1.0 CDDL-1.1 CDLA-Permissive-2.0 EPL-1.0 EPL-2.0 GPL-2.0 GPL-3.0 HPND ISC LGPL-2.0 LGPL-2.1 LGPL-3.0 \
@@ -81,63 +91,80 @@ pub fn expression(declared: &[&str], operator: &str) -> Option<String> {
 
 /// Parses an expression. Any other text is the name of one license.
 pub fn clauses(text: &str) -> Clauses {
-    if text.len() <= EXPRESSION_BYTES_MAX && !text.contains(':') {
-        // Older crates write a choice as `MIT/Apache-2.0`.
-        let spaced = text
-            .replace('(', " ( ")
-            .replace(')', " ) ")
-            .replace('/', " OR ");
-        let mut tokens = spaced.split_whitespace().peekable();
-        if let Some(parsed) = disjunction(&mut tokens).filter(|_| tokens.next().is_none()) {
-            return parsed;
-        }
-    }
-
-    vec![vec![identifier(text.trim())]]
+    parse(text).unwrap_or_else(|| vec![vec![identifier(text.trim())]])
 }
 
-type Tokens<'a> = Peekable<SplitWhitespace<'a>>;
+fn parse(text: &str) -> Option<Clauses> {
+    // A colon shows a URL.
+    if text.len() > EXPRESSION_BYTES_MAX || text.contains(':') {
+        return None;
+    }
+    let expression = Expression::parse_mode(text, PARSE_MODE).ok()?;
 
-fn disjunction(tokens: &mut Tokens<'_>) -> Option<Clauses> {
-    let mut result = conjunction(tokens)?;
-    while tokens.next_if_eq(&"OR").is_some() {
-        let other = conjunction(tokens)?;
-        if result.len() * other.len() > CLAUSES_MAX {
-            return None;
-        }
+    // Operators in lower case are valid, but `AGPL-3.0 or later` is prose, and offers no license named `later`.
+    let has_prose_operator = text
+        .split_whitespace()
+        .any(|word| matches!(word, "and" | "or"));
+    let has_unknown_term = expression
+        .requirements()
+        .any(|term| term.req.license.id().is_none());
+    if has_prose_operator && has_unknown_term {
+        return None;
+    }
 
-        for left in std::mem::take(&mut result) {
-            result.extend(
-                other
-                    .iter()
-                    .map(|right| [left.as_slice(), right.as_slice()].concat()),
-            );
-        }
+    // The nodes are in postfix order.
+    let mut operands: Vec<Clauses> = Vec::new();
+    for node in expression.iter() {
+        let result = match node {
+            ExprNode::Req(term) => vec![vec![license_of(term, text)?]],
+            ExprNode::Op(operator) => {
+                let right = operands.pop()?;
+                let left = operands.pop()?;
+                match operator {
+                    Operator::And => [left, right].concat(),
+                    Operator::Or => either(&left, &right)?,
+                }
+            }
+        };
+        operands.push(result);
+    }
+
+    operands.pop()
+}
+
+/// Distributes `OR` over `AND`; `None` if the result would be too large.
+fn either(left: &Clauses, right: &Clauses) -> Option<Clauses> {
+    if left.len() * right.len() > CLAUSES_MAX {
+        return None;
+    }
+
+    let mut result = Vec::new();
+    for first in left {
+        result.extend(
+            right
+                .iter()
+                .map(|second| [first.as_slice(), second.as_slice()].concat()),
+        );
     }
     Some(result)
 }
 
-fn conjunction(tokens: &mut Tokens<'_>) -> Option<Clauses> {
-    let mut result = operand(tokens)?;
-    while tokens.next_if_eq(&"AND").is_some() {
-        result.extend(operand(tokens)?);
-    }
-    Some(result)
-}
-
-fn operand(tokens: &mut Tokens<'_>) -> Option<Clauses> {
-    let mut license = match tokens.next()? {
-        "(" => return disjunction(tokens).filter(|_| tokens.next() == Some(")")),
-        ")" | "AND" | "OR" | "WITH" => return None,
-        name => identifier(name),
+/// The normalized form of one term of the expression `text`.
+fn license_of(term: &ExpressionReq, text: &str) -> Option<String> {
+    let license = match &term.req.license {
+        listed @ LicenseItem::Spdx { .. } => identifier(&listed.to_string()),
+        // The crate would add `LicenseRef-` to a name such as `Apache2`, which can still be recognized.
+        LicenseItem::Other(_) => {
+            identifier(text.get(term.span.start as usize..term.span.end as usize)?)
+        }
     };
 
-    // An exception only grants more. Anything else after `WITH` may restrict the license.
-    if tokens.next_if_eq(&"WITH").is_some() {
-        let exception = tokens.next().filter(|name| name.contains("-exception"))?;
-        license = format!("{license} WITH {exception}");
+    // An exception on SPDX's list only grants more. Anything else after `WITH` may restrict the license.
+    match &term.req.addition {
+        None => Some(license),
+        Some(AdditionItem::Spdx(exception)) => Some(format!("{license} WITH {}", exception.name)),
+        Some(AdditionItem::Other(_)) => None,
     }
-    Some(vec![vec![license]])
 }
 
 /// The lower-case letters and digits of a name, without the words that vary.
@@ -206,10 +233,41 @@ mod tests {
                 "LicenseRef-MIT-WITH-Commons-Clause",
             ),
             ("UNLICENSED", "LicenseRef-UNLICENSED"),
+            ("MIT or Apache-2.0", "MIT OR Apache-2.0"),
+            ("AGPL-3.0 or later", "AGPL-3.0"),
+            ("GPL-2.0+", "GPL-2.0-or-later"),
+            ("MIT AND Elastic-2.0", "MIT AND LicenseRef-Elastic-2.0"),
+            ("MIT WITH no-exception", "LicenseRef-MIT-WITH-no-exception"),
+            ("LicenseRef-MIT", "LicenseRef-MIT"),
+            ("(MIT", "MIT"),
         ] {
             for text in [declared, expected] {
                 assert_eq!(expression(&[text], "AND").unwrap(), expected);
             }
+        }
+    }
+
+    #[test]
+    fn no_sequence_of_tokens_panics_or_loses_a_requirement() {
+        let tokens = [
+            "SSPL-1.0",
+            "x",
+            "LLVM-exception",
+            "+",
+            "(",
+            ")",
+            " AND ",
+            " WITH ",
+        ];
+        for number in 0..tokens.len().pow(4) {
+            let text = [0, 1, 2, 3]
+                .map(|place| tokens[number / tokens.len().pow(place) % tokens.len()])
+                .concat();
+            let found = clauses(&text).concat().concat();
+            assert!(
+                !text.contains("SSPL") || found.contains("SSPL"),
+                "{text}: {found}"
+            );
         }
     }
 }

@@ -1,13 +1,15 @@
-//! Reads Gradle's lock file, and the coordinates that a build script or a version catalog spells out.
+//! Reads Gradle's lock file, and the coordinates that a build script spells out.
 
 use std::collections::BTreeMap;
 
 use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 
-const UNLOCKED: &str = "only a build resolves all dependencies; commit gradle.lockfile";
+pub(super) const UNLOCKED: &str = "only a build resolves all dependencies; commit gradle.lockfile";
+/// The beginnings of the lines of a script that declare no dependency of a release.
+const SKIPPED: [&str; 4] = ["//", "test", "classpath", "exclude"];
 
 /// Reads `GROUP:ARTIFACT:VERSION`, whose version may be missing or a variable.
-fn component(
+pub(super) fn component(
     coordinates: &str,
     line: usize,
     variables: &BTreeMap<&str, &str>,
@@ -73,15 +75,6 @@ fn literals(line: &str) -> Vec<(&str, &str)> {
 }
 
 pub(super) fn read_script(text: &str) -> Inventory {
-    read_declarations(text, &["//", "test", "classpath", "exclude"])
-}
-
-pub(super) fn read_catalog(text: &str) -> Inventory {
-    read_declarations(text, &["#"])
-}
-
-/// Ignores the lines that start with one of `skipped`.
-fn read_declarations(text: &str, skipped: &[&str]) -> Inventory {
     let mut variables = BTreeMap::new();
     let mut components = Vec::new();
     let mut is_in_comment = false;
@@ -93,7 +86,7 @@ fn read_declarations(text: &str, skipped: &[&str]) -> Inventory {
             line = rest.unwrap_or_default();
         }
 
-        if skipped
+        if SKIPPED
             .iter()
             .any(|prefix| line.trim_start().starts_with(prefix))
         {
@@ -109,11 +102,7 @@ fn read_declarations(text: &str, skipped: &[&str]) -> Inventory {
         };
 
         if let Some(module) = module {
-            let version = named
-                .get("version")
-                .or(named.get("ref"))
-                .copied()
-                .unwrap_or_default();
+            let version = named.get("version").copied().unwrap_or_default();
             components.extend(component(
                 &format!("{module}:{version}"),
                 number,

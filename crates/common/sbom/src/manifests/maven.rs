@@ -1,12 +1,18 @@
-//! Reads the direct dependencies of a POM, with the properties and managed versions of its parents in the project.
+//! Reads the direct dependencies of a POM and the versions that it pins, with the properties and managed versions of its
+//! parents in the project.
+//!
+//! A version in `dependencyManagement` counts even if no module names the library, because it also applies to transitive
+//! dependencies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 use crate::xml::Element;
 
 /// Ends a cycle of properties.
 const SUBSTITUTIONS_MAX: usize = 8;
+const DIRECT: &str = "dependencies/dependency";
+const MANAGED: &str = "dependencyManagement/dependencies/dependency";
 
 /// `texts` are the POM, and those in the directories above it.
 pub(super) fn read(texts: &[&str]) -> Result<Inventory, ReadError> {
@@ -38,17 +44,12 @@ pub(super) fn read(texts: &[&str]) -> Result<Inventory, ReadError> {
         properties.extend(pom.text_of("version").map(|text| ("project.version", text)));
         properties.extend(pom.text_of("groupId").map(|text| ("project.groupId", text)));
 
-        for dependency in pom.all("dependencyManagement/dependencies/dependency") {
+        for dependency in pom.all(MANAGED) {
             managed.insert(key(dependency), dependency.text_of("version"));
         }
     }
 
-    let mut dependencies = own.all("dependencies/dependency");
-    dependencies.extend(own.all("profiles/profile/dependencies/dependency"));
-    dependencies.retain(|dependency| dependency.text_of("scope") != Some("test"));
-
-    let mut components = Vec::new();
-    for dependency in dependencies {
+    let component = |dependency: &Element, line: usize| {
         let (group, artifact) = key(dependency);
         let version = dependency
             .text_of("version")
@@ -56,21 +57,77 @@ pub(super) fn read(texts: &[&str]) -> Result<Inventory, ReadError> {
         let version = version.and_then(|text| interpolate(text, &properties));
         let name = interpolate(artifact, &properties);
 
-        components.push(Component {
+        Component {
             group: interpolate(group, &properties),
-            line: Some(dependency.line),
+            line: Some(line),
             ..Component::new(
                 Ecosystem::Maven,
                 name.as_deref().unwrap_or(artifact),
                 version.as_deref(),
             )
-        });
+        }
+    };
+
+    let mut components: Vec<Component> = declared(own, DIRECT)
+        .into_iter()
+        .map(|dependency| component(dependency, dependency.line))
+        .collect();
+
+    let identity = |found: &Component| {
+        (
+            found.group.clone(),
+            found.name.clone(),
+            found.version.clone(),
+        )
+    };
+    let mut listed: BTreeSet<_> = components.iter().map(identity).collect();
+    for (dependency, line) in pinned(own, &lineage[1..]) {
+        let found = component(dependency, line);
+        if listed.insert(identity(&found)) {
+            components.push(found);
+        }
     }
 
     Ok(Inventory::incomplete(
         components,
         "only a build resolves transitive and inherited dependencies",
     ))
+}
+
+/// The entries at `path` in a POM and in its profiles, except those for tests.
+fn declared<'a>(pom: &'a Element, path: &str) -> Vec<&'a Element> {
+    let mut dependencies = pom.all(path);
+    dependencies.extend(pom.all(&format!("profiles/profile/{path}")));
+    dependencies.retain(|dependency| dependency.text_of("scope") != Some("test"));
+    dependencies
+}
+
+/// The entries whose version the POM `own` sets, each with the line that sets it: its managed versions, and the entries of its
+/// parents whose version is a property that it overrides.
+fn pinned<'a>(own: &'a Element, parents: &'a [Element]) -> Vec<(&'a Element, usize)> {
+    let mut found: Vec<(&Element, usize)> = declared(own, MANAGED)
+        .into_iter()
+        .filter(|dependency| dependency.text_of("version").is_some())
+        .map(|dependency| (dependency, dependency.line))
+        .collect();
+
+    let property_lines: BTreeMap<&str, usize> = own
+        .all("properties")
+        .into_iter()
+        .flat_map(|list| &list.children)
+        .map(|property| (property.name.as_str(), property.line))
+        .collect();
+    for parent in parents {
+        for dependency in [declared(parent, MANAGED), declared(parent, DIRECT)].concat() {
+            let version = dependency.text_of("version").unwrap_or_default();
+            let line = version
+                .split(['{', '}'])
+                .find_map(|name| property_lines.get(name));
+            found.extend(line.map(|line| (dependency, *line)));
+        }
+    }
+
+    found
 }
 
 fn key(dependency: &Element) -> (&str, &str) {

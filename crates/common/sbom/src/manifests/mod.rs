@@ -13,6 +13,9 @@ pub use pip::read_metadata as read_python_metadata;
 
 use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 
+const PYTHON_UNLOCKED: &str =
+    "only a lock file has all dependencies; commit poetry.lock or uv.lock";
+
 /// A kind of file that declares dependencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "`Manifest::of` has the file names")]
@@ -89,20 +92,16 @@ pub fn read(files: &BTreeMap<String, String>, path: &str) -> Option<Result<Inven
     let declared = match manifest {
         Manifest::Pom => maven::read(&enclosing(files, path, "pom.xml")),
         Manifest::GradleScript => Ok(gradle::read_script(text)),
-        Manifest::GradleCatalog => Ok(gradle::read_catalog(text)),
+        Manifest::GradleCatalog => toml::read_gradle_catalog(text),
         Manifest::GradleLock => gradle::read_lock(text),
         Manifest::NpmPackage => npm::read_package(text),
         Manifest::NpmLock => npm::read_lock(text),
         Manifest::Requirements => Ok(pip::read_requirements(text)),
-        Manifest::PythonProject => Ok(Inventory::incomplete(
-            toml::read_names(Ecosystem::Pypi, text),
-            "only a lock file has all dependencies; commit poetry.lock or uv.lock",
-        )),
+        Manifest::PythonProject if path.ends_with("setup.py") => unread(PYTHON_UNLOCKED),
+        Manifest::PythonProject => toml::read_python_project(text)
+            .map(|components| Inventory::incomplete(components, PYTHON_UNLOCKED)),
         Manifest::PythonLock => toml::read_lock(Ecosystem::Pypi, text),
-        Manifest::CargoPackage => Ok(Inventory::incomplete(
-            toml::read_names(Ecosystem::Cargo, text),
-            "only a lock file has all dependencies; check the directory that has Cargo.lock",
-        )),
+        Manifest::CargoPackage => toml::read_cargo_package(text),
         Manifest::CargoLock => toml::read_lock(Ecosystem::Cargo, text),
         Manifest::Unsupported => unread("this package manager is not supported; supply an SBOM"),
     };
@@ -239,6 +238,101 @@ mod tests {
         }
     }
 
+    /// The components of one of the files, each as `NAME@VERSION:LINE`.
+    fn listed(files: &[(&str, &str)], path: &str) -> String {
+        let files = files
+            .iter()
+            .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
+        let inventory = read(&files.collect(), path).unwrap().unwrap();
+        let describe = |component: &Component| {
+            let version = component.version.as_deref().unwrap_or("?");
+            format!("{}@{version}:{}", component.name, component.line.unwrap())
+        };
+
+        inventory
+            .components
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn reads_every_spelling_of_toml() {
+        for (path, text, expected) in [
+            (
+                "uv.lock",
+                "[[package]]\nname = \"a\"\nversion = \"1\"\n[[ package ]]\nname = \"b\"\nversion = \"2\"",
+                "a@1:1 b@2:4",
+            ),
+            (
+                "poetry.lock",
+                "[[\"package\"]] # c\n'name' = 'a' # c\nversion = \"\\u0031\"",
+                "a@1:1",
+            ),
+            (
+                "uv.lock",
+                "# [[package]]\npackage = [\n{name = 'a', version = '1'}]",
+                "a@1:3",
+            ),
+            (
+                "Cargo.lock",
+                "[[package]]\nname = 'a'\nnote = \"\"\"\n[x]\n\"\"\"\nversion = '1'\nsource = 'git'",
+                "a@1:1",
+            ),
+            (
+                "Cargo.toml",
+                "dependencies.a = '1'\n[ target.'cfg(unix)'.dependencies.x ]\npackage='b'\n[dev-dependencies]\nc = '1'",
+                "a@?:1 b@?:2",
+            ),
+            (
+                "pyproject.toml",
+                "[project]\ndependencies = ['a[x]',\n\"b (==2)\"]\noptional-dependencies.x = ['c==3']\n\
+                 [tool.poetry.dependencies]\npython = '3'\nd = {version = '4'}\ne = '^5'",
+                "a@?:2 b@2:3 c@3:4 d@4:7 e@?:8",
+            ),
+            ("Pipfile", "[packages]\na = '==1'", "a@1:2"),
+            (
+                "libs.versions.toml",
+                "[libraries]\nx = 'g:a:1'\n[libraries.y]\ngroup = 'g'\nname = 'b'\nversion.ref = 'v'\n[versions]\nv = {strictly = '2'}",
+                "a@1:2 b@2:3",
+            ),
+        ] {
+            assert_eq!(listed(&[(path, text)], path), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn reports_the_versions_that_a_pom_pins() {
+        let child = |properties: &str| {
+            format!(
+                "<project><parent><artifactId>root</artifactId></parent>\n\n<properties>{properties}</properties></project>"
+            )
+        };
+        let overriding = child("<v>2</v>");
+        let plain = child("<w>2</w>");
+        let in_profile = PARENT
+            .replace(
+                "<dependencyManagement>",
+                "<profiles><profile><dependencyManagement>",
+            )
+            .replace(
+                "</dependencyManagement>",
+                "</dependencyManagement></profile></profiles>",
+            );
+        let files = [
+            ("pom.xml", PARENT),
+            ("a/pom.xml", overriding.as_str()),
+            ("b/pom.xml", plain.as_str()),
+            ("c/pom.xml", in_profile.as_str()),
+        ];
+
+        assert_eq!(listed(&files, "pom.xml"), "a@1.0:2");
+        assert_eq!(listed(&files, "a/pom.xml"), "a@2.0:3");
+        assert_eq!(listed(&files, "b/pom.xml"), "");
+        assert_eq!(listed(&files, "c/pom.xml"), "a@1.0:2");
+    }
+
     #[test]
     fn outdated_lock_file_hides_nothing() {
         let packages = "[[package]]\nname = \"old\"\nversion = \"1\"";
@@ -288,6 +382,10 @@ mod tests {
             "package.json",
             "package-lock.json",
             "Cargo.lock",
+            "Cargo.toml",
+            "uv.lock",
+            "pyproject.toml",
+            "libs.versions.toml",
         ] {
             let files = [(path.to_owned(), "<project>".to_owned())];
             assert!(read(&files.into(), path).unwrap().is_err(), "{path}");

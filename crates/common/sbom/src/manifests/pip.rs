@@ -17,14 +17,15 @@ pub(super) fn read_requirements(text: &str) -> Inventory {
 }
 
 /// Reads `NAME[EXTRAS]==VERSION` (PEP 508); `None` for an option, a path or a URL.
-fn requirement(line: &str) -> Option<Component> {
+pub(super) fn requirement(line: &str) -> Option<Component> {
     let line = line.split(['#', ';', '\\']).next()?.trim();
     let name = line
         .split(['[', '(', '=', '<', '>', '~', '!', '@', ' ', '\t'])
         .next()?;
     let version = line
         .split_once("==")
-        .and_then(|(_, rest)| rest.split_whitespace().next());
+        .and_then(|(_, rest)| rest.split_whitespace().next())
+        .map(|version| version.trim_end_matches(')'));
 
     let is_name = name.starts_with(char::is_alphanumeric) && !name.contains(['/', ':']);
     is_name.then(|| Component::new(Ecosystem::Pypi, name, version))

@@ -1,102 +1,235 @@
-//! Reads the lock files that Cargo, Poetry and uv generate, which have one key on each line, and the names in their manifests.
+//! Reads the manifests and lock files that are in TOML: those of Cargo, Poetry, uv and Pipenv, and Gradle's version catalog.
 
-use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
+use std::collections::BTreeMap;
 
-/// The value of `key`, without quotes, before the next table begins.
-fn value<'a>(table: &'a str, key: &str) -> Option<&'a str> {
-    let pairs = table.lines().take_while(|line| !line.starts_with('['));
-    let (_, text) = pairs
-        .filter_map(|line| line.split_once('='))
-        .find(|(name, _)| name.trim() == key)?;
-    Some(text.trim().trim_matches('"'))
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::{gradle, pip};
+use crate::inventory::{Component, Ecosystem, Inventory, ReadError, is_exact};
+
+const INVALID_LOCK: ReadError = ReadError::Format("a generated lock file");
+
+/// A value with its position in the text.
+type Node<'a> = Spanned<DeValue<'a>>;
+
+struct Document<'a> {
+    root: Node<'a>,
+    /// The offsets of the line feeds.
+    newlines: Vec<usize>,
+}
+
+impl<'a> Document<'a> {
+    fn parse(text: &'a str) -> Result<Self, ReadError> {
+        let newlines: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        let table = DeTable::parse(text).map_err(|error| ReadError::Toml {
+            line: line_at(&newlines, error.span().unwrap_or_default().start),
+            message: error.message().to_owned(),
+        })?;
+
+        Ok(Self {
+            root: Spanned::new(table.span(), DeValue::Table(table.into_inner())),
+            newlines,
+        })
+    }
+
+    /// The values at a path such as `target.*.dependencies`, in which `*` stands for every key.
+    fn all(&self, path: &str) -> Vec<&Node<'a>> {
+        let mut found = vec![&self.root];
+        for step in path.split('.') {
+            found = found
+                .into_iter()
+                .flat_map(members)
+                .filter(|(key, _)| step == "*" || *key == step)
+                .map(|(_, value)| value)
+                .collect();
+        }
+        found
+    }
+
+    /// The keys and values of the tables at a path.
+    fn members_at(&self, path: &str) -> Vec<(&str, &Node<'a>)> {
+        self.all(path).into_iter().flat_map(members).collect()
+    }
+
+    fn line(&self, node: &Node<'_>) -> usize {
+        line_at(&self.newlines, node.span().start)
+    }
+
+    /// Gives a component the line of the value that declares it.
+    fn located(&self, node: &Node<'_>, component: Component) -> Component {
+        Component {
+            line: Some(self.line(node)),
+            ..component
+        }
+    }
+
+    /// The entries of a lock file, each with its name.
+    fn packages(&self) -> Result<Vec<(&str, &Node<'a>)>, ReadError> {
+        let list = self.root.get_ref().get("package");
+        let list = list
+            .and_then(|list| list.get_ref().as_array())
+            .ok_or(INVALID_LOCK)?;
+
+        list.iter()
+            .map(|package| Ok((text_of(package, "name").ok_or(INVALID_LOCK)?, package)))
+            .collect()
+    }
+}
+
+/// Counted from 1.
+fn line_at(newlines: &[usize], offset: usize) -> usize {
+    newlines.partition_point(|newline| *newline < offset) + 1
+}
+
+/// The keys and values of a table. Any other value has none.
+fn members<'n, 'a>(node: &'n Node<'a>) -> Vec<(&'n str, &'n Node<'a>)> {
+    let entries = node.get_ref().as_table().into_iter().flatten();
+    entries
+        .map(|(key, value)| (&**key.get_ref(), value))
+        .collect()
+}
+
+fn text_of<'n>(table: &'n Node<'_>, key: &str) -> Option<&'n str> {
+    table.get_ref().get(key)?.get_ref().as_str()
+}
+
+/// Reads `Cargo.lock`, `poetry.lock` or `uv.lock`.
+pub(super) fn read_lock(ecosystem: Ecosystem, text: &str) -> Result<Inventory, ReadError> {
+    let document = Document::parse(text)?;
+    let mut inventory = Inventory::default();
+    for (name, package) in document.packages()? {
+        // A crate without a source is the project's own.
+        if ecosystem != Ecosystem::Cargo || package.get_ref().get("source").is_some() {
+            let component = Component::new(ecosystem, name, text_of(package, "version"));
+            inventory
+                .components
+                .push(document.located(package, component));
+        }
+    }
+
+    Ok(inventory)
 }
 
 /// All crates in the first of the `locks` that covers the package or workspace with this `Cargo.toml`.
 pub(super) fn locked_crates(manifest: &str, locks: &[&str]) -> Option<Vec<Component>> {
-    let name = manifest
-        .split_once("[package]")
-        .and_then(|(_, table)| value(table, "name"));
-    let lock = locks
-        .iter()
-        .find(|lock| name.is_none_or(|name| lock.contains(&format!("name = \"{name}\""))))?;
+    let manifest = Document::parse(manifest).ok()?;
+    let own = manifest.all("package.name").pop();
+    let own = own.and_then(|name| name.get_ref().as_str());
 
-    let names = lock
-        .split("[[package]]")
-        .filter_map(|table| value(table, "name"));
-    Some(
-        names
-            .map(|name| Component::new(Ecosystem::Cargo, name, None))
-            .collect(),
-    )
-}
-
-/// The direct dependencies in `Cargo.toml` or `pyproject.toml`, without their versions.
-pub(super) fn read_names(ecosystem: Ecosystem, text: &str) -> Vec<Component> {
-    let mut components = Vec::new();
-    let mut table = "";
-    let mut is_in_list = false;
-
-    for (number, line) in (1..).zip(text.lines()) {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        let mut names: Vec<&str> = Vec::new();
-
-        if is_in_list || (table == "project" && line.starts_with("dependencies")) {
-            let quote = line
-                .chars()
-                .find(|character| matches!(character, '"' | '\''))
-                .unwrap_or('"');
-            let requirements = line.split(quote).skip(1).step_by(2);
-            names.extend(requirements.filter_map(|text| {
-                text.split(['[', '(', '=', '<', '>', '~', '!', '@', ';', ' '])
-                    .next()
-            }));
-            is_in_list = !line.ends_with(']');
-        } else if line.starts_with('[') {
-            table = line.trim_matches(['[', ']']);
-            names.extend(table.strip_prefix("dependencies."));
-        } else if table.rsplit('.').next() == Some("dependencies")
-            && !table.starts_with("workspace")
-            && let Some((key, rest)) = line.split_once('=')
-        {
-            let renamed = rest
-                .split_once("package = \"")
-                .and_then(|(_, name)| name.split('"').next());
-            names.extend(renamed.or_else(|| key.trim().trim_matches('"').split('.').next()));
-        }
-
-        for name in names
+    locks.iter().find_map(|lock| {
+        let lock = Document::parse(lock).ok()?;
+        let crates: Vec<Component> = lock
+            .packages()
+            .ok()?
             .into_iter()
-            .filter(|name| *name != "python" && name.starts_with(char::is_alphanumeric))
-        {
-            components.push(Component {
-                line: Some(number),
-                ..Component::new(ecosystem, name, None)
-            });
-        }
-    }
+            .map(|(name, _)| Component::new(Ecosystem::Cargo, name, None))
+            .collect();
 
-    components
+        let is_covered = own.is_none_or(|own| crates.iter().any(|entry| entry.name == own));
+        is_covered.then_some(crates)
+    })
 }
 
-pub(super) fn read_lock(ecosystem: Ecosystem, text: &str) -> Result<Inventory, ReadError> {
-    const INVALID: ReadError = ReadError::Format("a generated lock file");
-    if !text.contains("[[package]]") && !text.contains("package = []") {
-        return Err(INVALID);
-    }
-
-    let mut inventory = Inventory::default();
-    let mut line = 1;
-    for (index, table) in text.split("[[package]]").enumerate() {
-        // A crate without a source is the project's own.
-        if index > 0 && (ecosystem != Ecosystem::Cargo || value(table, "source").is_some()) {
-            let name = value(table, "name").ok_or(INVALID)?;
-            inventory.components.push(Component {
-                line: Some(line),
-                ..Component::new(ecosystem, name, value(table, "version"))
-            });
+/// The direct dependencies in `Cargo.toml`, without their versions, which are ranges.
+pub(super) fn read_cargo_package(text: &str) -> Result<Inventory, ReadError> {
+    let document = Document::parse(text)?;
+    let mut components = Vec::new();
+    for path in ["dependencies", "target.*.dependencies"] {
+        for (key, dependency) in document.members_at(path) {
+            let name = text_of(dependency, "package").unwrap_or(key);
+            components
+                .push(document.located(dependency, Component::new(Ecosystem::Cargo, name, None)));
         }
-        line += table.matches('\n').count();
     }
 
-    Ok(inventory)
+    components.sort_by_key(|component| component.line);
+    Ok(Inventory::incomplete(
+        components,
+        "only a lock file has all dependencies; check the directory that has Cargo.lock",
+    ))
+}
+
+/// The direct dependencies in `pyproject.toml` or `Pipfile`.
+pub(super) fn read_python_project(text: &str) -> Result<Vec<Component>, ReadError> {
+    let document = Document::parse(text)?;
+    let mut components = Vec::new();
+
+    // PEP 621 has lists of requirements.
+    for path in ["project.dependencies", "project.optional-dependencies.*"] {
+        let lists = document.all(path).into_iter();
+        for item in lists.filter_map(|list| list.get_ref().as_array()).flatten() {
+            let component = item.get_ref().as_str().and_then(pip::requirement);
+            components.extend(component.map(|component| document.located(item, component)));
+        }
+    }
+
+    // Poetry and Pipenv have tables by name.
+    for path in [
+        "tool.poetry.dependencies",
+        "tool.poetry.group.*.dependencies",
+        "packages",
+    ] {
+        for (name, dependency) in document.members_at(path) {
+            if name != "python" {
+                let constraint = dependency
+                    .get_ref()
+                    .as_str()
+                    .or_else(|| text_of(dependency, "version"));
+                let version = constraint.map(|constraint| constraint.trim_start_matches("=="));
+                components.push(
+                    document.located(dependency, Component::new(Ecosystem::Pypi, name, version)),
+                );
+            }
+        }
+    }
+
+    components.sort_by_key(|component| component.line);
+    Ok(components)
+}
+
+/// A version in Gradle's catalog, which is a string or a table of constraints.
+fn catalog_version<'n>(version: &'n Node<'_>) -> Option<&'n str> {
+    version.get_ref().as_str().or_else(|| {
+        ["strictly", "require", "prefer"]
+            .into_iter()
+            .filter_map(|constraint| text_of(version, constraint))
+            .find(|text| is_exact(text))
+    })
+}
+
+/// The libraries in `libs.versions.toml`.
+pub(super) fn read_gradle_catalog(text: &str) -> Result<Inventory, ReadError> {
+    const INVALID: ReadError = ReadError::Format("a Gradle version catalog");
+    let document = Document::parse(text)?;
+    let versions: BTreeMap<&str, &Node<'_>> = document.members_at("versions").into_iter().collect();
+
+    let mut components = Vec::new();
+    for (_, library) in document.members_at("libraries") {
+        let version =
+            library
+                .get_ref()
+                .get("version")
+                .and_then(|version| match text_of(version, "ref") {
+                    Some(name) => catalog_version(versions.get(name)?),
+                    None => catalog_version(version),
+                });
+        let module = match library
+            .get_ref()
+            .as_str()
+            .or_else(|| text_of(library, "module"))
+        {
+            Some(module) => module.to_owned(),
+            None => ["group", "name"]
+                .map(|key| text_of(library, key).unwrap_or_default())
+                .join(":"),
+        };
+
+        let coordinates = format!("{module}:{}", version.unwrap_or_default());
+        let component = gradle::component(&coordinates, document.line(library), &BTreeMap::new());
+        components.push(component.ok_or(INVALID)?);
+    }
+
+    components.sort_by_key(|component| component.line);
+    Ok(Inventory::incomplete(components, gradle::UNLOCKED))
 }
