@@ -1,7 +1,7 @@
 package standard
 
-# The first allowed version: CVE-2021-44832, CVE-2022-25845 and CVE-2024-53677.
-minimum := {"log4j-core": [2, 17, 1], "fastjson": [1, 2, 83], "struts2-core": [6, 4, 0]}
+# The first allowed version: CVE-2021-44832, CVE-2022-25845 and CVE-2024-53677. A BOM sets the version of its libraries.
+minimum := {"log4j-bom": [2, 17, 1], "struts2-bom": [6, 4, 0], "log4j-core": [2, 17, 1], "fastjson": [1, 2, 83], "struts2-core": [6, 4, 0]}
 
 violations contains {"message": message, "path": component.path, "line": component.line} if {
 	some component in input.components

@@ -4,9 +4,29 @@ development := {"dev", "local", "test"}
 
 # The values of each property that enable a debugging feature.
 enabling := {
-	"spring.h2.console.enabled": `^true$`,
+	"spring.h2.console.enabled": `^(true|on|yes|1)$`,
 	"server.error.includestacktrace": `^(always|on.*param)$`,
-	"management.endpoints.web.exposure.include": `[*]|heapdump|(^|[, ])env($|[, ])`,
+	"management.security.enabled": `^(false|off|no|0)$`,
+}
+
+# Other actuators reveal data or change the application: gateway adds routes, jolokia runs code, and shutdown stops the process.
+harmless_actuators := {"", "flyway", "health", "info", "liquibase", "metrics", "prometheus", "sbom"}
+
+violations contains {"message": sprintf("%s exposes the actuator %s", [property.path, actuator]), "path": property.path, "line": property.line} if {
+	not development[input.profile]
+	some property in input.properties
+	startswith(property.name, "management.endpoints.web.exposure.include")
+	some item in split(lower(property.value), ",")
+	actuator := trim_space(item)
+	not actuator in harmless_actuators
+}
+
+# Druid's console shows SQL statements, sessions and connection URLs. Its prefix depends on the starter.
+violations contains {"message": sprintf("%s enables a debugging feature", [property.path]), "path": property.path, "line": property.line} if {
+	not development[input.profile]
+	some property in input.properties
+	endswith(property.name, "statviewservlet.enabled")
+	lower(property.value) in {"1", "on", "true", "yes"}
 }
 
 violations contains {"message": sprintf("%s enables a debugging feature", [property.path]), "path": property.path, "line": property.line} if {

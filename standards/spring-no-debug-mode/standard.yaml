@@ -1,4 +1,4 @@
-version: 1
+version: 2
 level: must
 category: security
 scope: SpringConfig

@@ -4,7 +4,13 @@ violations contains {"message": sprintf("the constraint is validated while %s is
 	some statement in input.statements
 	statement.is_new_table == false
 	some lint in statement.lints
-	lint in {"adding-foreign-key-constraint", "adding-not-nullable-field", "constraint-missing-not-valid"}
+	lint in {"adding-foreign-key-constraint", "constraint-missing-not-valid"}
+}
+
+violations contains {"message": sprintf("%s is scanned while it is locked, because no validated check proves that %s is not null", [statement.table, column]), "line": statement.line} if {
+	some statement in input.statements
+	statement.is_new_table == false
+	some column in statement.unproven_not_null
 }
 
 violations contains {"message": sprintf("the constraint is validated while %s is locked", [statement.table]), "line": statement.line} if {

@@ -20,10 +20,12 @@ safe_actions := {
 
 is_safe(action, _) if action in safe_actions
 
-# Replacing a constraint is the only way to widen it.
-is_safe(action, actions) if {
+# Replacing a constraint by one of its type is the only way to widen it.
+is_safe(action, dropped_constraints) if {
 	action == "drop_constraint"
-	"add_constraint" in actions
+	every constraint in dropped_constraints {
+		constraint.is_replaced
+	}
 }
 
 violations contains {"message": sprintf("%s can break the previous release", [replace(statement.kind, "_", " ")]), "line": statement.line} if {
@@ -40,7 +42,7 @@ violations contains {"message": sprintf("%s can break the previous release", [re
 	input.is_contract == false
 	statement.is_new_table == false
 	some action in statement.actions
-	not is_safe(action, statement.actions)
+	not is_safe(action, statement.dropped_constraints)
 }
 
 violations contains {"message": "a query in the statement can delete rows that the previous release needs", "line": statement.line} if {

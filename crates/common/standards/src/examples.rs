@@ -10,6 +10,7 @@ use crate::dependencies::{DEPENDENCY_KINDS, match_advisories};
 use crate::files::{FileKind, SourceOptions, document, subjects_of_file};
 use crate::kinds::StandardSpec;
 use crate::rulebook::Rulebook;
+use crate::sql::Constraints;
 
 /// Returns the errors of a standard: invalid fields, and each example with another result than its name says.
 ///
@@ -61,7 +62,14 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             return Some(format!("examples/{name}: x-advisory: {error}"));
         }
 
-        let mut subjects = subjects_of_file(kind, name, text, &BTreeMap::new(), &options);
+        let mut subjects = subjects_of_file(
+            kind,
+            name,
+            text,
+            &BTreeMap::new(),
+            &options,
+            &mut Constraints::default(),
+        );
         match_advisories(&mut subjects, &advisories);
         let report = rulebook.check(&subjects, Timestamp::UNIX_EPOCH);
 

@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::input_error::InputError;
+use crate::sql::Constraints;
 use crate::subject::{RESOURCE_KINDS, Source, Subject};
-use crate::{dependencies, spring};
+use crate::{dependencies, flyway, spring};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 
@@ -99,6 +100,34 @@ fn is_versioned(name: &str) -> bool {
     })
 }
 
+/// The directory that has all migrations of a file's database, and the numbers of the file's version: `[1, 10]` for `V1_10__fees.sql`.
+fn migration_place(path: &str) -> (&str, Vec<u64>) {
+    let (dir, mut name) = path.rsplit_once('/').unwrap_or(("", path));
+    let mut database = dir;
+
+    // Diesel and Prisma have a directory for each migration, whose name has the version.
+    if let Some((parent, own)) = dir.rsplit_once('/')
+        && parent.rsplit('/').next() == Some("migrations")
+        && matches!(name, "up.sql" | "migration.sql")
+    {
+        database = parent;
+        name = own;
+    }
+
+    let version = name.split_once("__").map_or(name, |(version, _)| version);
+    let mut numbers: Vec<u64> = version
+        .trim_start_matches('V')
+        .split(['_', '-', '.'])
+        .map_while(|digits| digits.parse().ok())
+        .collect();
+
+    // Flyway runs repeatable migrations, which have no version, after all others.
+    if numbers.is_empty() {
+        numbers.push(u64::MAX);
+    }
+    (database, numbers)
+}
+
 /// The subjects of all files that have any, by path.
 pub fn subjects_of_files(
     files: &BTreeMap<String, String>,
@@ -117,16 +146,22 @@ pub fn subjects_of_files(
         ..options.clone()
     };
 
-    let subjects = |(path, text): (&String, &String)| {
-        Some(subjects_of_file(
-            FileKind::of(path)?,
-            path,
-            text,
-            files,
-            &options,
-        ))
-    };
-    let mut all: Vec<Subject> = files.iter().filter_map(subjects).flatten().collect();
+    // A migration is judged with the constraints that the earlier migrations of its database have created.
+    let mut ordered: Vec<(&String, &String)> = files.iter().collect();
+    ordered.sort_by_cached_key(|(path, _)| migration_place(path).1);
+
+    let mut databases: BTreeMap<&str, Constraints> = BTreeMap::new();
+    let mut by_path = BTreeMap::new();
+    for (path, text) in ordered {
+        if let Some(kind) = FileKind::of(path) {
+            let constraints = databases.entry(migration_place(path).0).or_default();
+            by_path.insert(
+                path,
+                subjects_of_file(kind, path, text, files, &options, constraints),
+            );
+        }
+    }
+    let mut all: Vec<Subject> = by_path.into_values().flatten().collect();
 
     // Deleting the document removes all of its operations.
     let has_openapi = files
@@ -139,6 +174,7 @@ pub fn subjects_of_files(
             "openapi: 3.1.0",
             files,
             &options,
+            &mut Constraints::default(),
         ));
     }
 
@@ -151,6 +187,7 @@ pub(crate) fn subjects_of_file(
     text: &str,
     files: &BTreeMap<String, String>,
     options: &SourceOptions,
+    constraints: &mut Constraints,
 ) -> Vec<Subject> {
     let name = options.name.as_deref().unwrap_or_default();
     let text = text.trim_start_matches('\u{feff}');
@@ -168,6 +205,7 @@ pub(crate) fn subjects_of_file(
                 version: 0,
                 sql: text.to_owned(),
             },
+            constraints,
         )]),
         FileKind::OpenApi => document(text).map(|current| {
             let previous = options
@@ -185,7 +223,7 @@ pub(crate) fn subjects_of_file(
             Some(Err(error)) => Err(unreadable(&error)),
             None => Ok(Vec::new()),
         },
-        FileKind::Flyway => Ok(vec![flyway(name, path, text)]),
+        FileKind::Flyway => Ok(vec![flyway::subject(name, path, text, constraints)]),
         // A file of resources can have the same name.
         FileKind::Spring if !text.lines().any(|line| line.starts_with("kind:")) => {
             spring_config(name, path, source(false))
@@ -332,35 +370,6 @@ fn sbom(name: &str, source: &Source) -> Result<Vec<Subject>, InputError> {
         subject.source = Some(source.clone());
     }
     Ok(subjects)
-}
-
-fn flyway(name: &str, path: &str, text: &str) -> Subject {
-    if path.rsplit('.').next() != Some("sql") {
-        let mut subject = Subject::migration(
-            name,
-            &Migration {
-                version: 0,
-                sql: String::new(),
-            },
-        );
-        if let Ok(facts) = &mut subject.facts {
-            facts["is_partial"] = json!(true);
-            facts["gaps"] = json!(["only migrations in SQL are read"]);
-        }
-        return subject;
-    }
-
-    // Flyway recognizes these statements, and runs their file outside a transaction.
-    let is_concurrent = |line: &str| {
-        line.split("--")
-            .next()
-            .is_some_and(|code| code.to_uppercase().contains("INDEX CONCURRENTLY"))
-    };
-    let mut sql = text.to_owned();
-    if text.lines().any(is_concurrent) {
-        sql.push_str("\n-- dujiang: no-transaction\n");
-    }
-    Subject::migration(name, &Migration { version: 0, sql })
 }
 
 /// One subject for each document of the file.

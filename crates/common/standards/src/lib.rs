@@ -9,6 +9,7 @@ mod dependencies;
 mod directory;
 mod examples;
 mod files;
+mod flyway;
 mod input_error;
 mod job;
 mod kinds;

@@ -93,8 +93,12 @@ impl Subject {
         Self::new(kind, name, Err((None, cause)))
     }
 
-    pub(crate) fn migration(name: &str, migration: &Migration) -> Self {
-        Self::new("Migration", name, sql::facts(migration))
+    pub(crate) fn migration(
+        name: &str,
+        migration: &Migration,
+        constraints: &mut sql::Constraints,
+    ) -> Self {
+        Self::new("Migration", name, sql::facts(migration, constraints))
     }
 
     pub(crate) fn openapi(name: &str, document: &Value, previous: Option<&Value>) -> Self {
@@ -123,9 +127,10 @@ impl Subject {
                 .typed::<MigrationSetSpec>()
                 .into_iter()
                 .flat_map(|set| set.spec.migrations);
+            let mut constraints = sql::Constraints::default();
             let parse = |candidate: Migration| Self {
                 file: Some(format!("migration {}", candidate.version)),
-                ..Self::migration(name, &candidate)
+                ..Self::migration(name, &candidate, &mut constraints)
             };
             subjects.extend(migrations.map(parse));
         } else if let Some(openapi) = spec.get("openapi") {

@@ -1,5 +1,6 @@
 //! The shipped standards, the repository's own compliance, and the ways in which a check must not pass.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use dujiang_standards::scorecard::scorecards;
@@ -200,6 +201,222 @@ fn only_known_statements_are_expand_steps() {
     }
 }
 
+/// The standards that report the last of the files, in alphabetical order. A `?` marks what was not examined.
+fn verdict(files: &[(&str, &str)]) -> String {
+    let last = files.last().map(|(path, _)| *path);
+    let files: Files = files
+        .iter()
+        .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
+        .collect();
+    let subjects = subjects_of_files(&files, &SourceOptions::default());
+
+    let report = shipped().check_project(&subjects, Timestamp::UNIX_EPOCH);
+    let own = report
+        .findings
+        .iter()
+        .filter(|finding| finding.file.as_deref() == last);
+    let standards: BTreeSet<String> = own
+        .inspect(|finding| assert!(!finding.is_error, "{finding}"))
+        .map(|finding| {
+            format!(
+                "{}{}",
+                finding.standard,
+                if finding.not_examined { "?" } else { "" }
+            )
+        })
+        .collect();
+    standards.into_iter().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn finds_a_prohibited_version_however_it_is_declared() {
+    let bom = "<project><properties><json>1.2.75</json></properties><dependencyManagement><dependencies><dependency>\
+        <groupId>com.alibaba</groupId><artifactId>fastjson</artifactId><version>${json}</version>\
+        </dependency></dependencies></dependencyManagement></project>";
+    let lock = "[[package]]\nname = \"six\"\nversion = \"1.16.0\"\n[[ package ]]\nname = \"fastjson\"\nversion = \"1.2.0\"";
+
+    assert_eq!(verdict(&[("bom/pom.xml", bom)]), "prohibited-components");
+    assert_eq!(verdict(&[("bom/pom.xml", &bom.replace("75", "83"))]), "");
+    assert_eq!(verdict(&[("uv.lock", lock)]), "prohibited-components");
+}
+
+#[test]
+fn finds_secrets_and_consoles_in_production_settings() {
+    const SECRET: &str = "spring-no-secrets";
+    const DEBUG: &str = "spring-no-debug-mode";
+    const ACTUATORS: &str = "management.endpoints.web.exposure.include";
+    const DRUID: &str = "spring.datasource.druid.statViewServlet.enabled";
+
+    for (name, value, expected) in [
+        ("db.pwd", "example", SECRET),
+        ("sm4.key", "example", SECRET),
+        ("crypto.aesKey", "example", SECRET),
+        ("wx.pay.mchKey", "example", SECRET),
+        ("signing.keys", "[example]", SECRET),
+        ("tls.identity", "'-----BEGIN EC PRIVATE KEY-----'", SECRET),
+        ("wx.pay.mchKey", "${MCH_KEY}", ""),
+        ("proxy.bypass", "localhost", ""),
+        (DRUID, "true", DEBUG),
+        (DRUID, "false", ""),
+        (ACTUATORS, "health,gateway", DEBUG),
+        (ACTUATORS, "[health, jolokia]", DEBUG),
+        (ACTUATORS, "shutdown", DEBUG),
+        (ACTUATORS, "'*'", DEBUG),
+        (ACTUATORS, "health, info", ""),
+    ] {
+        let text = format!("{name}: {value}");
+        assert_eq!(
+            verdict(&[("application-prod.yml", &text)]),
+            expected,
+            "{text}"
+        );
+    }
+
+    for (name, expected) in [
+        ("DB_PWD", "no-secrets-in-environment"),
+        ("SM4_KEY", "no-secrets-in-environment"),
+        ("ROUTING_KEY", ""),
+    ] {
+        let project = format!("{PROJECT}env: {{{name}: example}}");
+        assert_eq!(verdict(&[("dujiang.yaml", &project)]), expected, "{name}");
+    }
+}
+
+/// The verdict on a migration that follows the `earlier` ones. Its version, 10, sorts before theirs as text.
+fn verdict_after(earlier: &[&str], sql: &str) -> String {
+    let paths: Vec<String> = (2..)
+        .take(earlier.len())
+        .map(|version| format!("db/migration/V{version}__a.sql"))
+        .collect();
+    let mut files: Vec<(&str, &str)> = paths
+        .iter()
+        .map(String::as_str)
+        .zip(earlier.iter().copied())
+        .collect();
+    let sql = format!("SET lock_timeout = '1s';\n{sql}");
+
+    files.push(("db/migration/V10__b.sql", &sql));
+    verdict(&files)
+}
+
+#[test]
+fn table_cannot_lose_its_key() {
+    const LOST: &str = "sql-expand-contract sql-primary-key";
+    let table = [
+        "CREATE TABLE u (id int CONSTRAINT main PRIMARY KEY, n int CONSTRAINT small CHECK (n < 9))",
+    ];
+    let add_check = "ADD CONSTRAINT c CHECK (true) NOT VALID";
+
+    for (earlier, actions, expected) in [
+        (
+            &[][..],
+            format!("DROP CONSTRAINT u_pkey, {add_check}"),
+            LOST,
+        ),
+        (
+            &[],
+            format!("DROP CONSTRAINT c, {add_check}"),
+            "sql-primary-key?",
+        ),
+        (&table, format!("DROP CONSTRAINT main, {add_check}"), LOST),
+        (&table, "DROP COLUMN id".to_owned(), LOST),
+        (&table, "DROP COLUMN n".to_owned(), "sql-expand-contract"),
+        (&table, format!("DROP CONSTRAINT small, {add_check}"), ""),
+        (
+            &table,
+            "DROP CONSTRAINT main, ADD PRIMARY KEY USING INDEX i".to_owned(),
+            "",
+        ),
+    ] {
+        assert_eq!(
+            verdict_after(earlier, &format!("ALTER TABLE u {actions}")),
+            expected,
+            "{actions}"
+        );
+    }
+
+    let renamed = [
+        "CREATE TABLE t (a int, b int, PRIMARY KEY (a, b))",
+        "ALTER TABLE t RENAME b TO c; ALTER TABLE t RENAME CONSTRAINT t_pkey TO k; ALTER TABLE t RENAME TO u",
+    ];
+    for action in ["DROP c", "DROP CONSTRAINT k"] {
+        assert_eq!(
+            verdict_after(&renamed, &format!("ALTER TABLE u {action}")),
+            LOST,
+            "{action}"
+        );
+    }
+}
+
+#[test]
+fn set_not_null_passes_only_after_a_validated_check() {
+    const SCANS: &str = "sql-constraint-not-valid";
+    let add = "ALTER TABLE u ADD CONSTRAINT c CHECK (n IS NOT NULL) NOT VALID;";
+    let validate = "ALTER TABLE public.u VALIDATE CONSTRAINT c;";
+    let unrelated = "ALTER TABLE u ADD CONSTRAINT c CHECK (n IS NOT NULL OR m > 0) NOT VALID;";
+    let set = "ALTER TABLE u ALTER n SET NOT NULL";
+
+    for (earlier, sql, expected) in [
+        (
+            &[add, validate][..],
+            format!("{set}; ALTER TABLE u DROP CONSTRAINT c"),
+            "",
+        ),
+        (&[add], format!("{validate} {set}"), ""),
+        (&[add], set.to_owned(), SCANS),
+        (&[unrelated], format!("{validate} {set}"), SCANS),
+        (&[add, validate], format!("{set}, DROP CONSTRAINT c"), SCANS),
+        (&[add, validate], set.replace(" n ", " m "), SCANS),
+        (&[add, validate, "DROP TABLE u"], set.to_owned(), SCANS),
+    ] {
+        let contract = format!("-- dujiang: contract\n{sql}");
+        assert_eq!(
+            verdict_after(earlier, &contract),
+            expected,
+            "{earlier:?} {sql}"
+        );
+    }
+}
+
+#[test]
+fn float_column_passes_only_as_a_measurement() {
+    for (column, expected) in [
+        ("acct_bal", "sql-exact-amounts"),
+        ("zhye", "sql-exact-amounts?"),
+        ("branch_lat", ""),
+    ] {
+        let sql = format!("CREATE TABLE a (id int PRIMARY KEY, {column} float8)");
+        assert_eq!(verdict_after(&[], &sql), expected, "{column}");
+    }
+}
+
+#[test]
+fn placeholders_and_swagger_are_examined() {
+    for (sql, expected) in [
+        (
+            "CREATE TABLE ${schema}.a (id int PRIMARY KEY); CREATE INDEX ON \"${schema}\".a (id)",
+            "",
+        ),
+        (
+            "DROP TABLE ${flyway:defaultSchema}.a",
+            "sql-expand-contract",
+        ),
+        ("GRANT SELECT ON a TO ${reader}", ""),
+        ("${statements};", "sql-expand-contract?"),
+    ] {
+        assert_eq!(verdict_after(&[], sql), expected, "{sql}");
+    }
+
+    let swagger = "swagger: '2.0'\nbasePath: /v1\nsecurityDefinitions: {a: {type: basic}}\nsecurity: [{a: []}]\n\
+        produces: [application/problem+json]\n\
+        paths: {/bills: {get: {responses: {'200': {schema: {properties: {fee: {type: integer}}}}, '404': {schema: {}}}}}}";
+    assert_eq!(verdict(&[("openapi.yaml", swagger)]), "");
+    assert_eq!(
+        verdict(&[("openapi.yaml", &swagger.replace("integer", "number"))]),
+        "api-exact-amounts"
+    );
+}
+
 #[test]
 fn reads_a_dump_but_lets_no_comment_pose_as_its_rows() {
     let dump = "\\restrict key\nSET lock_timeout = 0; SELECT pg_catalog.set_config('search_path', '', false);
@@ -309,7 +526,7 @@ fn no_rule_no_subject_or_unparsable_file_is_an_error() {
         (
             shipped(),
             "openapi.yaml",
-            "swagger: '2.0'",
+            "swagger: '1.2'",
             "not an OpenAPI 3",
         ),
         (

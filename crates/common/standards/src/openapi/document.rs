@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_release::openapi::resolve;
 use serde_json::Value;
 
-const METHODS: [&str; 9] = [
+pub(super) const METHODS: [&str; 9] = [
     "get", "put", "post", "delete", "patch", "head", "options", "trace", "query",
 ];
 /// Steps of work per document. References can make their number exponential.
@@ -16,7 +16,7 @@ pub(super) const DEPTH_MAX: usize = 64;
 /// Why a document cannot be examined.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DocumentError {
-    #[error("it is not an OpenAPI 3 document")]
+    #[error("it is not an OpenAPI 3 or Swagger 2.0 document")]
     UnsupportedVersion,
     #[error(
         "the reference {reference} cannot be resolved; it must lead to JSON or YAML within the project"

@@ -1,4 +1,4 @@
-//! Reduces an OpenAPI 3 document to facts: its operations, and the changes that break the clients of its previous version.
+//! Reduces an OpenAPI 3 or Swagger 2.0 document to facts: its operations, and the changes that break the clients of its previous version.
 
 mod compatibility;
 mod constraints;
@@ -7,6 +7,7 @@ mod equality;
 mod operations;
 mod schemas;
 mod security;
+mod swagger;
 #[cfg(test)]
 mod tests;
 mod variant;
@@ -20,14 +21,19 @@ use document::{Document, DocumentError};
 
 /// The facts of a bundled document. `previous` is the version that consumers use.
 pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value, DocumentError> {
-    let new = Document::new(document)?;
+    let document = swagger::upgrade(document)?;
+    let new = Document::new(&document)?;
     let current = operations::facts(&new)?;
 
-    let (previous, changes) = match previous.map(read) {
+    // A violation can be waived, so an invalid version in use does not block its own repair.
+    let incomparable = |error: DocumentError| (BTreeMap::new(), Change::incomparable(&error));
+    let (previous, changes) = match previous.map(swagger::upgrade) {
         None => (BTreeMap::new(), Vec::new()),
-        Some(Ok((old, previous))) => (previous, breaking_changes(&old, &new)?),
-        // A violation can be waived, so an invalid version in use does not block its own repair.
-        Some(Err(error)) => (BTreeMap::new(), Change::incomparable(&error)),
+        Some(Ok(upgraded)) => match read(&upgraded) {
+            Ok((old, previous)) => (previous, breaking_changes(&old, &new)?),
+            Err(error) => incomparable(error),
+        },
+        Some(Err(error)) => incomparable(error),
     };
 
     Ok(json!({"operations": current, "previous": previous, "breaking_changes": changes}))
@@ -35,7 +41,8 @@ pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value,
 
 /// Checks that a document can serve as a previous version.
 pub(crate) fn validate(document: &Value) -> Result<(), DocumentError> {
-    read(document).map(drop)
+    let document = swagger::upgrade(document)?;
+    read(&document).map(drop)
 }
 
 fn read(document: &Value) -> Result<(Document<'_>, operations::Facts), DocumentError> {

@@ -157,3 +157,68 @@ fn never_passes_what_it_cannot_read() {
         "request response"
     );
 }
+
+const SWAGGER: &str = "
+swagger: 2.0
+basePath: /v1
+consumes: [application/json]
+securityDefinitions: {login: {type: basic}, app: {type: oauth2, flow: application, tokenUrl: /token}}
+security: [{login: []}, {app: []}]
+parameters: {key: {in: header, name: Idempotency-Key, required: true, type: string}}
+responses: {problem: {schema: {type: object}}}
+definitions: {Bill: {type: object, required: [amount], properties: {amount: {type: number}}}}
+paths:
+  /bills:
+    parameters: [{$ref: '#/parameters/key'}]
+    post:
+      produces: [application/problem+json]
+      parameters:
+        - {in: body, name: bill, required: true, schema: {$ref: '#/definitions/Bill'}}
+        - {in: query, name: tags, type: array, items: {type: string}}
+      responses: {'201': {headers: {Location: {type: string}}}, '400': {$ref: '#/responses/problem'}}
+    put:
+      consumes: [application/x-www-form-urlencoded]
+      parameters: [{in: formData, name: fee, type: number, required: true}]
+      responses: {'200': {schema: {$ref: '#/definitions/Bill'}}}
+";
+
+const SWAGGER_IN_OPENAPI: &str = "
+openapi: 3.0.3
+servers: [{url: /v1}]
+security: [{login: []}, {app: []}]
+components:
+  securitySchemes: {login: {type: http, scheme: basic}, app: {type: oauth2, flows: {clientCredentials: {tokenUrl: /token}}}}
+  schemas: {Bill: {type: object, required: [amount], properties: {amount: {type: number}}}}
+paths:
+  /bills:
+    parameters: [{in: header, name: Idempotency-Key, required: true, schema: {type: string}}]
+    post:
+      parameters: [{in: query, name: tags, explode: false, schema: {type: array, items: {type: string}}}]
+      requestBody: {required: true, content: {application/json: {schema: {$ref: '#/components/schemas/Bill'}}}}
+      responses:
+        '201': {headers: {Location: {schema: {type: string}}}}
+        '400': {content: {application/problem+json: {schema: {type: object}}}}
+    put:
+      requestBody:
+        required: true
+        content: {application/x-www-form-urlencoded: {schema: {type: object, required: [fee], properties: {fee: {type: number}}}}}
+      responses: {'200': {content: {application/json: {schema: {$ref: '#/components/schemas/Bill'}}}}}
+";
+
+#[test]
+fn swagger_has_the_facts_of_its_openapi_form() {
+    let parse = |text: &str| serde_saphyr::from_str::<Value>(text).unwrap();
+    let swagger = parse(SWAGGER);
+    let openapi = parse(SWAGGER_IN_OPENAPI);
+
+    let expected = facts(&openapi, Some(&openapi)).unwrap();
+    assert_eq!(facts(&swagger, Some(&openapi)).unwrap(), expected);
+    assert_eq!(facts(&openapi, Some(&swagger)).unwrap(), expected);
+
+    let narrowed = parse(&SWAGGER.replace("name: tags,", "name: tags, required: true,"));
+    let changes = &facts(&narrowed, Some(&swagger)).unwrap()["breaking_changes"];
+    assert_eq!(items(changes).count(), 1, "{changes}");
+
+    let dangling = parse(&SWAGGER.replace("#/parameters/key", "#/parameters/other"));
+    assert!(facts(&dangling, None).is_err());
+}

@@ -5,6 +5,7 @@ use dujiang_service::isolated;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::constraints::{ConstraintFacts, Constraints};
 use super::script::Script;
 use super::session::{Context, Session};
 use super::statement::Statement;
@@ -24,18 +25,25 @@ struct StatementFacts {
     statement: Statement,
     #[serde(flatten)]
     context: Context,
+    #[serde(flatten)]
+    constraints: ConstraintFacts,
 }
 
 /// `docs/reference/standards.md` lists the fields. Fails with the first syntax error.
-pub(crate) fn facts(migration: &Migration) -> Result<Value, InputError> {
+///
+/// `constraints` are those of the earlier migrations, and gain the changes of this one.
+pub(crate) fn facts(
+    migration: &Migration,
+    constraints: &mut Constraints,
+) -> Result<Value, InputError> {
     if migration.sql.len() > SQL_BYTES_MAX {
         return Err((None, format!("the migration exceeds {SQL_BYTES_MAX} bytes")));
     }
-    isolated(|| analyze(migration))
+    isolated(|| analyze(migration, constraints))
         .unwrap_or_else(|| Err((None, "the SQL parser failed".to_owned())))
 }
 
-fn analyze(migration: &Migration) -> Result<Value, InputError> {
+fn analyze(migration: &Migration, constraints: &mut Constraints) -> Result<Value, InputError> {
     let is_transactional = migration.is_transactional();
     let script = Script::parse(&migration.sql, is_transactional)?;
 
@@ -44,7 +52,11 @@ fn analyze(migration: &Migration) -> Result<Value, InputError> {
     for node in script.statements() {
         let statement = Statement::new(&node, &script);
         let context = session.run(&statement, &node);
-        statements.push(StatementFacts { statement, context });
+        statements.push(StatementFacts {
+            constraints: constraints.run(&statement, &node),
+            statement,
+            context,
+        });
     }
 
     let facts = MigrationFacts {

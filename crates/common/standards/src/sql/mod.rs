@@ -1,9 +1,11 @@
 //! Parses a PostgreSQL migration into the facts about its statements (ADR 0110).
 
+mod constraints;
 mod facts;
 mod script;
 mod session;
 mod statement;
 mod syntax;
 
+pub(crate) use constraints::Constraints;
 pub(crate) use facts::facts;

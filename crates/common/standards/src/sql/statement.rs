@@ -45,7 +45,7 @@ struct Column {
 pub(super) struct Statement {
     line: usize,
     pub(super) kind: String,
-    table: String,
+    pub(super) table: String,
     objects: Vec<String>,
     actions: Vec<String>,
     pub(super) clauses: BTreeSet<String>,

@@ -1,0 +1,89 @@
+//! Reads a migration in Flyway's layout as Flyway would run it.
+
+use dujiang_api::migration::Migration;
+use serde_json::json;
+
+use crate::sql::Constraints;
+use crate::subject::Subject;
+
+/// Stands for SQL that cannot be parsed. Rules report a `DO` block as not examined, which a waiver can accept.
+const OPAQUE_SQL: &str = "DO '';";
+
+/// A migration in which each placeholder has become an identifier: `${schema}.bills` is `placeholder_schema.bills`.
+struct Substituted {
+    sql: String,
+    /// Whether a placeholder stands for something other than a schema, and so could change what its statement does.
+    has_unknown_text: bool,
+}
+
+fn substitute(text: &str) -> Substituted {
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|character| character.is_ascii_alphanumeric() || "_.:-".contains(character))
+    };
+
+    let mut pieces = text.split("${");
+    let mut result = Substituted {
+        sql: pieces.next().unwrap_or_default().to_owned(),
+        has_unknown_text: false,
+    };
+    for piece in pieces {
+        if let Some((name, rest)) = piece.split_once('}').filter(|(name, _)| is_name(name)) {
+            result.has_unknown_text |= !rest.trim_start_matches('"').starts_with('.');
+            result
+                .sql
+                .extend(["placeholder_", &name.replace(['.', ':', '-'], "_"), rest]);
+        } else {
+            result.sql.extend(["${", piece]);
+        }
+    }
+
+    result
+}
+
+/// The subject of the migration at `path`. `constraints` are those of the earlier migrations.
+pub(crate) fn subject(
+    name: &str,
+    path: &str,
+    text: &str,
+    constraints: &mut Constraints,
+) -> Subject {
+    let mut parse =
+        |sql: String| Subject::migration(name, &Migration { version: 0, sql }, constraints);
+    if path.rsplit('.').next() != Some("sql") {
+        return with_gap(parse(String::new()), "only migrations in SQL are read");
+    }
+
+    // Flyway recognizes these statements, and runs their file outside a transaction.
+    let is_concurrent = |line: &str| {
+        line.split("--")
+            .next()
+            .is_some_and(|code| code.to_uppercase().contains("INDEX CONCURRENTLY"))
+    };
+    let mut substituted = substitute(text);
+    if text.lines().any(is_concurrent) {
+        substituted.sql.push_str("\n-- dujiang: no-transaction\n");
+    }
+
+    let subject = parse(substituted.sql);
+    if !substituted.has_unknown_text {
+        subject
+    } else if subject.facts.is_ok() {
+        with_gap(subject, "the values of Flyway's placeholders are unknown")
+    } else {
+        with_gap(
+            parse(OPAQUE_SQL.to_owned()),
+            "it is not valid SQL without the values of Flyway's placeholders",
+        )
+    }
+}
+
+fn with_gap(mut subject: Subject, gap: &str) -> Subject {
+    if let Ok(facts) = &mut subject.facts {
+        facts["is_partial"] = json!(true);
+        facts["gaps"] = json!([gap]);
+    }
+    subject
+}

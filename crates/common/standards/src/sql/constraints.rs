@@ -1,0 +1,293 @@
+//! Follows the constraints of tables from one migration to the next.
+//!
+//! A statement names a constraint without saying what the constraint is. `DROP CONSTRAINT c` may remove a table's key, and
+//! `SET NOT NULL` scans the table unless a validated `CHECK (column IS NOT NULL)` exists (PostgreSQL manual, "ALTER TABLE").
+//! Only the earlier migrations can tell.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use squawk_syntax::{SyntaxKind, SyntaxNode};
+
+use super::statement::Statement;
+use super::syntax::text;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ConstraintType {
+    Check,
+    Exclusion,
+    ForeignKey,
+    PrimaryKey,
+    Unique,
+    Unknown,
+}
+
+/// The endings of the names that PostgreSQL chooses. `_key` is missing, because people also use it for primary keys.
+const DEFAULT_SUFFIXES: [(&str, ConstraintType); 4] = [
+    ("_check", ConstraintType::Check),
+    ("_excl", ConstraintType::Exclusion),
+    ("_fkey", ConstraintType::ForeignKey),
+    ("_pkey", ConstraintType::PrimaryKey),
+];
+
+#[derive(Debug)]
+struct Constraint {
+    /// Empty if PostgreSQL chooses a name that is not predicted here.
+    name: String,
+    kind: ConstraintType,
+    /// The columns of a primary key or a unique constraint, or the column of a `CHECK (column IS NOT NULL)`.
+    columns: Vec<String>,
+    is_validated: bool,
+}
+
+#[derive(Serialize)]
+struct DroppedConstraint {
+    name: String,
+    #[serde(rename = "type")]
+    kind: ConstraintType,
+    /// Whether the statement adds a constraint of the same type, or of the same name if the type is unknown.
+    is_replaced: bool,
+    /// Whether its type is unknown, and so is the table's primary key.
+    may_be_key: bool,
+}
+
+/// What a statement does, given the constraints before it; see `docs/reference/standards.md`.
+#[derive(Default, Serialize)]
+pub(super) struct ConstraintFacts {
+    dropped_constraints: Vec<DroppedConstraint>,
+    unproven_not_null: Vec<String>,
+}
+
+/// The constraints that the migrations of one database have created so far, by table.
+#[derive(Debug, Default)]
+pub(crate) struct Constraints(BTreeMap<String, Vec<Constraint>>);
+
+impl Constraints {
+    /// Returns the facts about the next statement, and applies its effects.
+    pub(super) fn run(&mut self, statement: &Statement, node: &SyntaxNode) -> ConstraintFacts {
+        match statement.kind.as_str() {
+            "alter_table" => return self.alter(statement, node),
+            "create_table" if !statement.clauses.contains("if_not_exists") => {
+                self.0
+                    .insert(statement.table.clone(), defined(node, &statement.table));
+            }
+            "drop_table" => {
+                for name in &statement.targets {
+                    self.0.remove(name.short());
+                }
+            }
+            "drop_schema" | "rollback" => self.0.clear(),
+            _ => {}
+        }
+
+        ConstraintFacts::default()
+    }
+
+    fn alter(&mut self, statement: &Statement, node: &SyntaxNode) -> ConstraintFacts {
+        let mut table = statement.table.clone();
+        let mut constraints = self.0.remove(&table).unwrap_or_default();
+        let added = defined(node, &table);
+        let mut facts = ConstraintFacts::default();
+
+        // PostgreSQL drops first, whatever the order of the actions.
+        for action in node.children() {
+            let dropped = drop_constraints(&action, &mut constraints, &added);
+            facts.dropped_constraints.extend(dropped);
+        }
+        for action in node.children() {
+            if child(&action, SyntaxKind::SET_NOT_NULL).is_some() {
+                let column = name_in(&action, SyntaxKind::COLUMN_NAME_REF);
+                if !constraints
+                    .iter()
+                    .any(|known| known.proves_not_null(&column))
+                {
+                    facts.unproven_not_null.push(column);
+                }
+            }
+        }
+
+        constraints.extend(added);
+        for action in node.children() {
+            update(&action, &mut constraints);
+            if action.kind() == SyntaxKind::TABLE_RENAME_TO {
+                let schema = table.trim_end_matches(|character| character != '.');
+                table = format!("{schema}{}", name_in(&action, SyntaxKind::TABLE_NAME));
+            }
+        }
+
+        if !statement.clauses.contains("set_schema") {
+            self.0.insert(table, constraints);
+        }
+        facts
+    }
+}
+
+impl Constraint {
+    fn proves_not_null(&self, column: &str) -> bool {
+        self.kind == ConstraintType::Check && self.is_validated && self.columns == [column]
+    }
+
+    /// The constraint that a node defines on `table`, if the node is a definition.
+    fn of(node: &SyntaxNode, table: &str) -> Option<Self> {
+        let (kind, columns, suffix) = match node.kind() {
+            SyntaxKind::CHECK_CONSTRAINT => (
+                ConstraintType::Check,
+                not_null_column(node).into_iter().collect(),
+                "check",
+            ),
+            SyntaxKind::PRIMARY_KEY_CONSTRAINT => {
+                (ConstraintType::PrimaryKey, key_columns(node), "pkey")
+            }
+            SyntaxKind::UNIQUE_CONSTRAINT => (ConstraintType::Unique, key_columns(node), "key"),
+            SyntaxKind::EXCLUDE_CONSTRAINT => (ConstraintType::Exclusion, Vec::new(), ""),
+            SyntaxKind::FOREIGN_KEY_CONSTRAINT | SyntaxKind::REFERENCES_CONSTRAINT => {
+                (ConstraintType::ForeignKey, Vec::new(), "")
+            }
+            _ => return None,
+        };
+
+        // A constraint without a name takes the name of its index, or one that PostgreSQL derives.
+        let stated = child(node, SyntaxKind::CONSTRAINT_NAME_CLAUSE)
+            .or_else(|| child(node, SyntaxKind::USING_INDEX_NAME));
+        let table = table.rsplit('.').next().unwrap_or(table);
+        let name = match stated.and_then(|clause| clause.last_child()) {
+            Some(name) => text(&name),
+            None if kind == ConstraintType::PrimaryKey => format!("{table}_{suffix}"),
+            None if columns.is_empty() => String::new(),
+            None => format!("{table}_{}_{suffix}", columns.join("_")),
+        };
+
+        Some(Self {
+            name,
+            kind,
+            columns,
+            is_validated: child(node, SyntaxKind::NOT_VALID).is_none(),
+        })
+    }
+}
+
+fn child(node: &SyntaxNode, kind: SyntaxKind) -> Option<SyntaxNode> {
+    node.children().find(|child| child.kind() == kind)
+}
+
+/// The text of the node's first child of this kind, or an empty text.
+fn name_in(node: &SyntaxNode, kind: SyntaxKind) -> String {
+    child(node, kind)
+        .map(|name| text(&name))
+        .unwrap_or_default()
+}
+
+/// The constraints that a statement certainly creates. `ADD COLUMN IF NOT EXISTS` may create none.
+fn defined(statement: &SyntaxNode, table: &str) -> Vec<Constraint> {
+    statement
+        .children()
+        .filter(|part| child(part, SyntaxKind::IF_NOT_EXISTS).is_none())
+        .flat_map(|part| part.descendants())
+        .filter_map(|node| Constraint::of(&node, table))
+        .collect()
+}
+
+/// The columns that a key lists, or else the column in whose definition the key stands.
+fn key_columns(key: &SyntaxNode) -> Vec<String> {
+    let list = key
+        .descendants()
+        .find(|node| node.kind() == SyntaxKind::CONSTRAINT_COLUMN_REF_LIST);
+    if let Some(list) = list {
+        return list.children().map(|column| text(&column)).collect();
+    }
+
+    let column = key
+        .parent()
+        .and_then(|parent| child(&parent, SyntaxKind::COLUMN_NAME));
+    column.iter().map(text).collect()
+}
+
+/// The column of a check that says only `column IS NOT NULL`, and that also holds for the table's partitions.
+fn not_null_column(check: &SyntaxNode) -> Option<String> {
+    let sql = text(check);
+    let words: Vec<&str> = sql
+        .split(' ')
+        .skip_while(|word| *word != "(")
+        .filter(|word| !matches!(*word, "(" | ")"))
+        .collect();
+
+    match words[..] {
+        [column, "is", "not", "null"] | [column, "is", "not", "null", "not", "valid"] => {
+            Some(column.to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Removes the constraints that an action of `ALTER TABLE` drops. Of those that go with a column, only a primary key is returned.
+fn drop_constraints(
+    action: &SyntaxNode,
+    constraints: &mut Vec<Constraint>,
+    added: &[Constraint],
+) -> Option<DroppedConstraint> {
+    let is_key = |known: &Constraint| known.kind == ConstraintType::PrimaryKey;
+    let is_key_known = constraints.iter().any(is_key);
+
+    let (name, kind) = match action.kind() {
+        SyntaxKind::DROP_COLUMN => {
+            let column = name_in(action, SyntaxKind::COLUMN_NAME_REF);
+            let dropped: Vec<Constraint> = constraints
+                .extract_if(.., |known| known.columns.contains(&column))
+                .collect();
+            (
+                dropped.into_iter().find(is_key)?.name,
+                ConstraintType::PrimaryKey,
+            )
+        }
+        SyntaxKind::DROP_CONSTRAINT => {
+            let name = name_in(action, SyntaxKind::CONSTRAINT_NAME_REF);
+            let recorded = constraints
+                .extract_if(.., |known| known.name == name)
+                .last();
+            let guessed = DEFAULT_SUFFIXES
+                .into_iter()
+                .find(|(suffix, _)| name.ends_with(suffix));
+            let kind = recorded
+                .map(|known| known.kind)
+                .or(guessed.map(|(_, kind)| kind));
+            (name, kind.unwrap_or(ConstraintType::Unknown))
+        }
+        _ => return None,
+    };
+
+    let is_unknown = kind == ConstraintType::Unknown;
+    Some(DroppedConstraint {
+        is_replaced: added
+            .iter()
+            .any(|new| new.kind == kind || (is_unknown && new.name == name)),
+        may_be_key: is_unknown && !is_key_known,
+        name,
+        kind,
+    })
+}
+
+/// Applies an action of `ALTER TABLE` that validates or renames.
+fn update(action: &SyntaxNode, constraints: &mut [Constraint]) {
+    let name = name_in(action, SyntaxKind::CONSTRAINT_NAME_REF);
+    let old_column = name_in(action, SyntaxKind::COLUMN_NAME_REF);
+
+    for known in constraints {
+        match action.kind() {
+            SyntaxKind::VALIDATE_CONSTRAINT if known.name == name => known.is_validated = true,
+            SyntaxKind::RENAME_CONSTRAINT if known.name == name => {
+                known.name = name_in(action, SyntaxKind::CONSTRAINT_NAME);
+            }
+            SyntaxKind::RENAME_COLUMN => {
+                for column in known
+                    .columns
+                    .iter_mut()
+                    .filter(|column| **column == old_column)
+                {
+                    *column = name_in(action, SyntaxKind::COLUMN_NAME);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,1 @@
+CREATE TABLE accounts (acct_bal float8);

@@ -1,0 +1,1 @@
+CREATE TABLE accounts (zhye float8);

@@ -1,0 +1,1 @@
+ALTER TABLE users DROP CONSTRAINT users_pkey, ADD CONSTRAINT anything CHECK (true) NOT VALID;

@@ -1,0 +1,1 @@
+ALTER TABLE users DROP CONSTRAINT users_age_check, ADD CONSTRAINT adult CHECK (age > 15) NOT VALID;

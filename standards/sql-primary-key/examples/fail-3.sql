@@ -1,0 +1,2 @@
+-- dujiang: contract
+ALTER TABLE notes DROP CONSTRAINT notes_pkey;
