@@ -8,7 +8,8 @@ use crate::drift::run;
 use crate::fixtures::primary;
 use crate::support::{set, temp_dir};
 
-const SCHEMA: &str = "CREATE TABLE live (id int NOT NULL, n int, note text); INSERT INTO live VALUES (1, 1, '');
+const SCHEMA: &str = "CREATE TABLE live (id int NOT NULL, n int, note text, code int DEFAULT 0 CONSTRAINT has_code CHECK (code IS NOT NULL));
+    INSERT INTO live VALUES (1, 1, '');
     CREATE UNIQUE INDEX by_id ON live (id); ALTER TABLE live ADD CONSTRAINT positive CHECK (n > 0) NOT VALID";
 const STATE: &str = "SELECT relfilenode, pg_stat_get_xact_numscans(oid), EXISTS (SELECT FROM pg_locks WHERE relation = oid
         AND pid = pg_backend_pid() AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))
@@ -43,11 +44,12 @@ async fn observe(client: &Client, migration: &str) -> Effects {
 }
 
 fn predict(rulebook: &Rulebook, migration: &str) -> Effects {
-    let files = Files::from([("migrations/1.sql".to_owned(), migration.to_owned())]);
-    let report = rulebook.check(
-        &subjects_of_files(&files, &SourceOptions::default()),
-        Timestamp::UNIX_EPOCH,
-    );
+    let files = Files::from([
+        ("migrations/1.sql".to_owned(), SCHEMA.to_owned()),
+        ("migrations/2.sql".to_owned(), migration.to_owned()),
+    ]);
+    let subjects = subjects_of_files(&files, &SourceOptions::default());
+    let report = rulebook.check(&subjects[1..], Timestamp::UNIX_EPOCH);
     assert_eq!(report.score.not_examined, 0, "{migration}: {report:?}");
 
     let violates = |id: &str| report.findings.iter().any(|finding| finding.standard == id);
