@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::error::Error;
+use crate::listing::{SeaweedBucket, Walk};
 use crate::request::S3Request;
 use crate::upstream::Upstream;
 
@@ -203,10 +204,20 @@ impl Bucket {
             }
         }
 
-        let mut objects = Listing::objects();
-        while let Some(page) = objects.next_page(upstream, &self.uid).await? {
-            usage.objects += xml::all(&page, "Contents").len() as u64;
-            usage.used_bytes += total_size(&page)?;
+        let uid = &self.uid;
+        if upstream.is_seaweedfs(uid).await? {
+            let directories = SeaweedBucket { upstream, uid };
+            let mut walk = Walk::new(&directories, "", "");
+            while let Some(object) = walk.next().await? {
+                usage.objects += 1;
+                usage.used_bytes += object.size_bytes.max(OBJECT_BYTES_MIN);
+            }
+        } else {
+            let mut objects = Listing::objects();
+            while let Some(page) = objects.next_page(upstream, uid).await? {
+                usage.objects += xml::all(&page, "Contents").len() as u64;
+                usage.used_bytes += total_size(&page)?;
+            }
         }
 
         // SeaweedFS keeps the directories of deleted objects, which no listing shows.

@@ -13,6 +13,7 @@ mod chunked;
 mod connection_key;
 mod error;
 mod gateway;
+mod listing;
 mod monitor;
 mod proxy;
 mod request;

@@ -21,6 +21,7 @@ use crate::chunked::Decoder;
 use crate::connection_key::ConnectionKey;
 use crate::error::Error;
 use crate::gateway::Gateway;
+use crate::listing::{ListQuery, PartsQuery, SeaweedBucket};
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
 use crate::upstream::send;
 
@@ -87,6 +88,9 @@ async fn serve(
     let result = match Operation::parse(&message, &assigned.id)? {
         Operation::CreateBucket => Ok(StatusCode::OK.into_response()),
         Operation::DeleteObjects => Box::pin(delete_objects(&gateway, bucket, body)).await,
+        Operation::Forward(request) if request.lists_objects() || request.lists_parts() => {
+            Box::pin(list(&gateway, bucket, &assigned.id, *request)).await
+        }
         Operation::Forward(mut request) => {
             let payload = Payload::new(&parts.headers, body, &mut request.headers)?;
             Box::pin(forward(
@@ -106,6 +110,39 @@ async fn serve(
             gateway.fail(error);
         }
     })
+}
+
+/// Responds with one page of objects or of an upload's parts. The program knows the bucket as `name`.
+async fn list(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    name: &str,
+    mut request: S3Request,
+) -> Result<Response, Error> {
+    let upstream = &gateway.upstream;
+    let uid = &bucket.uid;
+    let relay = |response: reqwest::Response| http::Response::from(response).map(Body::new);
+    if !upstream.is_seaweedfs(uid).await? {
+        return Ok(relay(send(upstream.sign(uid, request)?).await?));
+    }
+
+    let document = if request.lists_parts() {
+        let query = PartsQuery::take_from(&mut request)?;
+        let response = send(upstream.sign(uid, request)?).await?;
+        if !response.status().is_success() {
+            return Ok(relay(response));
+        }
+
+        let page = query.page_of(&response.text().await?, name);
+        page.ok_or(Error::Incomplete)?
+    } else {
+        let query = ListQuery::parse(&request.query)?;
+        query
+            .execute(&SeaweedBucket { upstream, uid }, name)
+            .await?
+    };
+
+    Ok(([(header::CONTENT_TYPE, xml::MEDIA_TYPE)], document).into_response())
 }
 
 /// A request's body. The store never receives more than `length` bytes.

@@ -112,6 +112,19 @@ impl S3Request {
         }
     }
 
+    /// Whether this is `ListObjects` or `ListObjectsV2`.
+    pub(crate) fn lists_objects(&self) -> bool {
+        self.method == Method::GET
+            && self.key.is_empty()
+            && !self.query.contains_key("location")
+            && !self.query.contains_key("uploads")
+    }
+
+    /// Whether this is `ListParts`.
+    pub(crate) fn lists_parts(&self) -> bool {
+        self.method == Method::GET && self.query.contains_key("uploadId")
+    }
+
     pub(crate) fn with(mut self, parameter: &str, value: &str) -> Self {
         self.query.insert(parameter.to_owned(), value.to_owned());
         self
@@ -158,7 +171,7 @@ impl Operation {
     }
 }
 
-fn decode(text: &str) -> Result<String, Error> {
+pub(crate) fn decode(text: &str) -> Result<String, Error> {
     let decoded = percent_decode_str(text)
         .decode_utf8()
         .map_err(|_| Error::Invalid("the URL is not UTF-8"))?;
@@ -227,10 +240,12 @@ fn copy_source(headers: &HeaderMap, bucket: &str) -> Result<Option<String>, Erro
         return Ok(None);
     }
 
-    let key = key_within(bucket, header_text(headers, COPY_SOURCE))?;
-    if key.is_empty() || key.contains('?') {
+    // An unescaped `?` starts a query, such as `?versionId=1`. Within a key, it arrives as `%3F`.
+    let source = header_text(headers, COPY_SOURCE);
+    let key = key_within(bucket, source)?;
+    if key.is_empty() || source.contains('?') {
         return Err(Error::Invalid(
-            "a copy source must name an object, without `?`",
+            "a copy source must name an object without a version; write a `?` in its key as `%3F`",
         ));
     }
     Ok(Some(key))
@@ -302,6 +317,8 @@ mod tests {
 
         for (name, value, expected) in [
             (COPY_SOURCE, "own/b", "OK"),
+            (COPY_SOURCE, "own/a%3Fb.pdf", "OK"),
+            (COPY_SOURCE, "own/b%3FversionId=1", "OK"),
             (COPY_SOURCE, "/other/b", "AccessDenied"),
             (COPY_SOURCE, "own/../other/b", "InvalidArgument"),
             (COPY_SOURCE, "own/b?versionId=1", "InvalidArgument"),

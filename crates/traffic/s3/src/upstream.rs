@@ -13,13 +13,14 @@ use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
 use dujiang_pki::{StorageKey, anonymous_http_client};
 use dujiang_s3_protocol::signature::{
-    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
+    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query, header_text,
 };
 use dujiang_s3_protocol::xml;
 use dujiang_service::files::{self, SYSTEM_ROOTS};
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
 use crate::error::Error;
 use crate::request::{COPY_SOURCE, S3Request};
@@ -40,6 +41,8 @@ pub(crate) struct Upstream {
     region: String,
     credentials: Credentials,
     seaweedfs: Option<SeaweedFs>,
+    /// Also true for an existing service that calls itself SeaweedFS.
+    is_seaweedfs: OnceCell<bool>,
 }
 
 struct SeaweedFs {
@@ -149,6 +152,7 @@ impl Upstream {
                 region: service.region.clone(),
                 credentials: files::read_json(&service.credentials_file)?.ok_or_else(missing)?,
                 seaweedfs: None,
+                is_seaweedfs: OnceCell::new(),
             });
         }
 
@@ -165,7 +169,19 @@ impl Upstream {
                 filer: SocketAddr::new(address, ports::FILER),
                 hosts: assignment.hosts.values().copied().collect(),
             }),
+            is_seaweedfs: OnceCell::from(true),
         })
+    }
+
+    /// Whether the store is SeaweedFS, whose listings are unreliable. An existing service is asked once, about this bucket.
+    pub(crate) async fn is_seaweedfs(&self, uid: &str) -> Result<bool, Error> {
+        let ask = || async {
+            let request = self.sign(uid, S3Request::new(Method::HEAD, ""))?;
+            let response = expect_success(request).await?;
+            Ok::<_, Error>(header_text(response.headers(), "server").starts_with("SeaweedFS"))
+        };
+
+        self.is_seaweedfs.get_or_try_init(ask).await.copied()
     }
 
     /// Signs a request to the bucket with this UID. The caller adds the body and its length.
