@@ -1,10 +1,12 @@
 //! Expands `$(NAME)` in a program's environment and arguments.
 //!
 //! As in Kubernetes, an unknown name stays as it is, `$$(NAME)` yields `$(NAME)`, and a result is not expanded again.
+//! A value is never shell code: the script of `sh -c` gets a quoted reference to a variable instead of the value.
 
 use std::collections::BTreeMap;
 
 use crate::instances::InstanceTemplate;
+use crate::shell_script::{QuoteTracker, evaluates_text, is_plain_word, script_index};
 
 /// The size of all inserted values. A short template could otherwise repeat a long one until the agent runs out of memory.
 const INSERTED_BYTES_MAX: usize = 128 << 10;
@@ -26,7 +28,7 @@ pub struct SettingValues {
 pub struct Invocation {
     /// The arguments, without the program.
     pub args: Vec<String>,
-    /// The bindings and the application's own variables.
+    /// The bindings, the application's own variables, and the values to which a shell script in `args` refers.
     pub env: Variables,
 }
 
@@ -46,6 +48,10 @@ pub enum ExpansionError {
         "the references in env and args expand to more than 128 KiB; read large values from CONFIG_FILE"
     )]
     TooLarge,
+    #[error(
+        "the command could run the value of $({variable}) as shell code; let the shell read the variable instead, as in \"${variable}\""
+    )]
+    EvaluatedValue { variable: String },
 }
 
 /// Expands the template's `env` with `bindings` and `settings`, and then its arguments with the resulting variables.
@@ -59,7 +65,7 @@ pub fn expand(
     let mut budget = INSERTED_BYTES_MAX;
     let mut env = bindings.clone();
     for (variable, text) in template.env.iter().filter(|(name, _)| *name != "PORT") {
-        let value = substitute(text, &mut budget, &|name| {
+        let value = substitute(text, &mut budget, &mut |name, _| {
             let (kind, values, key) = match name.split_once('.') {
                 Some(("config", key)) => ("config", &settings.config, key),
                 Some(("secret", key)) => ("secret", &settings.secrets, key),
@@ -79,14 +85,59 @@ pub fn expand(
         env.insert(variable.clone(), value);
     }
 
+    let script = script_index(&template.command, &template.args);
+    let mut script_values = Variables::new();
     let mut args = Vec::new();
-    for arg in &template.args {
-        args.push(substitute(arg, &mut budget, &|name| {
-            Ok(env.get(name).cloned())
-        })?);
+    for (index, arg) in template.args.iter().enumerate() {
+        args.push(if script == Some(index) {
+            expand_script(arg, &env, &mut script_values, &mut budget)?
+        } else {
+            substitute(arg, &mut budget, &mut |name, _| Ok(env.get(name).cloned()))?
+        });
     }
 
+    env.append(&mut script_values);
     Ok(Invocation { args, env })
+}
+
+/// Replaces each `$(NAME)` in a shell script by a reference to a new variable, which is added to `values`.
+///
+/// The script cannot refer to `NAME` itself, because a shell drops names such as `a.b`, and resets others such as `IFS`.
+fn expand_script(
+    script: &str,
+    env: &Variables,
+    values: &mut Variables,
+    budget: &mut usize,
+) -> Result<String, ExpansionError> {
+    if evaluates_text(script) {
+        return substitute(script, budget, &mut |name, _| match env.get(name) {
+            Some(value) if !is_plain_word(value) => Err(ExpansionError::EvaluatedValue {
+                variable: name.to_owned(),
+            }),
+            value => Ok(value.cloned()),
+        });
+    }
+
+    let mut quotes = QuoteTracker::default();
+    let mut values_budget = *budget;
+    substitute(script, budget, &mut |name, preceding| {
+        let variable = format!("DUJIANG_VALUE_{}", values.len());
+        let Some((value, reference)) = env.get(name).zip(quotes.reference(preceding, &variable))
+        else {
+            return Ok(None);
+        };
+
+        spend(&mut values_budget, value)?;
+        values.insert(variable, value.clone());
+        Ok(Some(reference))
+    })
+}
+
+fn spend(budget: &mut usize, inserted: &str) -> Result<(), ExpansionError> {
+    *budget = budget
+        .checked_sub(inserted.len())
+        .ok_or(ExpansionError::TooLarge)?;
+    Ok(())
 }
 
 /// Whether the text refers to a setting, which only a variable can.
@@ -97,10 +148,11 @@ pub fn refers_to_setting(text: &str) -> bool {
 /// The value of a name; `None` if it is unknown.
 type Lookup = Result<Option<String>, ExpansionError>;
 
+/// Replaces each `$(NAME)` by the result of `lookup`, which gets the name and the expanded text before the reference.
 fn substitute(
     text: &str,
     budget: &mut usize,
-    lookup: &dyn Fn(&str) -> Lookup,
+    lookup: &mut dyn FnMut(&str, &str) -> Lookup,
 ) -> Result<String, ExpansionError> {
     let mut result = String::new();
     let mut rest = text;
@@ -110,11 +162,9 @@ fn substitute(
 
         if escaped.is_none()
             && let Some((name, tail)) = after.split_once(')')
-            && let Some(value) = lookup(name)?
+            && let Some(value) = lookup(name, &result)?
         {
-            *budget = budget
-                .checked_sub(value.len())
-                .ok_or(ExpansionError::TooLarge)?;
+            spend(budget, &value)?;
             result.push_str(&value);
             rest = tail;
         } else {

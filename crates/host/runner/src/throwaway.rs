@@ -11,7 +11,7 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::migration::Migration;
 use dujiang_api::process::RELEASE;
-use dujiang_api::variables::{Invocation, SettingValues, expand, refers_to_setting};
+use dujiang_api::variables::{Invocation, SettingValues, Variables, expand, refers_to_setting};
 use dujiang_release::project::Project;
 use dujiang_service::files;
 
@@ -146,14 +146,15 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
     /// The arguments with which `env` runs the template's program.
     fn env_arguments(&self, template: &InstanceTemplate) -> Result<Vec<String>, RunError> {
-        let bindings = self
+        let bindings: Variables = self
             .env
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
         let Invocation { args, mut env } = expand(template, &bindings, &SettingValues::default())
             .map_err(std::io::Error::other)?;
-        env.retain(|name, _| template.env.contains_key(name));
+        // The command inherits the bindings.
+        env.retain(|name, _| template.env.contains_key(name) || !bindings.contains_key(name));
 
         let variables = env.iter().map(|(name, value)| format!("{name}={value}"));
         Ok(variables
@@ -308,5 +309,103 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
         self.processes.push(group);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::variables::ExpansionError;
+
+    use super::*;
+    use crate::log::Mask;
+
+    const HOSTILE: &str = "a$HOME  * `echo b` $(echo c) '; echo d; ' \"; echo e; \" \\\n#";
+
+    /// What a real shell prints for a script in which `$(a.b)` has the value.
+    fn printed(shell: &str, script: &str, value: &str) -> Result<String, ExpansionError> {
+        let template = InstanceTemplate {
+            command: shell.to_owned(),
+            args: vec!["-ec".to_owned(), script.to_owned()],
+            env: Variables::from([("a.b".to_owned(), "$(config.v)".to_owned())]),
+            ..InstanceTemplate::default()
+        };
+        let settings = SettingValues {
+            config: Variables::from([("v".to_owned(), value.to_owned())]),
+            ..SettingValues::default()
+        };
+
+        let Invocation { args, env } = expand(&template, &Variables::new(), &settings)?;
+        let output = Command::new(shell).args(args).envs(env).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        Ok(String::from_utf8(output.stdout).unwrap())
+    }
+
+    #[test]
+    fn shell_gets_a_value_as_data() {
+        for (script, expected) in [
+            ("printf '<%s>' $(a.b) x$(a.b)$(a.b)", "<@><x@@>"),
+            (
+                r#"printf '<%s>' "it's $(a.b)" 'a "$(a.b)'"#,
+                r#"<it's @><a "@>"#,
+            ),
+            (
+                r#"printf '<%s>' \' "\"$(a.b)" '\' $(a.b)"#,
+                r#"<'><"@><\><@>"#,
+            ),
+            (
+                r#"printf '<%s>' "$(printf %s $(a.b) '$(a.b)') $(a.b)""#,
+                "<@@ @>",
+            ),
+            (
+                "# it's $(a.b)\nprintf '<%s>' a#'$(a.b)' ${none:-$(a.b)}",
+                "<a#@><@>",
+            ),
+            ("A=$(a.b) printenv A", "@\n"),
+            (r#"printf '<%s>' '$$(a.b)' "\$(a.b)""#, "<$(a.b)><$(a.b)>"),
+        ] {
+            for shell in ["/bin/sh", "bash"] {
+                for value in [HOSTILE, ""] {
+                    let output = printed(shell, script, value).unwrap();
+                    assert_eq!(output, expected.replace('@', value), "{shell}: {script}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn script_that_evaluates_text_gets_only_plain_words() {
+        for script in [
+            "eval echo $(a.b)",
+            "exec /bin/bash -c 'echo $(a.b)'",
+            "echo echo $(a.b) | sh; true",
+            "echo $(($(a.b) * 1))",
+            "echo `echo $(a.b)`",
+            "cat <<'END'\n$(a.b)\nEND",
+        ] {
+            assert_eq!(printed("sh", script, "8080").unwrap(), "8080\n", "{script}");
+
+            let variable = "a.b".to_owned();
+            let refusal = ExpansionError::EvaluatedValue { variable };
+            assert_eq!(printed("sh", script, HOSTILE), Err(refusal), "{script}");
+        }
+    }
+
+    #[test]
+    fn release_command_of_a_build_gets_a_value_as_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let yaml = "name: a\nenv: {V: '`echo b`  *'}";
+        let procfile = "release: printf %s $(V) > out\nworker: true";
+        let project = Project::parse_with(yaml, Some(procfile)).unwrap();
+        let log = Log::new(tempfile::tempfile().unwrap(), Mask::new([].into_iter()));
+
+        let command = |program: &str| {
+            let mut command = Command::new(program);
+            command.current_dir(&dir);
+            command
+        };
+        Throwaway::start(command, &dir.path().join("state"), &project, &[], &log).unwrap();
+
+        let output = fs::read_to_string(dir.path().join("out")).unwrap();
+        assert_eq!(output, "`echo b`  *");
     }
 }

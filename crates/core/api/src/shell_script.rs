@@ -1,0 +1,166 @@
+//! Reads enough of a shell command to give it a variable's value as data (POSIX.1-2024, Shell Command Language, 2.2).
+//!
+//! A shell does not parse the result of a parameter expansion. `node s.js $(PW)` therefore becomes
+//! `node s.js "${DUJIANG_VALUE_0}"`, and the value travels in the environment. If [`QuoteTracker`] misjudges a script,
+//! the program gets a wrong argument, but the value still does not run.
+
+const SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];
+/// Commands that parse their arguments as shell code or as arithmetic.
+const EVALUATORS: [&str; 9] = [
+    "alias", "declare", "eval", "flock", "let", "ssh", "su", "trap", "typeset",
+];
+/// Backquotes, here-documents, `$'...'` and arithmetic, which have quoting rules of their own.
+const SPECIAL_SYNTAX: [&str; 6] = ["`", "<<", "$'", "((", "[[", "$["];
+
+fn program_name(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word)
+}
+
+/// The index in `args` of the script that a shell runs, as in `sh -c SCRIPT` or `tini -- bash -eo pipefail -c SCRIPT`.
+pub(crate) fn script_index(program: &str, args: &[String]) -> Option<usize> {
+    let mut follows_shell = SHELLS.contains(&program_name(program));
+    let mut has_script = false;
+    let mut is_option_value = false;
+
+    for (index, arg) in args.iter().enumerate() {
+        if is_option_value {
+            is_option_value = false;
+        } else if follows_shell && arg.starts_with("--") {
+            is_option_value = matches!(arg.as_str(), "--rcfile" | "--init-file");
+        } else if follows_shell && arg.starts_with(['-', '+']) {
+            has_script |= arg.contains('c');
+            is_option_value = arg.contains(['o', 'O']);
+        } else if has_script {
+            return Some(index);
+        } else {
+            follows_shell = SHELLS.contains(&program_name(arg));
+        }
+    }
+
+    None
+}
+
+/// Whether quoting cannot keep a value from being parsed, because the script evaluates text again or has special syntax.
+///
+/// The answer covers the whole script, because the second shell can follow the value, as in `echo VALUE | sh`.
+pub(crate) fn evaluates_text(script: &str) -> bool {
+    if SPECIAL_SYNTAX.iter().any(|syntax| script.contains(syntax)) {
+        return true;
+    }
+
+    script
+        .split([';', '&', '|', '(', ')', '\n'])
+        .any(|command| {
+            let unquoted = command.replace(['\'', '"', '\\'], "");
+            let words: Vec<&str> = unquoted.split_whitespace().collect();
+
+            words.iter().enumerate().any(|(index, word)| {
+                // `bash start.sh VALUE` runs a file, for which the value is an ordinary argument.
+                let runs_file = words
+                    .get(index + 1)
+                    .is_some_and(|next| !next.starts_with(['-', '+', '<', '>']));
+                let name = program_name(word);
+                EVALUATORS.contains(&name) || (SHELLS.contains(&name) && !runs_file)
+            })
+        })
+}
+
+/// Whether a shell reads the value as the same single word wherever it stands, such as a port or a host name.
+pub(crate) fn is_plain_word(value: &str) -> bool {
+    !value.is_empty()
+        && value
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "_-.,:/@%+".contains(character))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Context {
+    SingleQuotes,
+    DoubleQuotes,
+    /// A subshell or a command substitution, in which quoting starts afresh.
+    Parentheses,
+    Comment,
+}
+
+/// Follows the quoting of a script while the script is being written.
+#[derive(Debug, Default)]
+pub(crate) struct QuoteTracker {
+    /// The open constructs, with the innermost last.
+    contexts: Vec<Context>,
+    /// The previous character; `None` at the start, and `\\` if the previous character was escaped.
+    previous: Option<char>,
+    is_escaped: bool,
+    scanned_bytes: usize,
+}
+
+impl QuoteTracker {
+    /// The text that expands `variable` to one word or part of a word, when it is appended to `script`.
+    ///
+    /// `script` must extend the script of the previous call. Returns `None` after a backslash, which quotes the `$`.
+    pub(crate) fn reference(&mut self, script: &str, variable: &str) -> Option<String> {
+        for character in script[self.scanned_bytes..].chars() {
+            self.advance(character);
+        }
+        self.scanned_bytes = script.len();
+
+        match self.contexts.last() {
+            _ if self.is_escaped => None,
+            Some(Context::SingleQuotes) => Some(format!("'\"${{{variable}}}\"'")),
+            Some(Context::DoubleQuotes) => Some(format!("${{{variable}}}")),
+            Some(Context::Parentheses | Context::Comment) | None => {
+                Some(format!("\"${{{variable}}}\""))
+            }
+        }
+    }
+
+    fn advance(&mut self, character: char) {
+        if std::mem::take(&mut self.is_escaped) {
+            return;
+        }
+
+        let previous = self.previous.replace(character);
+        let starts_word = previous.is_none_or(|before| " \t\n;&|(".contains(before));
+        match (self.contexts.last(), character) {
+            (Some(Context::SingleQuotes), '\'')
+            | (Some(Context::DoubleQuotes), '"')
+            | (Some(Context::Parentheses), ')')
+            | (Some(Context::Comment), '\n') => {
+                self.contexts.pop();
+            }
+            (Some(Context::DoubleQuotes), '(') if previous == Some('$') => {
+                self.contexts.push(Context::Parentheses);
+            }
+            (None | Some(Context::Parentheses | Context::DoubleQuotes), '\\') => {
+                self.is_escaped = true;
+            }
+            (None | Some(Context::Parentheses), _) => self.contexts.extend(match character {
+                '\'' => Some(Context::SingleQuotes),
+                '"' => Some(Context::DoubleQuotes),
+                '(' => Some(Context::Parentheses),
+                '#' if starts_word => Some(Context::Comment),
+                _ => None,
+            }),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_script_of_a_shell() {
+        for (line, expected) in [
+            ("/bin/sh -c script name argument", Some(1)),
+            ("bash --norc -eo pipefail -c -- script", Some(5)),
+            ("tini -- busybox sh -ec script", Some(4)),
+            ("sh start.sh -c file", None),
+            ("gunicorn -c file", None),
+            ("sh -c", None),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(script_index(&words[0], &words[1..]), expected, "{line}");
+        }
+    }
+}
