@@ -62,7 +62,7 @@ pub(crate) fn is_dependency(name: &str) -> bool {
         .is_some_and(|(first, _)| DEPENDENCY_DIRS.contains(&first))
 }
 
-/// Replaces directories by the regular files and symbolic links within them. Links are not followed.
+/// Replaces directories by the regular files, symbolic links and empty directories within them. Links are not followed.
 pub(crate) fn expand(
     dir: &Path,
     mut pending: Vec<String>,
@@ -71,14 +71,15 @@ pub(crate) fn expand(
     while let Some(name) = pending.pop() {
         let path = dir.join(&name);
         let metadata = fs::symlink_metadata(&path).map_err(file_error("read", &path))?;
-        let is_special = !metadata.is_file() && !metadata.is_symlink();
+        let is_special = !metadata.is_file() && !metadata.is_symlink() && !metadata.is_dir();
+        let entries = if metadata.is_dir() {
+            children(&path)?
+        } else {
+            Vec::new()
+        };
 
-        if metadata.is_dir() {
-            pending.extend(
-                children(&path)?
-                    .iter()
-                    .map(|child| format!("{name}/{child}")),
-            );
+        if !entries.is_empty() {
+            pending.extend(entries.iter().map(|child| format!("{name}/{child}")));
         } else if is_special || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX {
             return Err(ArtifactError::NotPackable {
                 name,

@@ -100,7 +100,10 @@ impl Metadata {
         }
 
         let mut packaged = list_files(dir, project)?;
-        packaged.retain(|name| !is_dependency(name) && !dir.join(name).is_symlink());
+        packaged.retain(|name| {
+            let path = dir.join(name);
+            !is_dependency(name) && !path.is_symlink() && !path.is_dir()
+        });
         if project.image.is_some() {
             let inline: Result<BTreeMap<_, _>, _> = packaged
                 .iter()

@@ -1,6 +1,9 @@
 //! The package of a release: a reproducible tar archive with the metadata in `.dujiang/`, and then files and symbolic links.
 //!
 //! An uploaded source tree has the same format, without metadata.
+//!
+//! The last entry lists the empty directories, if there are any. They are not entries of their own, because version 0.1
+//! refuses a package with a directory entry, and its hosts must still run new releases during an upgrade.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -25,6 +28,8 @@ const HEADER_BYTES_MAX: u64 = 16 << 10;
 /// The paths and link targets of all entries, which are kept in memory.
 const NAMES_BYTES_MAX: usize = 32 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
+/// The entry with the paths of the empty directories, each followed by a zero byte.
+const DIRECTORIES_ENTRY: &str = ".dujiang/empty-directories";
 
 fn mode(original: u32) -> u32 {
     if original & 0o100 == 0 { 0o644 } else { 0o755 }
@@ -78,9 +83,15 @@ fn write(
     }
 
     let mut total = 0;
+    let mut directories = String::new();
     for name in files {
         let path = dir.join(name);
         let info = fs::symlink_metadata(&path).map_err(file_error("read", &path))?;
+        if info.is_dir() {
+            directories.extend([name.as_str(), "\0"]);
+            continue;
+        }
+
         total += info.len();
         if total > PACKAGE_BYTES_MAX {
             return Err(ArtifactError::TooLarge);
@@ -95,6 +106,13 @@ fn write(
                 .and_then(|file| builder.append_data(&mut header, name, file.take(info.len())))
         };
         appended.map_err(file_error("pack", &path))?;
+    }
+
+    if !directories.is_empty() {
+        let mut header = header(EntryType::Regular, directories.len() as u64, 0);
+        builder
+            .append_data(&mut header, DIRECTORIES_ENTRY, directories.as_bytes())
+            .map_err(|error| ArtifactError::Write { error })?;
     }
 
     builder
@@ -158,10 +176,35 @@ fn visit<R: Read + Seek>(
     Ok(())
 }
 
+/// The paths in the [`DIRECTORIES_ENTRY`] of an untrusted package.
+fn read_directories(entry: &mut Entry<'_, impl Read>) -> io::Result<Vec<String>> {
+    if entry.size() > NAMES_BYTES_MAX as u64 {
+        return Err(io::Error::other("its paths exceed 32 MiB in total"));
+    }
+
+    let mut names = Vec::new();
+    for name in io::read_to_string(entry)?.split_terminator('\0') {
+        if !is_inside(name) || name.len() > PATH_BYTES_MAX || names.len() >= FILES_MAX {
+            return Err(io::Error::other(
+                "its list of empty directories is too long, or has a path that is not relative",
+            ));
+        }
+        names.push(name.to_owned());
+    }
+
+    Ok(names)
+}
+
 /// Checks the type and path of each of a package's entries.
 pub fn validate(package: &Path) -> Result<(), ArtifactError> {
     let file = File::open(package).map_err(invalid)?;
-    visit(&file, |_, _| Ok(true)).map_err(invalid)
+    visit(&file, |name, entry| {
+        if name == DIRECTORIES_ENTRY {
+            read_directories(entry)?;
+        }
+        Ok(true)
+    })
+    .map_err(invalid)
 }
 
 /// Reads the metadata at the start of a package.
@@ -170,6 +213,9 @@ pub fn read_metadata(package: &Path) -> Result<Metadata, ArtifactError> {
     let mut metadata = Metadata::default();
     let mut total = 0_u64;
     visit(&file, |name, entry| {
+        if name == DIRECTORIES_ENTRY {
+            return Ok(false);
+        }
         let Some(name) = name.strip_prefix(METADATA_DIR) else {
             return Ok(false);
         };
@@ -209,6 +255,11 @@ pub fn extract(package: &File, dir: &Path) -> Result<(), ArtifactError> {
     let mut links = Vec::new();
     let mut buffer = vec![0; BUFFER_BYTES];
     visit(package, |name, entry| {
+        if name == DIRECTORIES_ENTRY {
+            for directory in read_directories(entry)? {
+                create_public_dir(&dir.join(directory))?;
+            }
+        }
         if name.starts_with(METADATA_DIR) {
             return Ok(true);
         }

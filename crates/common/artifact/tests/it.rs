@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use dujiang_artifact::{BuildOutputs, Layout, Metadata, pack, pack_source, read_metadata, unpack};
+use dujiang_artifact::{
+    BuildOutputs, Layout, Metadata, pack, pack_source, read_metadata, unpack, validate,
+};
 use dujiang_pki::ReleaseKey;
 use dujiang_release::project::Project;
 use dujiang_release::release::Provenance;
@@ -13,7 +15,7 @@ fn package_round_trips_and_every_alteration_is_detected() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     let text = "name: a\ncommand: [a]\nfiles: [lib]";
-    fs::create_dir(dir.join("lib")).unwrap();
+    fs::create_dir_all(dir.join("lib/tmp/pids")).unwrap();
     fs::write(dir.join("lib/a.py"), "pass").unwrap();
     fs::write(dir.join("dujiang.yaml"), text).unwrap();
     let provenance = Provenance {
@@ -59,6 +61,7 @@ fn package_round_trips_and_every_alteration_is_detected() {
         fs::read_to_string(dir.join("out/lib/a.py")).unwrap(),
         "pass"
     );
+    assert!(dir.join("out/lib/tmp/pids").is_dir());
 
     assert!(
         layout
@@ -176,6 +179,55 @@ fn nothing_is_written_through_a_symbolic_link() {
             "{entries:?}"
         );
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "{entries:?}");
+    }
+}
+
+#[test]
+fn empty_directories_are_kept_without_directory_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let [project, package, out] = ["project", "package", "out"].map(|name| dir.path().join(name));
+    fs::create_dir_all(project.join("tmp/pids")).unwrap();
+    fs::create_dir(project.join("logs")).unwrap();
+
+    let names = vec!["tmp".to_owned(), "logs".to_owned()];
+    pack_source(&project, names, fs::File::create(&package).unwrap()).unwrap();
+    unpack(&package, &out).unwrap();
+    assert!(out.join("tmp/pids").is_dir() && out.join("logs").is_dir());
+    assert_eq!(read_metadata(&package).unwrap(), Metadata::default());
+
+    // Version 0.1 would refuse any other type.
+    let mut archive = tar::Archive::new(fs::File::open(&package).unwrap());
+    for entry in archive.entries().unwrap() {
+        assert!(entry.unwrap().header().entry_type().is_file());
+    }
+}
+
+#[test]
+fn no_empty_directory_is_created_outside() {
+    let outside = tempfile::tempdir().unwrap();
+    let absolute = format!("{}/a", outside.path().display());
+
+    for (path, is_relative) in [("../a", false), (&absolute, false), ("link/a", true)] {
+        let mut builder = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Symlink);
+        header.set_size(0);
+        builder
+            .append_link(&mut header, "link", outside.path())
+            .unwrap();
+
+        let mut header = tar::Header::new_gnu();
+        header.set_size(path.len() as u64);
+        builder
+            .append_data(&mut header, ".dujiang/empty-directories", path.as_bytes())
+            .unwrap();
+
+        let dir = tempfile::tempdir().unwrap();
+        let package = dir.path().join("package");
+        fs::write(&package, builder.into_inner().unwrap()).unwrap();
+        assert_eq!(validate(&package).is_ok(), is_relative, "{path}");
+        assert!(unpack(&package, &dir.path().join("out")).is_err(), "{path}");
+        assert!(!dir.path().join("a").exists() && !outside.path().join("a").exists());
     }
 }
 

@@ -1,6 +1,7 @@
 //! Drives `git`: resolves a branch, checks a commit out, and reads its time.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -20,6 +21,8 @@ const RESOLVE_TIMEOUT_S: &str = "4";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 const IGNORE_FILE: &str = ".dujiangignore";
 const ALWAYS_IGNORED: [&str; 4] = [PYTHON_DIR, NODE_DIR, "__pycache__", ".dujiang"];
+/// Keeps a command line of Git within the limit of the kernel.
+const PATHS_PER_COMMAND: usize = 200;
 
 /// The token is in the environment of this command only.
 fn authenticate(command: &mut Command, repository: &Repository) {
@@ -121,12 +124,13 @@ pub(crate) fn check_out(
     Ok(())
 }
 
-/// The paths below `dir` that neither a `.gitignore` nor its `.dujiangignore` excludes, and that are not installed dependencies.
+/// The files and empty directories below `dir` that neither a `.gitignore` nor its `.dujiangignore` excludes, and that are not installed dependencies.
 ///
 /// `scratch` is an empty directory with an absolute path. `dir` need not be in a repository.
 pub fn unignored_files(dir: &Path, scratch: &Path) -> Result<Vec<String>, GitError> {
-    let list = |options: &[&str]| -> Result<Vec<String>, GitError> {
+    let list_paths = |options: &[&str], directories: &[String]| -> Result<Vec<String>, GitError> {
         let mut git = Command::new("git");
+        git.arg("--literal-pathspecs");
         // With an empty index, the patterns apply to tracked files too.
         git.current_dir(dir)
             .env("GIT_INDEX_FILE", scratch.join("index"));
@@ -139,8 +143,22 @@ pub fn unignored_files(dir: &Path, scratch: &Path) -> Result<Vec<String>, GitErr
             git.args(["--exclude-from", IGNORE_FILE]);
         }
 
+        if !directories.is_empty() {
+            git.args(["--directory", "--"]).args(directories);
+        }
         let listing = output(&mut git)?;
         Ok(listing.split_terminator('\0').map(str::to_owned).collect())
+    };
+
+    // Git lists an empty directory only if it is asked for that directory.
+    let empty = empty_directories(dir);
+    let list = |options: &[&str]| -> Result<Vec<String>, GitError> {
+        let mut names = list_paths(options, &[])?;
+        for directories in empty.chunks(PATHS_PER_COMMAND) {
+            let listed = list_paths(options, directories)?.into_iter();
+            names.extend(listed.filter(|name| directories.contains(name)));
+        }
+        Ok(names)
     };
 
     output(
@@ -159,7 +177,9 @@ pub fn unignored_files(dir: &Path, scratch: &Path) -> Result<Vec<String>, GitErr
     // Git lists a nested repository as a directory.
     let mut files = Vec::new();
     for name in names {
-        if name.ends_with('/') {
+        if empty.binary_search(&name).is_ok() {
+            files.push(name.trim_end_matches('/').to_owned());
+        } else if name.ends_with('/') {
             let nested = unignored_files(&dir.join(&name), scratch)?;
             files.extend(nested.iter().map(|file| format!("{name}{file}")));
         } else {
@@ -167,7 +187,37 @@ pub fn unignored_files(dir: &Path, scratch: &Path) -> Result<Vec<String>, GitErr
         }
     }
 
+    files.sort_unstable();
+    files.dedup();
     Ok(files)
+}
+
+/// The sorted paths of the directories below `dir` that have no entries, each with a final slash.
+fn empty_directories(dir: &Path) -> Vec<String> {
+    let mut empty = Vec::new();
+    let mut pending = vec![String::new()];
+    while let Some(path) = pending.pop() {
+        // An unreadable directory may be ignored. If it is not, Git warns about it.
+        let Ok(entries) = fs::read_dir(dir.join(&path)) else {
+            continue;
+        };
+
+        let mut is_empty = true;
+        for entry in entries.flatten() {
+            is_empty = false;
+            let name = entry.file_name().display().to_string();
+            let is_omitted = name == ".git" || ALWAYS_IGNORED.contains(&name.as_str());
+            if !is_omitted && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.push(format!("{path}{name}/"));
+            }
+        }
+        if is_empty && !path.is_empty() {
+            empty.push(path);
+        }
+    }
+
+    empty.sort_unstable();
+    empty
 }
 
 /// The commit that is checked out in `dir`, and whether tracked files below `dir` differ from it.
@@ -190,4 +240,52 @@ pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), GitError> {
         },
         is_modified,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_empty_directories_unless_they_are_ignored() {
+        let project = tempfile::tempdir().unwrap();
+        let dir = project.path();
+        for name in [
+            "tmp/pids",
+            "tmp/cache",
+            "a*",
+            "out/a",
+            "log",
+            "private",
+            "vendor/a/empty",
+        ] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+        }
+        for (name, text) in [
+            (".gitignore", "cache/\n/out\n*.log"),
+            (IGNORE_FILE, "private"),
+            (PROJECT_FILE, ""),
+            ("log/secret.log", ""),
+        ] {
+            fs::write(dir.join(name), text).unwrap();
+        }
+
+        let expected = [
+            IGNORE_FILE,
+            ".gitignore",
+            "a*",
+            PROJECT_FILE,
+            "tmp/pids",
+            "vendor/a/empty",
+        ];
+        for repository in [None, Some("."), Some("vendor/a")] {
+            if let Some(path) = repository {
+                output(Command::new("git").args(["init", "-q"]).arg(dir.join(path))).unwrap();
+            }
+
+            let scratch = tempfile::tempdir().unwrap();
+            let names = unignored_files(dir, scratch.path()).unwrap();
+            assert_eq!(names, expected, "{repository:?}");
+        }
+    }
 }
