@@ -63,6 +63,36 @@ pub enum RunError {
     Read { name: String, error: io::Error },
     #[error("{file}: {cause}")]
     InvalidProject { file: &'static str, cause: String },
+    #[error(
+        "{file} needs {program} {wanted}, but the host has {installed}; allow that version in {file}, or deploy an image"
+    )]
+    RuntimeVersion {
+        file: &'static str,
+        program: &'static str,
+        wanted: String,
+        installed: String,
+    },
+    #[error(
+        "{file} needs {program}, which the host does not have; ask an operator to install it, or deploy an image"
+    )]
+    RuntimeMissing {
+        file: &'static str,
+        program: &'static str,
+    },
+    #[error(
+        "npm does not install from {file}; start `build` in dujiang.yaml with `{command}`, or replace {file} with a package-lock.json"
+    )]
+    NodeLock {
+        file: &'static str,
+        command: &'static str,
+    },
+    #[error(
+        "pip does not install from {file}; run `{command} > requirements.txt`, and deploy again"
+    )]
+    PythonLock {
+        file: &'static str,
+        command: &'static str,
+    },
     #[error("{0}")]
     Sources(dujiang_standards::DirectoryError),
     #[error("{count} tests failed")]

@@ -230,6 +230,9 @@ impl Run<'_> {
                     cause,
                 }
             })?;
+        dependencies::check_pins(&project, &self.project_dir, &|program| {
+            command(program, &self.work, &self.work)
+        })?;
         dependencies::add_steps(&mut project, &self.project_dir);
 
         let junit = project

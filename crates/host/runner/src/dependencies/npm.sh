@@ -1,5 +1,5 @@
 # Installs the dependencies of package.json, including those that only the build command needs.
-inputs=$({ node --version; echo "$NPM_CONFIG_REGISTRY"; cat package*.json; } | sha256sum)
+inputs=$({ node --version; echo "$NPM_CONFIG_REGISTRY"; cat package*.json npm-shrinkwrap.json 2>/dev/null || true; } | sha256sum)
 
 # A later step may have added or removed packages, as `npm prune` does.
 state() {
@@ -15,7 +15,7 @@ fi
 : "${NPM_CONFIG_REGISTRY:?an operator must create the PackageMirror named npm}"
 
 rm -rf node_modules
-if [ -f package-lock.json ]; then command=ci; else command=install; fi
+if [ -f package-lock.json ] || [ -f npm-shrinkwrap.json ]; then command=ci; else command=install; fi
 npm "$command" --no-audit --no-fund --no-update-notifier
 
 mkdir -p node_modules
