@@ -82,6 +82,7 @@ error_codes! {
         RequestTooLarge = "request.too_large", 413, "The request is too large";
         RouteUnknown = "route.unknown", 404, "The path does not exist";
         RouteTimeout = "route.timeout", 504, "The route's timeout has expired; the request may have been executed";
+        ResponseTooLarge = "response.too_large", 502, "The application has responded, but the response headers exceed a limit";
         MethodNotAllowed = "route.method_not_allowed", 405, "The method is not allowed";
         RoutingKeyMissing = "routing.key_missing", 400, "The request has no routing key";
         RoutingKeyInvalid = "routing.key_invalid", 422, "The routing key is not valid";

@@ -41,6 +41,11 @@ pub const HEADER_DEADLINE: &str = "dujiang-deadline";
 pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";
 /// Response header with which a sidecar marks a request that it has not passed on, because its program is busy or hung.
 pub const HEADER_PROGRAM_BUSY: &str = "dujiang-program-busy";
+
+/// The most header fields that a sidecar accepts in a program's response.
+pub const PROGRAM_RESPONSE_FIELDS_MAX: usize = 400;
+/// The most header fields in a response that a sidecar or gateway relays. It leaves room for the platform's own fields.
+pub const RELAYED_RESPONSE_FIELDS_MAX: usize = 500;
 /// Header that makes a write safe to retry on a route that deduplicates.
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Response header that marks the replay of an earlier response with the same idempotency key.

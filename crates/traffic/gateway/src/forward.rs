@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dujiang_api::error::{PROBLEM_MEDIA_TYPE, is_final_status};
-use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR};
+use dujiang_api::protocol::{
+    HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, RELAYED_RESPONSE_FIELDS_MAX,
+};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::boundary::is_internal_path;
 use dujiang_routing::{Destination, Target};
@@ -19,7 +21,7 @@ use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, Undecided, problem_response};
-use crate::response_head::{Framing, ResponseHead};
+use crate::response_head::{Framing, ResponseError, ResponseHead};
 use crate::stats::{InFlight, Shard};
 use crate::upstream::{Connection, Exchange, ExchangeError, Upstream};
 
@@ -39,6 +41,8 @@ enum ForwardError {
     Sent(&'static str),
     /// The route's own timeout has expired, which a retry must not extend.
     TimedOut,
+    /// The upstream has responded with more headers than the gateway accepts, and would do so again.
+    ResponseTooLarge,
     /// Reading the client's body failed.
     Payload(PayloadError),
 }
@@ -225,6 +229,7 @@ impl RequestContext<'_> {
             }
             Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
             Err(ForwardError::TimedOut) => timed_out(),
+            Err(ForwardError::ResponseTooLarge) => response_too_large(),
             Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
         }
     }
@@ -265,7 +270,14 @@ impl RequestContext<'_> {
                 (Ok((head, ..)), Some((shard, at))) => {
                     shard.record_response(head.status.as_u16(), at.elapsed());
                 }
-                (Err(ForwardError::Sent(_) | ForwardError::TimedOut), Some((shard, at))) => {
+                (
+                    Err(
+                        ForwardError::Sent(_)
+                        | ForwardError::TimedOut
+                        | ForwardError::ResponseTooLarge,
+                    ),
+                    Some((shard, at)),
+                ) => {
                     shard.record_response(502, at.elapsed());
                 }
                 _ => {}
@@ -296,6 +308,7 @@ impl RequestContext<'_> {
                     return AttemptResult::Unknown(reason);
                 }
                 Err(ForwardError::TimedOut) => return timed_out(),
+                Err(ForwardError::ResponseTooLarge) => return response_too_large(),
                 Err(ForwardError::Payload(error)) => {
                     return AttemptResult::Response(self.bad_payload(error));
                 }
@@ -508,6 +521,15 @@ fn timed_out() -> AttemptResult {
     )))
 }
 
+fn response_too_large() -> AttemptResult {
+    AttemptResult::Response(problem_response(&Problem::new(
+        Code::ResponseTooLarge,
+        format!(
+            "A response can have at most {RELAYED_RESPONSE_FIELDS_MAX} header fields and 64 KiB of headers. Combine or remove fields."
+        ),
+    )))
+}
+
 fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
     headers
         .get(header::CONTENT_TYPE)
@@ -618,6 +640,7 @@ fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (Forw
     let failed = match broken {
         ExchangeError::Payload(error) => ForwardError::Payload(*error),
         _ if sent == 0 => ForwardError::Unsent,
+        ExchangeError::Response(ResponseError::TooLarge) => ForwardError::ResponseTooLarge,
         ExchangeError::Response(_) => ForwardError::Sent("The upstream response is invalid."),
         ExchangeError::Closed | ExchangeError::Io(_) => {
             ForwardError::Sent("The upstream connection closed before the response.")

@@ -62,7 +62,7 @@ pub const POOL_IDLE_MAX: Duration = Duration::from_secs(30);
 pub const POOL_FRESH_MAX: Duration = Duration::from_secs(1);
 /// Size of the status line and response headers.
 pub const RESPONSE_HEAD_BYTES_MAX: usize = 64 << 10;
-/// Number of response headers; equals hyper's limit for requests.
+/// Number of request headers, which is hyper's default limit.
 pub const HEADERS_MAX: usize = 100;
 /// Upstream read buffer size; fits most responses.
 pub const READ_BYTES: usize = 8 << 10;

@@ -3,10 +3,11 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Bytes, BytesMut};
+use dujiang_api::protocol::RELAYED_RESPONSE_FIELDS_MAX;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
-use crate::limits::{HEADERS_MAX, RESPONSE_HEAD_BYTES_MAX};
+use crate::limits::RESPONSE_HEAD_BYTES_MAX;
 use crate::sanitize::{is_hop_by_hop, nominated};
 
 /// A parsed response head.
@@ -59,7 +60,7 @@ pub(crate) fn take_head(
         }
 
         let head = input.split_to(end + 4).freeze();
-        let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+        let mut headers = [const { MaybeUninit::uninit() }; RELAYED_RESPONSE_FIELDS_MAX];
         let mut parsed = httparse::Response::new(&mut []);
         let parser = httparse::ParserConfig::default();
         match parser.parse_response_with_uninit_headers(&mut parsed, &head, &mut headers) {
@@ -340,7 +341,7 @@ mod tests {
 
         let many = format!(
             "HTTP/1.1 200 OK\r\n{}\r\n",
-            "a: b\r\n".repeat(HEADERS_MAX + 1)
+            "a: b\r\n".repeat(RELAYED_RESPONSE_FIELDS_MAX + 1)
         );
         assert_eq!(
             take(&many, &Method::GET).unwrap_err(),

@@ -11,6 +11,7 @@ use axum::http::HeaderValue;
 use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::error::chain;
+use dujiang_api::protocol::RELAYED_RESPONSE_FIELDS_MAX;
 use dujiang_api::{Epoch, Revision, UnitId, tolerant};
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
 use dujiang_routing::direct::{DirectRouter, SidecarRoutes};
@@ -66,8 +67,8 @@ impl Context {
             .map_err(io::Error::other)?;
 
         let client = client
-            .redirect(reqwest::redirect::Policy::none())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .http1_max_headers(RELAYED_RESPONSE_FIELDS_MAX)
             .build();
         Ok(Self {
             name: name.to_owned(),

@@ -17,7 +17,7 @@ use dujiang_api::error::chain;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::protocol::{
     HEADER_EPOCH, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_UNIT,
-    UPGRADE_TUNNEL,
+    PROGRAM_RESPONSE_FIELDS_MAX, UPGRADE_TUNNEL,
 };
 use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
@@ -289,6 +289,9 @@ impl Upstream {
             .map_err(|error| {
                 let (code, cause) = match error {
                     SendError::Connect(error) => (Code::UnitUnavailable, chain(&error)),
+                    SendError::Exchange(error) if error.is_parse_too_large() => {
+                        return response_too_large();
+                    }
                     SendError::Exchange(error) => (Code::OutcomeUnknown, chain(&error)),
                 };
                 tracing::warn!(error = cause, "the application did not respond");
@@ -360,6 +363,16 @@ impl Upstream {
 
         Ok(response)
     }
+}
+
+fn response_too_large() -> Problem {
+    tracing::warn!("the application's response headers exceed the limit");
+    Problem::new(
+        Code::ResponseTooLarge,
+        format!(
+            "a response can have at most {PROGRAM_RESPONSE_FIELDS_MAX} header fields and 64 KiB of headers; combine or remove fields"
+        ),
+    )
 }
 
 impl Monitored for Upstream {

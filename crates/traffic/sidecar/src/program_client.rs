@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, Response, header};
+use dujiang_api::protocol::PROGRAM_RESPONSE_FIELDS_MAX;
 use dujiang_service::lock;
 use dujiang_service::sandbox::Network;
 use futures_util::FutureExt as _;
@@ -104,7 +105,11 @@ impl ProgramClient {
 
     async fn connect(&self) -> io::Result<SendRequest<Body>> {
         let stream = TokioIo::new(self.network.connect(self.port).await?);
-        let (sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
+        let (sender, connection) = http1::Builder::new()
+            .max_headers(PROGRAM_RESPONSE_FIELDS_MAX)
+            .handshake(stream)
+            .await
+            .map_err(io::Error::other)?;
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }

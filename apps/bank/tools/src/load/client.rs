@@ -74,6 +74,7 @@ pub trait HttpRequest:
             Some(
                 Code::OutcomeUnknown
                 | Code::RouteTimeout
+                | Code::ResponseTooLarge
                 | Code::IdempotencyInProgress
                 | Code::Internal,
             ) => unknown(),

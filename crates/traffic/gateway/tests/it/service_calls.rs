@@ -15,7 +15,7 @@ use dujiang_routing::{Mode, RoutingTable};
 use dujiang_service::ports::free_port;
 use dujiang_sidecar::{Launch, Options};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -92,7 +92,7 @@ async fn start_sidecar(
 }
 
 /// Responds with each request's headers and body. `/slow` first meets the test twice at `gate`. `/upload` meets it
-/// before and after it reads the body, and never responds.
+/// before and after it reads the body, and never responds. `/links/COUNT/BYTES` adds `Link` fields of that size.
 async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
     let service = service_fn(move |request: Request<Incoming>| {
         let gate = gate.clone();
@@ -115,6 +115,13 @@ async fn echo(stream: TcpStream, gate: Arc<Barrier>) -> hyper::Result<()> {
 
             let mut response = Response::new(body);
             *response.headers_mut() = head.headers;
+            let links = head.uri.path().strip_prefix("/links/");
+            if let Some((count, bytes)) = links.and_then(|sizes| sizes.split_once('/')) {
+                let value = HeaderValue::try_from("a".repeat(bytes.parse().unwrap())).unwrap();
+                for _ in 0..count.parse::<usize>().unwrap() {
+                    response.headers_mut().append("link", value.clone());
+                }
+            }
             Ok::<_, Infallible>(response)
         }
     });
@@ -172,7 +179,10 @@ impl Services {
             fixture,
             instance,
             gate,
-            client: plain_http_client().build().unwrap(),
+            client: plain_http_client()
+                .http1_max_headers(1_000)
+                .build()
+                .unwrap(),
             url: variables.next().unwrap(),
             address: variables.next().unwrap(),
             authority: variables.next().unwrap(),
@@ -296,6 +306,42 @@ impl Services {
         assert_eq!(held.headers()["dujiang-epoch"], "2");
         assert_eq!(held.text().await.unwrap(), "order");
     }
+}
+
+#[tokio::test]
+async fn response_with_many_header_fields_passes_or_names_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = Box::pin(async {
+        let services = Services::start(dir.path()).await;
+        while !is_direct(services.post("/").await.headers()) {}
+
+        // A write with an idempotency key passes the gateway.
+        let post = |path: &str, header: &str| {
+            let request = services.client.post(format!("{}{path}", services.url));
+            request.header(header, "1").send()
+        };
+        for header in ["x-other", "idempotency-key"] {
+            let response = post("/links/380/8", header).await.unwrap();
+            assert_eq!(response.status(), 200);
+            assert_eq!(response.headers().get_all("link").iter().count(), 380);
+            assert_eq!(is_direct(response.headers()), header == "x-other");
+        }
+
+        for (path, header, limit) in [
+            ("/links/401/8", "x-other", "400 header fields"),
+            ("/links/401/8", "idempotency-key", "400 header fields"),
+            ("/links/70/1000", "idempotency-key", "64 KiB"),
+        ] {
+            let response = post(path, header).await.unwrap();
+            assert_eq!(response.status(), 502, "{path} {header}");
+            let problem: dujiang_api::Problem = response.json().await.unwrap();
+            assert_eq!(problem.code, "response.too_large");
+            assert!(problem.detail.contains(limit), "{}", problem.detail);
+        }
+    });
+
+    let bounded = tokio::time::timeout(3 * TIMEOUT, scenario);
+    LocalSet::new().run_until(bounded).await.unwrap();
 }
 
 #[tokio::test]

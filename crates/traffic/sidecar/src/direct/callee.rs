@@ -219,8 +219,11 @@ impl Call<'_> {
         let mut response = match result {
             Ok(response) => response,
             Err(problem) => {
-                let is_timeout = problem.platform_code() == Some(Code::RouteTimeout);
-                if !is_timeout && (self.is_read || problem.is_not_executed()) {
+                let would_recur = matches!(
+                    problem.platform_code(),
+                    Some(Code::RouteTimeout | Code::ResponseTooLarge)
+                );
+                if !would_recur && (self.is_read || problem.is_not_executed()) {
                     return None;
                 }
                 problem_response(&problem)

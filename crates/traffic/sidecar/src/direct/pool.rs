@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::body::Body;
+use dujiang_api::protocol::RELAYED_RESPONSE_FIELDS_MAX;
 use dujiang_pki::{AllowedPeers, Connector, Identity, Role, connect_uds};
 use dujiang_routing::direct::DirectRoute;
 use dujiang_service::http::Stream;
@@ -137,7 +138,10 @@ impl Pool {
 
     async fn open(&self, address: SocketAddr, route: &DirectRoute<'_>) -> io::Result<Connection> {
         let stream = self.open_stream(address, route).await?;
-        let handshake = http1::handshake(TokioIo::new(stream)).boxed();
+        let handshake = http1::Builder::new()
+            .max_headers(RELAYED_RESPONSE_FIELDS_MAX)
+            .handshake(TokioIo::new(stream))
+            .boxed();
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         tokio::spawn(connection.with_upgrades());
 
