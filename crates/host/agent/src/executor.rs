@@ -146,7 +146,16 @@ impl HostExecutor {
                 .and_then(|handle| handle.maintenance());
             if let Some(maintenance) = maintenance {
                 task.set_progress(Value::Null);
-                match maintenance.start_job(command.clone()).await {
+                let report = |blockers| match blockers {
+                    Some(reason) => task.set_blocked(reason),
+                    None => task.set_progress(Value::Null),
+                };
+                let outcome = tokio::select! {
+                    outcome = Arc::clone(&maintenance).start_job(command.clone()) => outcome,
+                    never = maintenance.watch_blockers(command, report) => match never {},
+                };
+
+                match outcome {
                     Err(error) if error.is_cancelled() => {}
                     result => return Ok(result??),
                 }

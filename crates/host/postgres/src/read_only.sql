@@ -16,7 +16,8 @@ DROP EVENT TRIGGER IF EXISTS dujiang_reject_reader_ddl;
 CREATE EVENT TRIGGER dujiang_reject_reader_ddl ON ddl_command_start EXECUTE FUNCTION dujiang.reject_reader_ddl();
 
 -- PUBLIC includes the read-only role, and by default may execute a function that runs with its owner's privileges.
--- The application loses nothing by these revocations: all roles that write have the privileges of the owner.
+-- The application's role keeps these privileges as the owner. A declared role needs a grant of its own, which an import
+-- adds (dump/public_grants.rs).
 CREATE FUNCTION dujiang.revoke_public_writes() RETURNS event_trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::{Epoch, Revision};
-use dujiang_database::command::TransferCommand;
+use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::ImportCommand;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_postgres::{DivergenceMonitor, PostgresError};
@@ -19,6 +19,7 @@ use crate::cache::ResourceCache;
 
 /// Each replay decodes the WAL of the last seconds again.
 const REPLAY_INTERVAL: Duration = Duration::from_secs(2);
+const BLOCKERS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// What the work on an import depends on. Any change ends that work.
@@ -68,6 +69,28 @@ impl Maintenance {
             biased;
             _ = self.import_changed(Some(&record)) => Err(ended()),
             result = run => result,
+        }
+    }
+
+    /// If `command` is a step of an import, periodically calls `report` with the transactions on the source that the step is
+    /// waiting for, or with `None`.
+    pub(crate) async fn watch_blockers(
+        &self,
+        command: &Command,
+        report: impl Fn(Option<String>),
+    ) -> Infallible {
+        if !matches!(command, Command::Import { .. }) {
+            return pending().await;
+        }
+
+        loop {
+            sleep(BLOCKERS_INTERVAL).await;
+            let record = self.import_record(&self.resources.borrow());
+            if let Some(record) = record {
+                // The step itself reports an unreachable source.
+                let blockers = Box::pin(self.replica.import_blockers(&record.import)).await;
+                report(blockers.unwrap_or_default());
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use futures_util::SinkExt as _;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
+use super::public_grants::PublicGrants;
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::statements::{StatementFilter, new_owner};
 use crate::error::PostgresError;
@@ -83,6 +84,7 @@ pub(super) async fn restore_from(
 ) -> Result<Vec<String>, PostgresError> {
     let mut plain_tables = BTreeSet::new();
     let mut owners = String::new();
+    let mut public_grants = PublicGrants::new(&filter.declared_roles);
 
     while let Some(statement) = reader.statement().await? {
         // A dump has a transaction of its own around its large objects.
@@ -118,11 +120,18 @@ pub(super) async fn restore_from(
             // A new owner needs privileges on the schema, which a dump grants last.
             owners.push_str(&atomic_sql(&statement));
         } else {
-            session
-                .client()
+            let client = session.client();
+            client
                 .batch_execute(&atomic_sql(&statement))
                 .await
                 .map_err(failed)?;
+
+            for grant in public_grants.after(session, &statement).await? {
+                client
+                    .batch_execute(&atomic_sql(&grant))
+                    .await
+                    .map_err(failed)?;
+            }
         }
     }
 

@@ -5,6 +5,7 @@
 mod export;
 mod external;
 mod load;
+mod public_grants;
 mod reader;
 mod statements;
 

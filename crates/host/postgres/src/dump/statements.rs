@@ -64,7 +64,7 @@ fn grantee(statement: &str) -> Option<&str> {
 #[derive(Default)]
 pub(super) struct StatementFilter {
     /// Quoted as `pg_dump` does.
-    declared_roles: BTreeSet<String>,
+    pub(super) declared_roles: BTreeSet<String>,
     other_roles: BTreeSet<String>,
     has_publications: bool,
     has_row_security: bool,

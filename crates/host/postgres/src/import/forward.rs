@@ -1,15 +1,18 @@
-//! The steps of an import up to its cutover. After the copy, they are those of an upgrade, without the comparison of privileges.
+//! The steps of an import up to its cutover. After the copy, they are the steps of an upgrade, except that only the privileges of
+//! the declared roles are compared.
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
 use dujiang_api::validation::join;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 
+use super::blockers::{blocking_transactions, old_readers};
 use super::connection::Purpose;
 use super::replaced::{COPIED_SETTINGS, check_replaceable};
 use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS, drop_source_slot, is_claimed, seal};
 use crate::dump::check_empty;
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
+use crate::logical::declared_roles::{indirect_privileges, superuser_warnings};
 use crate::logical::divergence::DivergenceMonitor;
 use crate::logical::inventory::Privileges;
 use crate::logical::preflight::check_replicable;
@@ -89,6 +92,35 @@ async fn missing_features(remote: &Session, local: &Session) -> Result<Vec<Strin
     Ok(missing)
 }
 
+/// Warnings about the extensions whose version the import changes. A dump installs the unit's default version.
+async fn extension_changes(
+    remote: &Session,
+    local: &Session,
+) -> Result<Vec<String>, PostgresError> {
+    let installed =
+        "SELECT extname, extversion FROM pg_extension WHERE extname <> 'pg_stat_statements'";
+    let installed = remote.rows("examine the source", installed).await?;
+    let defaults = "SELECT name, default_version FROM pg_available_extensions";
+
+    let mut warnings = Vec::new();
+    for default in local.rows("examine the unit", defaults).await? {
+        let name = default.get(0).unwrap_or_default();
+        let new = default.get(1).unwrap_or_default();
+        let old = installed
+            .iter()
+            .find(|row| field::<String>(row, 0).as_deref() == Some(name))
+            .and_then(|row| field::<String>(row, 1));
+        if let Some(old) = old.filter(|old| old != new) {
+            let old = old.replace(char::is_control, " ");
+            warnings.push(format!(
+                "the extension {name} changes from version {old} to {new}"
+            ));
+        }
+    }
+
+    Ok(warnings)
+}
+
 impl Replica {
     /// Checks that an external database can be imported, and returns warnings. Changes nothing on either side.
     pub async fn check_import(
@@ -107,6 +139,12 @@ impl Replica {
         );
         let mut obstacles: Vec<String> = remote.column("examine the source", checks).await?;
         obstacles.extend(missing_features(&remote, &local).await?);
+        obstacles.extend(blocking_transactions(&remote).await?);
+
+        // This check reads the catalogs in a way that only the supported versions allow.
+        if obstacles.is_empty() {
+            obstacles = Box::pin(indirect_privileges(&remote, &local)).await?;
+        }
         if !obstacles.is_empty() {
             return Err(PostgresError::State(format!(
                 "the source cannot be imported online: {}",
@@ -124,6 +162,9 @@ impl Replica {
             .await?;
         let mut warnings = Box::pin(check_replicable(&remote)).await?;
         warnings.extend(source_settings(&remote).await?.1);
+        warnings.extend(old_readers(&remote).await?);
+        warnings.extend(superuser_warnings(&remote, &local).await?);
+        warnings.extend(extension_changes(&remote, &local).await?);
         if compare_locales(&remote, &local).await.is_err() {
             warnings.push("the source has another locale than `database.locale`, so text may sort differently".to_owned());
         }
@@ -218,7 +259,7 @@ impl Replica {
         let state = match self.replication_report().await?.subscription {
             Some(ReplicationState::Streaming) => {
                 let local = self.maintenance_session().await?;
-                Box::pin(monitor.state(&remote, &local, Privileges::Ignored)).await?
+                Box::pin(monitor.state(&remote, &local, Privileges::Declared)).await?
             }
             other => other.unwrap_or(ReplicationState::Copying),
         };
@@ -243,7 +284,7 @@ impl Replica {
 
     async fn catch_up_with_source(&self, remote: &Session) -> Result<(), PostgresError> {
         let local = self.maintenance_session().await?;
-        refresh_and_compare(remote, &local, Privileges::Ignored).await?;
+        refresh_and_compare(remote, &local, Privileges::Declared).await?;
 
         let admin = self.new_session().await?;
         self.wait_for_apply(&admin, &marker_sql(&write_marker(remote).await?))
@@ -298,7 +339,7 @@ impl Replica {
             ));
         }
 
-        Box::pin(self.take_over_from(&remote, Privileges::Ignored, &token, None)).await?;
+        Box::pin(self.take_over_from(&remote, Privileges::Declared, &token, None)).await?;
         locking.rows(operation, "COMMIT").await?;
 
         // The source may have no outbox, so this follows the last comparison.

@@ -8,6 +8,9 @@ SELECT obstacle FROM (VALUES
     (current_setting('max_replication_slots')::int <= (SELECT count(*) FROM pg_replication_slots), 'max_replication_slots leaves none free'),
     -- The one that has exported the snapshot may still be exiting when the subscription connects.
     (current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) < 2, 'max_wal_senders leaves fewer than 2 free'),
+    -- The import's own commits on the source wait for its synchronous standbys.
+    (current_setting('synchronous_standby_names') <> '' AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
+        'no standby in synchronous_standby_names is connected, so commits would wait'),
     (EXISTS (SELECT FROM pg_subscription JOIN pg_database AS d ON d.oid = subdbid WHERE datname = current_database()),
         'it has a subscription, which would keep writing after the cutover'),
     (EXISTS (SELECT FROM pg_namespace WHERE nspname = 'dujiang'), 'it has a schema dujiang, so another import is not finalized')

@@ -225,14 +225,22 @@ impl Replica {
             "CREATE_REPLICATION_SLOT {} LOGICAL pgoutput EXPORT_SNAPSHOT",
             identifier(&import.id)
         );
-        let rows = session
+        let created = session
             .rows_within(
                 SETUP_TIMEOUT,
                 "create the source's replication slot",
                 &create,
             )
-            .await?;
-        let snapshot = rows
+            .await;
+
+        // After a timeout the session is still waiting, so the source can say for what.
+        if let Err(error @ PostgresError::Timeout(_)) = &created
+            && let Ok(Some(blockers)) = Box::pin(self.import_blockers(import)).await
+        {
+            return Err(PostgresError::State(format!("{error}: {blockers}")));
+        }
+
+        let snapshot = created?
             .first()
             .and_then(|row| field::<String>(row, 2))
             .ok_or_else(|| {

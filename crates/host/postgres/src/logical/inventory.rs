@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use dujiang_api::validation::join;
 
+use super::catalog_queries::CatalogQueries;
+use super::declared_roles::privilege_differences;
 use super::stream::{SETUP_TIMEOUT, marker_sql};
 use crate::error::PostgresError;
 use crate::sql::{Session, field, flag, literal};
@@ -24,8 +26,8 @@ const CATALOG_VERSION: &str = "
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Privileges {
     Compared,
-    /// For servers that have different roles.
-    Ignored,
+    /// For servers that have different roles. Only what the application's declared roles own and may do is compared.
+    Declared,
 }
 
 /// The content of a catalog column.
@@ -38,30 +40,6 @@ enum Attribute {
 
 /// Each catalog column by its name, for each object by its type and name.
 type Inventory = BTreeMap<String, BTreeMap<String, Attribute>>;
-
-/// The queries that a server has written for its own catalogs. No other server may run them.
-pub(super) struct CatalogQueries {
-    /// The start of a `WITH` clause that defines `objects`.
-    pub(super) with_objects: String,
-    definitions: String,
-}
-
-impl CatalogQueries {
-    pub(super) async fn of(session: &Session) -> Result<Self, PostgresError> {
-        let row = session
-            .row("list the system catalogs", include_str!("catalogs.sql"))
-            .await?;
-        let created: String = field(&row, 0).unwrap_or_default();
-
-        Ok(Self {
-            with_objects: format!(
-                "WITH RECURSIVE created (class, oid) AS ({created}),\n{}",
-                include_str!("objects.sql")
-            ),
-            definitions: field(&row, 1).unwrap_or_default(),
-        })
-    }
-}
 
 async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventory, PostgresError> {
     let queries = CatalogQueries::of(session).await?;
@@ -77,7 +55,7 @@ async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventor
 
     let mut objects = Inventory::new();
     for row in &rows {
-        if privileges == Privileges::Ignored && flag(row, 3) {
+        if privileges == Privileges::Declared && flag(row, 3) {
             continue;
         }
 
@@ -155,10 +133,12 @@ async fn differences(
 }
 
 async fn catalog_version(session: &Session, privileges: Privileges) -> Result<i128, PostgresError> {
-    // The shared catalogs describe only roles, and sealing the source of an import changes them.
+    // Sealing the source of an import changes the other shared catalogs.
     let list = match privileges {
         Privileges::Compared => CATALOG_VERSION.to_owned(),
-        Privileges::Ignored => format!("{CATALOG_VERSION} AND NOT relisshared"),
+        Privileges::Declared => {
+            format!("{CATALOG_VERSION} AND (NOT relisshared OR relname = 'pg_auth_members')")
+        }
     };
     let query: Vec<String> = session.column("list the system catalogs", &list).await?;
     let row = session
@@ -199,7 +179,12 @@ pub(super) async fn schema_differences(
         Box::pin(inventory(publisher, privileges)),
         Box::pin(inventory(subscriber, privileges))
     )?;
-    Box::pin(differences(subscriber, &expected, &actual)).await
+    let mut found = Box::pin(differences(subscriber, &expected, &actual)).await?;
+
+    if privileges == Privileges::Declared {
+        found.extend(Box::pin(privilege_differences(publisher, subscriber)).await?);
+    }
+    Ok(found)
 }
 
 /// Fails with the objects in which two databases differ. The publisher's SQL is parsed in the subscriber's session, which must

@@ -2,7 +2,9 @@
 //!
 //! The subscriber's agent does the work, through a maintenance session on each side. The publisher only publishes.
 
+mod catalog_queries;
 pub(crate) mod comparison;
+pub(crate) mod declared_roles;
 pub(crate) mod divergence;
 pub(crate) mod dump;
 pub(crate) mod inventory;

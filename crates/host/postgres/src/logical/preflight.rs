@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
-use super::inventory::CatalogQueries;
+use super::catalog_queries::CatalogQueries;
 use super::stream::SETUP_TIMEOUT;
 use crate::error::PostgresError;
 use crate::sql::{Session, field, flag};

@@ -11,6 +11,7 @@ use dujiang_api::database_import::{
     DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
     ExternalDatabaseTls,
 };
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_database::replication::ReplicationState;
 use dujiang_postgres::{DivergenceMonitor, Installation, PostgresError, Replica};
 use dujiang_service::ports::free_address;
@@ -19,7 +20,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::drift::{run, sqlstate, wait_until};
-use crate::fixtures::{TTL_LONG_MS, node_with, promote, send};
+use crate::fixtures::{Renewal, TTL_LONG_MS, node_with, promote, send};
 use crate::logical::assert_holds;
 use crate::support::{Node, set, settings, temp_dir, wait_for};
 
@@ -32,6 +33,19 @@ const SLOT_EXISTS: &str =
 const IS_RELEASED: &str =
     "NOT EXISTS (TABLE pg_replication_slots) AND NOT EXISTS (TABLE pg_publication)
     AND NOT EXISTS (TABLE pg_event_trigger) AND to_regnamespace('dujiang') IS NULL";
+
+/// `clerk` may use what `PUBLIC` may, except the two private routines.
+const PUBLIC_PRIVILEGES: &str = "
+    CREATE ROLE clerk; CREATE ROLE teller;
+    CREATE TABLE journal (id serial PRIMARY KEY, amt int);
+    CREATE FUNCTION post(a int) RETURNS int SECURITY DEFINER LANGUAGE sql
+        AS 'INSERT INTO public.journal (amt) VALUES (a) RETURNING id';
+    CREATE FUNCTION erase() RETURNS void SECURITY DEFINER LANGUAGE sql AS 'DELETE FROM public.journal';
+    CREATE PROCEDURE correct(a int) SECURITY DEFINER LANGUAGE sql AS 'UPDATE public.journal SET amt = a';
+    REVOKE ALL ON ROUTINE erase, correct FROM PUBLIC; GRANT EXECUTE ON PROCEDURE correct TO teller;
+    CREATE TABLE notes (id serial PRIMARY KEY); GRANT INSERT ON notes TO PUBLIC; GRANT USAGE ON notes_id_seq TO PUBLIC;
+    CREATE TABLE drafts (id int PRIMARY KEY); ALTER TABLE drafts OWNER TO teller; GRANT UPDATE (id) ON drafts TO clerk;
+    GRANT CREATE ON SCHEMA public TO teller";
 
 /// A server whose database `shop` has every kind of object.
 struct PlainServer {
@@ -65,7 +79,7 @@ impl PlainServer {
         );
 
         let options = format!(
-            "-D data -F --ssl=on -h {} --unix-socket-directories= --wal-level=logical --shared-buffers=16MB --log-min-messages=panic",
+            "-D data -F --ssl=on -h {} --unix-socket-directories= --wal-level=logical --max-prepared-transactions=2 --shared-buffers=16MB --log-min-messages=panic",
             server.address.ip()
         );
         server.process = Some(server.command("postgres", &options).spawn().unwrap());
@@ -472,4 +486,182 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
     Box::pin(replica.load_dump(&file, "third", true))
         .await
         .unwrap();
+}
+
+/// A primary whose application declares the roles of [`PUBLIC_PRIVILEGES`].
+async fn primary_with_roles(dir: &Path) -> (Node, Renewal) {
+    let node = node_with_sidecars(dir).await;
+    let lease = Box::pin(promote(&node, 1, &set(0, &[]), TTL_LONG_MS)).await;
+    node.replica.open_admission().await.unwrap();
+
+    let options = DatabaseOptions {
+        roles: ["clerk", "teller"].map(str::to_owned).into(),
+        ..DatabaseOptions::default()
+    };
+    node.replica.apply_options(&options).await.unwrap();
+    (node, lease)
+}
+
+/// Checks the privileges of [`PUBLIC_PRIVILEGES`] by using them.
+async fn assert_declared_privileges(client: &Client) {
+    let denied = Err(SqlState::INSUFFICIENT_PRIVILEGE);
+    for (role, statement, expected) in [
+        ("clerk", "SELECT post(5)", &Ok(())),
+        ("clerk", "INSERT INTO notes DEFAULT VALUES", &Ok(())),
+        ("clerk", "DELETE FROM notes", &denied),
+        ("clerk", "SELECT erase()", &denied),
+        ("clerk", "CALL correct(1)", &denied),
+        ("teller", "CALL correct(1)", &Ok(())),
+    ] {
+        let outcome = sqlstate(client, &format!("SET LOCAL ROLE {role}; {statement}")).await;
+        assert_eq!(&outcome, expected, "{role}: {statement}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn declared_roles_keep_exactly_their_privileges() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+    let source = server.connect("postgres", "shop").await.unwrap();
+    run(&source, &[PUBLIC_PRIVILEGES]).await;
+    assert_declared_privileges(&source).await;
+
+    let (node, _lease) = Box::pin(primary_with_roles(dir.path())).await;
+    let replica = &node.replica;
+    let file = server.dir.join("dump.sql");
+    fs::write(&file, server.output("pg_dump", "shop")).unwrap();
+    Box::pin(replica.load_dump(&file, "dump", false))
+        .await
+        .unwrap();
+    assert_declared_privileges(&node.connect().await.unwrap()).await;
+    let reader = node.connect_as("dujiang_readonly").await.unwrap();
+    assert_holds(
+        &reader,
+        "NOT has_function_privilege('post(int)', 'EXECUTE')",
+    )
+    .await;
+
+    Box::pin(replica.export_dump(&file)).await.unwrap();
+    Box::pin(replica.load_dump(&file, "export", true))
+        .await
+        .unwrap();
+    assert_declared_privileges(&node.connect().await.unwrap()).await;
+
+    let import = import_from(server.address, None, replica);
+    let indirect = "CREATE ROLE staff ROLE clerk; GRANT SELECT ON journal TO staff";
+    run(&source, &[indirect]).await;
+    assert_fails(
+        Box::pin(replica.check_import(&import.source, true)).await,
+        "the role clerk has SELECT ON table public.journal only through another role",
+    );
+    let direct = "GRANT SELECT ON journal TO clerk; CREATE EXTENSION hstore VERSION '1.4'";
+    run(&source, &[direct]).await;
+    let warnings = Box::pin(replica.check_import(&import.source, true)).await;
+    let warnings = warnings.unwrap().join("; ");
+    assert!(
+        warnings.contains("hstore changes from version 1.4"),
+        "{warnings}"
+    );
+
+    let admin = node.connect_as("dujiang").await.unwrap();
+    run(&admin, &[CLOSE_FENCE]).await;
+    Box::pin(replica.copy_import(&import, true)).await.unwrap();
+    for (change, reversal, expected) in [
+        (
+            "REVOKE EXECUTE ON FUNCTION public.post FROM clerk",
+            "GRANT EXECUTE ON FUNCTION public.post TO clerk",
+            "the role clerk has lost EXECUTE ON function public.post(integer)",
+        ),
+        (
+            "GRANT UPDATE (amt) ON public.journal TO teller",
+            "REVOKE UPDATE (amt) ON public.journal FROM teller",
+            "the role teller has gained UPDATE ON table column public.journal.amt",
+        ),
+        (
+            "DROP EXTENSION hstore",
+            "CREATE EXTENSION hstore SCHEMA public",
+            "extension hstore is missing",
+        ),
+    ] {
+        run(&admin, &[change]).await;
+        assert_fails(Box::pin(replica.compare_import(&import)).await, expected);
+        run(&admin, &[reversal]).await;
+    }
+    Box::pin(replica.compare_import(&import)).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "extended: waits until a transaction is old"]
+async fn transactions_that_block_an_import_are_named() {
+    let dir = temp_dir();
+    let server = PlainServer::start(dir.path()).await;
+
+    // A slot also waits for the transactions of other databases.
+    let writer = server.connect("keeper", "copy").await.unwrap();
+    run(&writer, &["BEGIN; CREATE TABLE uncommitted ()"]).await;
+    let reader = server.connect("keeper", "shop").await.unwrap();
+    run(&reader, &["BEGIN; TABLE writes"]).await;
+    let pid = writer.query_one("SELECT pg_backend_pid()", &[]).await;
+    let writing = format!(
+        "the transaction of process {} ",
+        pid.unwrap().get::<_, i32>(0)
+    );
+
+    let (node, _lease) = Box::pin(primary_with_roles(dir.path())).await;
+    let replica = &node.replica;
+    let import = import_from(server.address, None, replica);
+    let source = server.connect("postgres", "shop").await.unwrap();
+    let prepare = "BEGIN; INSERT INTO works VALUES (9); PREPARE TRANSACTION 'xa1'";
+    run(&source, &[prepare]).await;
+    assert_fails(
+        Box::pin(replica.check_import(&import.source, false)).await,
+        "would wait for the prepared transaction 'xa1'",
+    );
+    run(&source, &["ROLLBACK PREPARED 'xa1'"]).await;
+
+    let are_old =
+        "max(xact_start) < now() - interval '15 s' FROM pg_stat_activity WHERE usename = 'keeper'";
+    wait_until(&source, are_old).await;
+    assert_fails(
+        Box::pin(replica.check_import(&import.source, false)).await,
+        &format!("would wait for {writing}"),
+    );
+    run(&writer, &["ROLLBACK"]).await;
+    let warnings = Box::pin(replica.check_import(&import.source, false)).await;
+    let warnings = warnings.unwrap().join("; ");
+    assert!(warnings.contains("may have to wait for"), "{warnings}");
+    run(&reader, &["COMMIT"]).await;
+
+    // These two transactions begin after the preflight.
+    let prepare = "BEGIN; CREATE TABLE prepared (); PREPARE TRANSACTION 'xa2'";
+    run(&writer, &[prepare, "BEGIN; CREATE TABLE uncommitted ()"]).await;
+    run(&node.connect_as("dujiang").await.unwrap(), &[CLOSE_FENCE]).await;
+    let unblock = async {
+        let is_waiting =
+            "EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted)";
+        let mut named = Vec::new();
+        for _ in 0..2 {
+            wait_until(&source, is_waiting).await;
+            let blockers = Box::pin(replica.import_blockers(&import)).await;
+            let blockers = blockers.unwrap().unwrap();
+            if blockers.contains(&writing) {
+                run(&writer, &["ROLLBACK"]).await;
+            } else {
+                let owner = server.connect("keeper", "copy").await.unwrap();
+                run(&owner, &["ROLLBACK PREPARED 'xa2'"]).await;
+            }
+            named.push(blockers);
+        }
+        named.join("; ")
+    };
+    let (copied, named) = tokio::join!(Box::pin(replica.copy_import(&import, false)), unblock);
+    copied.unwrap();
+    for blocker in [writing.as_str(), "the prepared transaction 'xa2'"] {
+        assert_eq!(named.matches(blocker).count(), 1, "{named}");
+    }
+    assert_eq!(
+        Box::pin(replica.import_blockers(&import)).await.unwrap(),
+        None
+    );
 }

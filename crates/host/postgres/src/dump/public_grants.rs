@@ -1,0 +1,80 @@
+//! Gives the declared roles what a dump grants to `PUBLIC`, where the platform revokes that grant (`read_only.sql`).
+//!
+//! `PUBLIC` may execute a new routine by default. The platform revokes that privilege from a `SECURITY DEFINER` routine at once,
+//! so the load grants it to the declared roles. If the dump later says `REVOKE ALL ON FUNCTION post FROM PUBLIC`, the load repeats
+//! that statement for the declared roles. A dump's grants to single roles follow its revocations, and so stay in force.
+//!
+//! The event trigger cannot do this itself. PostgreSQL does not tell it what a `REVOKE` has named, so the declared roles would keep
+//! a routine that the application has meant to be private.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::validation::join;
+
+use crate::error::PostgresError;
+use crate::schema::IS_APPLICATION_SCHEMA;
+use crate::sql::{Session, field};
+
+/// The kinds of objects on which the platform restricts `PUBLIC`.
+const OBJECT_KINDS: [&str; 5] = ["FUNCTION", "PROCEDURE", "ROUTINE", "TABLE", "SEQUENCE"];
+
+/// The state of one load.
+pub(super) struct PublicGrants {
+    /// The quoted names of the declared roles, with commas. Empty if there are none.
+    roles: String,
+    /// The OIDs of the `SECURITY DEFINER` routines that have been granted.
+    granted: BTreeSet<u32>,
+}
+
+impl PublicGrants {
+    /// `roles` are the quoted names of the declared roles.
+    pub(super) fn new(roles: &BTreeSet<String>) -> Self {
+        Self {
+            roles: join(roles),
+            granted: BTreeSet::new(),
+        }
+    }
+
+    /// The statements to run after the dump's `statement`, which has just run in `session`.
+    pub(super) async fn after(
+        &mut self,
+        session: &Session,
+        statement: &str,
+    ) -> Result<Vec<String>, PostgresError> {
+        if self.roles.is_empty() {
+            return Ok(Vec::new());
+        }
+        if !(statement.starts_with("CREATE ") && statement.contains("SECURITY DEFINER")) {
+            return Ok(Vec::from_iter(repeat_for(&self.roles, statement)));
+        }
+
+        let list = format!(
+            "SELECT p.oid, p.oid::regprocedure FROM pg_catalog.pg_proc AS p JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
+             WHERE prosecdef AND {IS_APPLICATION_SCHEMA} AND pg_has_role(proowner, 'USAGE')"
+        );
+        let mut grants = Vec::new();
+        for row in session.rows("list the routines", &list).await? {
+            if let Some((oid, routine)) = field(&row, 0).zip(field::<String>(&row, 1))
+                && self.granted.insert(oid)
+            {
+                grants.push(format!(
+                    "GRANT EXECUTE ON ROUTINE {routine} TO {};",
+                    self.roles
+                ));
+            }
+        }
+
+        Ok(grants)
+    }
+}
+
+/// A `GRANT` or `REVOKE` for `PUBLIC`, with `roles` in the place of `PUBLIC`. `None` if `PUBLIC` keeps what the statement grants.
+fn repeat_for(roles: &str, statement: &str) -> Option<String> {
+    let start = statement.strip_suffix(" PUBLIC;")?;
+    let (action, object) = start.split_once(" ON ")?;
+    let object = object.strip_prefix("ALL ").unwrap_or(object);
+
+    let is_change = action.starts_with("GRANT ") || action.starts_with("REVOKE ");
+    let is_restricted = OBJECT_KINDS.iter().any(|kind| object.starts_with(kind));
+    (is_change && is_restricted && action != "GRANT SELECT").then(|| format!("{start} {roles};"))
+}

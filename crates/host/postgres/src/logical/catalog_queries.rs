@@ -1,0 +1,28 @@
+//! Lets a server write the queries that list the application's objects in its own system catalogs (ADR 0099).
+
+use crate::error::PostgresError;
+use crate::sql::{Session, field};
+
+/// The queries that a server has written for its own catalogs. No other server may run them.
+pub(super) struct CatalogQueries {
+    /// The start of a `WITH` clause that defines `objects`.
+    pub(super) with_objects: String,
+    pub(super) definitions: String,
+}
+
+impl CatalogQueries {
+    pub(super) async fn of(session: &Session) -> Result<Self, PostgresError> {
+        let row = session
+            .row("list the system catalogs", include_str!("catalogs.sql"))
+            .await?;
+        let created: String = field(&row, 0).unwrap_or_default();
+
+        Ok(Self {
+            with_objects: format!(
+                "WITH RECURSIVE created (class, oid) AS ({created}),\n{}",
+                include_str!("objects.sql")
+            ),
+            definitions: field(&row, 1).unwrap_or_default(),
+        })
+    }
+}
