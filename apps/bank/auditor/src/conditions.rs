@@ -357,6 +357,7 @@ mod tests {
             retained_profit: None,
             exchanges: Exchanges::default(),
             balances: Vec::new(),
+            servicing: crate::input::Servicing::default(),
             trial: Vec::new(),
         }
     }

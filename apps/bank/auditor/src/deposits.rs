@@ -83,6 +83,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             .get(account.account.as_str())
             .map_or(&[][..], Vec::as_slice);
         let audited = DepositAudit {
+            was_set_aside: input.servicing.set_aside.contains_key(&account.account),
             account,
             deposit,
             entries: account_entries,
@@ -100,6 +101,8 @@ struct DepositAudit<'a, 'b> {
     deposit: &'b Deposit,
     entries: &'a [&'b Entry],
     through: Date,
+    /// Whether settlements may have been paid late, when the account caught up.
+    was_set_aside: bool,
 }
 
 impl<'b> DepositAudit<'_, 'b> {
@@ -320,7 +323,7 @@ impl<'b> DepositAudit<'_, 'b> {
             due(|settlement| settlement.overdraft_minor),
         );
 
-        if !backdated {
+        if !backdated && !self.was_set_aside {
             // Closure on the day after a settlement produces two payments with the same date.
             let mut due: BTreeMap<Date, i128> = BTreeMap::new();
             for settlement in settled {

@@ -1,12 +1,14 @@
 //! Audit input: contract terms, ledger entries, and the balances reported by the bank.
 
 mod products;
+mod servicing;
 
 pub use products::{
     DayCount, Deposit, DepositTakeover, DepositTerms, Fixing, FloatingTerms, Loan, LoanTakeover,
     Method, NoticeCancellation, NoticeRecord, PrepaymentRecord, Product, RateRef, Remainder,
     Revolving, RollConvention, Term, Tier, TimeDeposit, UnpaidInstalment,
 };
+pub use servicing::{Servicing, SetAsidePeriod, WriteOffRecord};
 
 use std::collections::BTreeSet;
 
@@ -48,6 +50,9 @@ pub struct AuditInput {
     pub retained_profit: Option<String>,
     /// Foreign exchange rates and deals.
     pub exchanges: Exchanges,
+    /// Write-offs, waivers, repayment accounts and accounts that were set aside.
+    #[serde(default)]
+    pub servicing: Servicing,
     /// Reported account balances as of the last entry.
     pub balances: Vec<ReportedBalance>,
     /// Reported trial balance at the end of `closed_through`.
@@ -222,8 +227,14 @@ pub enum Kind {
     Interest,
     /// Withholding tax.
     Tax,
-    /// Loan repayment.
+    /// Loan repayment, other than a collection at end of day.
     Repayment,
+    /// Loan repayment that end-of-day processing has collected.
+    LoanCollection,
+    /// The charge of a loan's principal against its allowance.
+    WriteOff,
+    /// The credit of a waived fee or of waived overdraft interest.
+    Waiver,
     /// Accrual.
     Accrual,
     /// Cash paid in by a customer.
@@ -246,6 +257,13 @@ pub enum Kind {
     Migration,
     /// Any other posting.
     Other,
+}
+
+impl Kind {
+    /// True for a payment on a loan, whoever initiated it.
+    pub fn is_repayment(self) -> bool {
+        matches!(self, Self::Repayment | Self::LoanCollection)
+    }
 }
 
 /// A published rate.
@@ -444,6 +462,7 @@ pub(crate) mod tests {
             overdraft_allowance: None,
             retained_profit: None,
             exchanges: Exchanges::default(),
+            servicing: Servicing::default(),
             balances: Vec::new(),
             trial: Vec::new(),
         }

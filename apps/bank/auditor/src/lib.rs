@@ -18,7 +18,10 @@ mod overdrafts;
 mod payments;
 mod postings;
 mod receivables;
+mod servicing;
+mod takeovers;
 mod time_deposits;
+mod value_dates;
 mod year_end;
 
 pub mod input;
@@ -41,6 +44,8 @@ pub fn audit(input: &AuditInput) -> Report {
     receivables::audit(input, &mut expected, &mut report);
     payments::audit(input, &mut expected, &mut report);
     exchange::audit(input, &mut report);
+    servicing::audit(input, &mut expected, &mut report);
+    takeovers::audit(input, &mut report);
 
     // Must follow the subledger checks because it adjusts their expected balances.
     year_end::audit(input, &mut expected, &mut report);

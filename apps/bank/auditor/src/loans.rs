@@ -1,5 +1,6 @@
 //! Audits loans by recomputing schedules, arrears, penalty interest, classification and provisions.
 
+mod collection_order;
 mod schedule;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,21 +16,19 @@ use crate::input::{
     Product, Risk,
 };
 use crate::ledger::ExpectedBalances;
+use collection_order::{Claimant, Owed};
 use schedule::{PaymentRule, Period, Row, amortize, contractual, payment_rule, schedule};
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
     let rates = Rates::new(input);
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
-    for entry in input
-        .entries
-        .iter()
-        .filter(|entry| entry.booked_on <= input.closed_through)
-    {
+    for entry in &input.entries {
         if let Some(account) = entry.account.as_deref() {
             entries.entry(account).or_default().push(entry);
         }
     }
 
+    let mut claimants: BTreeMap<&str, Vec<Claimant<'_>>> = BTreeMap::new();
     for account in &input.accounts {
         let Product::Loan(loan) = &account.product else {
             continue;
@@ -81,6 +80,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
                 1,
             ),
             paid: RepaymentTotals::default(),
+            owed: BTreeMap::new(),
         };
 
         if replay
@@ -96,6 +96,17 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         }
 
         replay.expect(input.closed_through, expected, report);
+        replay.check_write_off(account_entries, report);
+        if let Some(source) = input.servicing.repayment_accounts.get(&account.account) {
+            claimants
+                .entry(source)
+                .or_default()
+                .push(replay.into_claimant(account_entries));
+        }
+    }
+
+    for loans in claimants.values().filter(|loans| loans.len() > 1) {
+        collection_order::audit(input, loans, report);
     }
 }
 
@@ -125,6 +136,8 @@ struct LoanReplay<'b> {
     /// Unrounded chargeable penalty interest.
     penalty: Fraction,
     paid: RepaymentTotals,
+    /// What was owed on each day with a payable instalment, before that day's payments.
+    owed: BTreeMap<Date, Owed>,
 }
 
 impl<'b> LoanReplay<'b> {
@@ -162,7 +175,7 @@ impl<'b> LoanReplay<'b> {
         } = period;
         let elapsed = |day: Date| match self.loan.days {
             _ if day >= due => interest_days,
-            DayCount::Months => days_between(from, day).min(interest_days),
+            DayCount::Months => period.months_and_odd_days(day).min(interest_days),
             count => days(count, from, day),
         };
 
@@ -289,13 +302,20 @@ impl<'b> LoanReplay<'b> {
         let mut by_day: BTreeMap<Date, BTreeMap<&str, i128>> = BTreeMap::new();
         let mut draws: BTreeMap<Date, i128> = BTreeMap::new();
         for entry in entries {
-            if entry.kind == Kind::Repayment {
+            if entry.booked_on > through || self.is_recovery(entry) {
+                continue;
+            }
+
+            if entry.kind.is_repayment() {
                 *by_day
                     .entry(entry.value_on)
                     .or_default()
                     .entry(&entry.code)
                     .or_default() += i128::from(entry.credit_minor);
-            } else if self.loan.revolving.is_some() && entry.code == self.account.principal {
+            } else if self.loan.revolving.is_some()
+                && entry.code == self.account.principal
+                && entry.credit_minor < 0
+            {
                 *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
             }
         }
@@ -313,10 +333,6 @@ impl<'b> LoanReplay<'b> {
 
         let mut day = self.account.opened;
         loop {
-            if self.loan.written_off == Some(day) {
-                return Some(());
-            }
-
             self.adjust_due_dates(day);
             self.expire_grace(day);
             for prepayment in self
@@ -328,11 +344,18 @@ impl<'b> LoanReplay<'b> {
                 self.prepay(prepayment)?;
             }
 
+            self.record_owed(day);
             for (code, minor) in by_day.remove(&day).unwrap_or_default() {
                 self.pay(code, minor, day, report);
             }
 
             self.disbursed += draws.remove(&day).unwrap_or(0);
+            if self.loan.written_off == Some(day) {
+                // The day's collection ranks the whole written-off debt, which the instalments do not describe.
+                self.owed.remove(&day);
+                return Some(());
+            }
+
             self.bill(day)?;
             self.reprice(day)?;
 
@@ -343,6 +366,124 @@ impl<'b> LoanReplay<'b> {
             }
 
             day = next_day(day);
+        }
+    }
+
+    fn record_owed(&mut self, day: Date) {
+        let payable = self
+            .rows
+            .iter()
+            .filter(|row| row.payable <= day && row.is_open());
+        let instalments: Vec<_> = payable
+            .map(|row| (row.period.due, row.principal_open + row.interest_open))
+            .collect();
+        if !instalments.is_empty() {
+            let penalty = self.penalty.rounded() - self.paid.penalty;
+            self.owed.insert(
+                day,
+                Owed {
+                    instalments,
+                    penalty,
+                },
+            );
+        }
+    }
+
+    fn into_claimant(self, entries: &[&'b Entry]) -> Claimant<'b> {
+        let is_repayment = |entry: &&Entry| {
+            entry.kind.is_repayment() && entry.booked_on <= self.input.closed_through
+        };
+        let repayments = entries.iter().copied().filter(is_repayment).collect();
+        Claimant {
+            loan: &self.account.account,
+            repayments,
+            owed: self.owed,
+        }
+    }
+
+    /// True for a payment of written-off debt, or its reversal.
+    fn is_recovery(&self, entry: &Entry) -> bool {
+        let record = self.input.servicing.write_offs.get(&self.account.account);
+        entry.kind.is_repayment()
+            && record
+                .is_some_and(|record| record.recovered.iter().any(|(code, _)| *code == entry.code))
+    }
+
+    /// Returns the principal, interest and penalty interest that were owed at a write-off on `day`, less waivers.
+    fn written_off_debt(&self, day: Date) -> [i128; 3] {
+        let last_accrued = day.yesterday().unwrap_or(day);
+        let open = self.rows.iter().filter(|row| row.is_open());
+        let penalty = open.fold(self.penalty.clone(), |sum, row| sum.plus(&row.in_grace));
+        let waived = self
+            .input
+            .servicing
+            .waived_penalty(&self.account.account, Date::MAX);
+
+        [
+            self.outstanding(),
+            (self.accrued_interest(last_accrued) - self.paid.interest).max(0),
+            penalty.rounded() - self.paid.penalty - waived,
+        ]
+    }
+
+    /// Checks that written-off debt is on record until it is recovered, and that no more than the debt was recovered.
+    fn check_write_off(&self, entries: &[&Entry], report: &mut Report) {
+        let at = &self.account.account;
+        let Some(record) = self.input.servicing.write_offs.get(at) else {
+            if entries.iter().any(|entry| entry.kind == Kind::WriteOff) {
+                report.add(
+                    "loan.written_off",
+                    at,
+                    "the written-off debt is not on record",
+                );
+            }
+            return;
+        };
+        if record.on > self.input.closed_through {
+            return;
+        }
+
+        let mut unrecovered = 0;
+        for ((code, recorded), debt) in record
+            .recovered
+            .iter()
+            .zip(self.written_off_debt(record.on))
+        {
+            let of_code = entries
+                .iter()
+                .filter(|entry| entry.kind.is_repayment() && entry.code == *code);
+            let recovered: i128 = of_code.map(|entry| i128::from(entry.credit_minor)).sum();
+            report.compare(
+                "loan.recovered",
+                format!("{at} on {code}"),
+                (*recorded).into(),
+                recovered,
+            );
+            if recovered > debt {
+                report.add(
+                    "loan.not_due",
+                    at,
+                    format!("{recovered} were recovered on {code}, but {debt} were owed"),
+                );
+            }
+
+            unrecovered += debt - recovered;
+        }
+
+        if record.is_recoverable != (unrecovered > 0) {
+            let detail = format!("{unrecovered} are still owed, which the record contradicts");
+            report.add("loan.written_off", at, detail);
+        }
+    }
+
+    /// Returns the contractual interest that has accrued by the end of `day`, paid or not.
+    fn accrued_interest(&self, day: Date) -> i128 {
+        match self.loan.revolving {
+            Some(_) => {
+                self.rows.iter().map(|row| row.interest).sum::<i128>()
+                    + self.unbilled.sum.rounded().max(0)
+            }
+            None => self.rows.iter().map(|row| earned(row, day)).sum(),
         }
     }
 
@@ -511,16 +652,19 @@ impl<'b> LoanReplay<'b> {
         let mut interest = self.paid.interest;
         let mut penalty = self.paid.penalty;
 
+        let waived = self
+            .input
+            .servicing
+            .waived_penalty(&self.account.account, day);
+        let unpaid_penalty = self.penalty.rounded() - self.paid.penalty;
+        if waived > unpaid_penalty.max(0) {
+            let detail = format!("waived {waived} of {unpaid_penalty} unpaid penalty interest");
+            report.add("waiver.excess", &self.account.account, detail);
+        }
+
         if overdue <= risk.suspended_after_days {
-            let accrued: i128 = match self.loan.revolving {
-                Some(_) => {
-                    self.rows.iter().map(|row| row.interest).sum::<i128>()
-                        + self.unbilled.sum.rounded().max(0)
-                }
-                None => self.rows.iter().map(|row| earned(row, day)).sum(),
-            };
-            interest = interest.max(accrued);
-            penalty = penalty.max(self.penalty.rounded());
+            interest = interest.max(self.accrued_interest(day));
+            penalty = penalty.max(self.penalty.rounded() - waived);
         }
 
         let outstanding = self.outstanding();

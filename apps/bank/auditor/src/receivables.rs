@@ -84,7 +84,9 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
         }
 
-        debtor.check_collections(receivables.restricted.contains(&account.account), report);
+        let is_restricted = receivables.restricted.contains(&account.account)
+            || input.servicing.set_aside.contains_key(&account.account);
+        debtor.check_collections(is_restricted, report);
         let owed = debtor.owed(debtor.through);
         expected.add(&account.entity, account.currency, &receivables.code, -owed);
     }
@@ -120,7 +122,7 @@ impl Debtor<'_> {
                 .position(|entry| entry.posting == debt.posting);
             let Some(advance) = advance else {
                 if debt.booked_on <= self.through {
-                    *charged.entry(debt.booked_on).or_default() -= i128::from(debt.credit_minor);
+                    *charged.entry(debt.value_on).or_default() -= i128::from(debt.credit_minor);
                 }
                 continue;
             };

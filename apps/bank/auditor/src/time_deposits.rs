@@ -129,7 +129,7 @@ impl<'b> DepositReplay<'b> {
             if entry.kind == Kind::Migration {
                 imported += i128::from(entry.credit_minor);
             } else {
-                movements.entry(entry.booked_on).or_default().push(entry);
+                movements.entry(entry.value_on).or_default().push(entry);
             }
         }
         self.principal = imported;
@@ -144,14 +144,15 @@ impl<'b> DepositReplay<'b> {
             let expired: Vec<_> = self.expired_notices(day).collect();
             self.lapsed.extend(expired);
 
-            let mut seen = 0;
+            // The cancellations with at least this principal are already applied.
+            let mut applied_from = i128::MAX;
             for entry in movements.remove(&day).unwrap_or_default() {
-                self.cancel_notices(day, seen..entry.number);
-                seen = entry.number;
-
                 let minor = i128::from(entry.credit_minor);
                 // A maturity payout is not a withdrawal.
                 if minor < 0 && self.principal > 0 {
+                    self.cancel_notices(day, self.principal..applied_from);
+                    applied_from = self.principal;
+
                     let interest = self.withdraw(-minor, day)?;
                     self.pay(day, &interest)?;
                 }
@@ -159,7 +160,7 @@ impl<'b> DepositReplay<'b> {
                 self.principal = (self.principal + minor).max(0);
             }
 
-            self.cancel_notices(day, seen..u64::MAX);
+            self.cancel_notices(day, 0..applied_from);
             if day == through && self.principal > 0 {
                 accrued = self.accrued(through)?.rounded();
             }
@@ -193,7 +194,7 @@ impl<'b> DepositReplay<'b> {
 
         let rate = self.term_rate()?;
         let earned = rate.scaled(
-            self.principal * i128::from(self.interest_days(term, day)),
+            self.bearing(self.principal) * i128::from(self.interest_days(term, day)),
             YEAR,
         );
         let net = self.pay(day, &earned)?;
@@ -216,11 +217,11 @@ impl<'b> DepositReplay<'b> {
         self.deposit.notices.iter().filter(expired).map(forfeiture)
     }
 
-    /// Applies the notice cancellations of `day` that follow an entry in `entries`.
-    fn cancel_notices(&mut self, day: Date, entries: Range<u64>) {
+    /// Applies the notice cancellations of `day` that were made at a principal within `principals`.
+    fn cancel_notices(&mut self, day: Date, principals: Range<i128>) {
         let cancelled = |notice: &&NoticeRecord| {
             notice.cancelled.is_some_and(|cancelled| {
-                cancelled.on == day && entries.contains(&cancelled.after_entry)
+                cancelled.on == day && principals.contains(&i128::from(cancelled.principal_minor))
             })
         };
         self.lapsed.extend(
@@ -240,11 +241,14 @@ impl<'b> DepositReplay<'b> {
         {
             // Between the unadjusted and the adjusted maturity.
             let rate = self.term_rate()?;
-            return Some(rate.scaled(minor * i128::from(self.interest_days(term, day)), YEAR));
+            return Some(rate.scaled(
+                self.bearing(minor) * i128::from(self.interest_days(term, day)),
+                YEAR,
+            ));
         }
 
         let Some((notice_days, minimum)) = self.deposit.notice_terms else {
-            return Some(current.scaled(minor * i128::from(days_between(self.start, day)), YEAR));
+            return Some(current.scaled(self.earning_days(minor, &[], day), YEAR));
         };
 
         let own = self.rate(day, &self.deposit.rate)?;
@@ -277,23 +281,44 @@ impl<'b> DepositReplay<'b> {
 
         let mut sum = Fraction::zero();
         for (rate, part) in [(own, agreed), (current, minor - agreed)] {
-            let mut minor_days = part * i128::from(days_between(self.start, day));
-            for (given, to, amount) in &mut forfeitures {
-                let lost = part.min(*amount);
-                *amount -= lost;
-                minor_days -= lost * self.forfeited_days(*given, *to, day);
+            sum = sum.plus(&rate.scaled(self.earning_days(part, &forfeitures, day), YEAR));
+            for (_, _, amount) in &mut forfeitures {
+                *amount -= part.min(*amount);
             }
-            sum = sum.plus(&rate.scaled(minor_days, YEAR));
         }
 
         Some(sum)
     }
 
-    /// Returns the forfeited days of a notice up to `day`.
-    fn forfeited_days(&self, given: Date, to: Date, day: Date) -> i128 {
-        days_between(given.max(self.start), to.min(day))
-            .max(0)
-            .into()
+    /// The part of an amount that bears interest.
+    fn bearing(&self, minor: i128) -> i128 {
+        if !self.deposit.whole_units {
+            return minor;
+        }
+
+        let unit = 10_i128.pow(self.account.currency.decimals().into());
+        minor / unit * unit
+    }
+
+    /// Sums, over the days before `until`, the part of `minor` that earns interest on each day.
+    ///
+    /// Money can lose the interest of a day only once, however many notices name that day. So no day counts less than zero.
+    fn earning_days(&self, minor: i128, forfeitures: &[Forfeiture], until: Date) -> i128 {
+        let mut sum = 0;
+        let mut day = self.start;
+        while day < until {
+            let mut forfeited = 0;
+            for (given, to, amount) in forfeitures {
+                if (*given..*to).contains(&day) {
+                    forfeited = forfeited.max(minor.min(*amount));
+                }
+            }
+
+            sum += self.bearing(minor) - self.bearing(forfeited);
+            day = next_day(day);
+        }
+
+        sum
     }
 
     /// Returns the interest accrued at the end of `day`, assuming contract terms are met.
@@ -302,7 +327,7 @@ impl<'b> DepositReplay<'b> {
         if let Some(term) = &self.deposit.term {
             let rate = self.term_rate()?;
             return Some(rate.scaled(
-                self.principal * i128::from(self.interest_days(term, next)),
+                self.bearing(self.principal) * i128::from(self.interest_days(term, next)),
                 YEAR,
             ));
         }
@@ -319,17 +344,10 @@ impl<'b> DepositReplay<'b> {
             },
         )?;
 
-        let mut minor_days = self.principal * i128::from(days_between(self.start, next));
-        for (given, to, amount) in self
-            .lapsed
-            .iter()
-            .copied()
-            .chain(self.expired_notices(next))
-        {
-            minor_days -= self.principal.min(amount) * self.forfeited_days(given, to, next);
-        }
+        let mut forfeitures = self.lapsed.clone();
+        forfeitures.extend(self.expired_notices(next));
 
-        Some(rate.scaled(minor_days, YEAR))
+        Some(rate.scaled(self.earning_days(self.principal, &forfeitures, next), YEAR))
     }
 
     /// Compares actual with expected payments and adds the expected interest payable.
@@ -346,10 +364,10 @@ impl<'b> DepositReplay<'b> {
         for entry in own {
             let minor = i128::from(entry.credit_minor);
             if entry.kind == Kind::Interest && entry.code == self.deposit.accrued {
-                actual.entry(entry.booked_on).or_default().0 -= minor;
+                actual.entry(entry.value_on).or_default().0 -= minor;
                 owed += if entry.booked_on <= through { minor } else { 0 };
             } else if entry.kind == Kind::Tax && entry.code != self.account.principal {
-                actual.entry(entry.booked_on).or_default().1 += minor;
+                actual.entry(entry.value_on).or_default().1 += minor;
             }
         }
 

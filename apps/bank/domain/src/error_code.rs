@@ -47,6 +47,8 @@ dujiang_api::error_codes! {
         RateUnknown = "rate.unknown", 422, "Rate not available";
         /// The operation is not allowed for that business day.
         DayRejected = "day.rejected", 409, "Invalid business day";
+        /// End-of-day processing has failed for the account, which cannot change until it has caught up.
+        AccountSetAside = "account.set_aside", 409, "Account set aside";
         /// A restore may have lost postings of the unit. The request can be retried once that gap is closed.
         GapOpen = "restore.gap_open", 503, "Unit awaits reconciliation";
         /// A gap cannot be dismissed unless its last verification has passed.

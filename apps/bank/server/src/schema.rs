@@ -65,6 +65,16 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         version: 12,
         sql: include_str!("../migrations/012_restore_restrictions.sql"),
     },
+    Migration {
+        component: "bank",
+        version: 13,
+        sql: include_str!("../migrations/013_loan_servicing.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 14,
+        sql: include_str!("../migrations/014_cancelled_notices.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

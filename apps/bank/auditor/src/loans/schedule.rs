@@ -2,7 +2,7 @@
 
 use jiff::civil::Date;
 
-use crate::calendar::{days, months_later, year};
+use crate::calendar::{days, months_later, next_day, year};
 use crate::fraction::Fraction;
 use crate::input::{DayCount, Loan, LoanTakeover, Method};
 
@@ -55,6 +55,32 @@ pub(super) struct Period {
     pub(super) from: Date,
     pub(super) due: Date,
     pub(super) interest_days: i64,
+}
+
+impl Period {
+    /// The interest days from the start of the period to `to`: 30 for each whole month, and one for each further day.
+    pub(super) fn months_and_odd_days(&self, to: Date) -> i64 {
+        // If a short month has moved the start forward, the due date still shows the contract's day of the month.
+        let contract_day = if self.from.day() == self.from.days_in_month() {
+            self.from.day().max(self.due.day())
+        } else {
+            self.from.day()
+        };
+
+        let mut months = 0;
+        let mut odd_days = 0;
+        let mut day = self.from;
+        while day < to {
+            day = next_day(day);
+            odd_days += 1;
+            if day.day() == contract_day.min(day.days_in_month()) {
+                months += 1;
+                odd_days = 0;
+            }
+        }
+
+        months * 30 + odd_days
+    }
 }
 
 /// The amount that is constant across instalments.

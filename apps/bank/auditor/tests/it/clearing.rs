@@ -109,6 +109,7 @@ fn between_members() -> AuditInput {
             members: "300103".into(),
         }),
         receivables: None,
+        servicing: dujiang_bank_auditor::input::Servicing::default(),
         interbank: None,
         overdraft_allowance: None,
         retained_profit: None,
@@ -247,6 +248,7 @@ fn with_interbank_payments() -> AuditInput {
             account: "payer".into(),
             balance_minor: 640,
         }],
+        servicing: dujiang_bank_auditor::input::Servicing::default(),
         trial: Vec::new(),
     };
 

@@ -86,6 +86,7 @@ fn recomputes_fees_and_limits() {
                 account: "payer".into(),
                 balance_minor,
             }],
+            servicing: dujiang_bank_auditor::input::Servicing::default(),
             trial: Vec::new(),
         };
 
@@ -198,6 +199,7 @@ fn with_debts() -> AuditInput {
             account: "payer".into(),
             balance_minor: 0,
         }],
+        servicing: dujiang_bank_auditor::input::Servicing::default(),
         trial: Vec::new(),
     };
 

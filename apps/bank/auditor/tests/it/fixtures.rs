@@ -248,6 +248,7 @@ pub(crate) fn valid_input() -> AuditInput {
         overdraft_allowance: Some("130401".into()),
         retained_profit: None,
         exchanges: Exchanges::default(),
+        servicing: dujiang_bank_auditor::input::Servicing::default(),
         balances: vec![balance("saver", 1_002_882), balance("loan", -100_000)],
         trial: Vec::new(),
     };

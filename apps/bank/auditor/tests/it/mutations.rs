@@ -317,6 +317,7 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
                 account: "loan".into(),
                 balance_minor: -100_000,
             }],
+            servicing: dujiang_bank_auditor::input::Servicing::default(),
             trial: Vec::new(),
         };
 

@@ -13,7 +13,7 @@ pub enum Duty {
     Mandates,
     /// Account opening and non-monetary lifecycle transitions.
     Accounts,
-    /// Loan write-offs.
+    /// Loan write-offs, and waivers of charges.
     WriteOffs,
     /// Products and rates.
     Catalog,

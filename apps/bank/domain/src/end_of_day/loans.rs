@@ -1,17 +1,20 @@
 //! End-of-day processing of loans, in this order:
 //!
 //! 1. Reprice floating-rate loans on their repricing date.
-//! 2. Collect amounts due from the repayment account, up to its available balance.
+//! 2. Collect amounts due from the repayment account, up to its available balance. Loans that share the account are paid oldest
+//!    due date first.
 //! 3. Accrue penalty interest on arrears, deferred during the grace period (Yinfa (2003) 251).
 //! 4. Accrue instalment interest straight-line. Revolving credit accrues daily and is billed monthly.
 //! 5. Classify by days overdue and update the provision.
 //! 6. Adjust future due dates to the latest holiday calendar.
 //!
 //! After 90 days overdue a loan is non-accrual: unpaid interest is reversed from income and kept off balance
-//! sheet until paid (Ministry of Finance, Caijin (2002) 5). The debt is unchanged.
+//! sheet until paid (Ministry of Finance, Caijin (2002) 5). The debt is unchanged. A written-off loan takes part in step 2 only.
 
 mod agreement;
+mod recovery;
 mod replay;
+mod servicing;
 mod state;
 
 use std::collections::BTreeMap;
@@ -22,13 +25,16 @@ use crate::account_number::AccountNumber;
 use crate::general_ledger::Event;
 use crate::money::{Currency, Money};
 use crate::rules::PostedRates;
-use crate::rules::calendar::BusinessDays;
-use crate::rules::loan::allocation::{AmountDue, DebtComponent};
-use crate::rules::loan::classification::RiskTables;
+use crate::rules::calendar::{BusinessDays, tomorrow};
+use crate::rules::loan::allocation::{AmountDue, share_oldest_first};
+use crate::rules::loan::classification::{RiskClass, RiskTables};
 
 pub use agreement::{CreditTerms, LoanAgreement, Takeover};
-pub use replay::{Repayment, ReplayedLoan};
-pub use state::{InstalmentState, LoanState, PostedTotals, PrepaymentAmounts, RevolvingBalance};
+pub use replay::{LoanHistory, Repayment, ReplayedLoan, recollect};
+pub use servicing::Payoff;
+pub use state::{
+    Debt, InstalmentState, LoanState, PostedTotals, PrepaymentAmounts, RevolvingBalance, WriteOff,
+};
 
 use crate::end_of_day::posting::{
     AccountRef, AccrualKind, AccrualTotals, Leg, Line, Posting, PostingKey, PostingKind,
@@ -74,7 +80,8 @@ pub struct LoanSlice {
 /// Runs end of day for loans. Skips loans already processed for `day`.
 ///
 /// `available` holds each repayment account's collectible funds: the lower of its end-of-day and current
-/// balances, less holds and the limit. Collections are deducted from it.
+/// balances, less holds and the limit. Collections are deducted from it. If a loan has an amount due, `rows` must include all loans of
+/// its repayment account.
 pub fn close_day(
     day: Date,
     rows: &[LoanRow],
@@ -82,22 +89,36 @@ pub fn close_day(
     reference: LoanParameters<'_>,
     ledger: PostingRules<'_>,
 ) -> Result<LoanSlice, SliceError> {
-    let mut due = rows.iter().filter(|row| row.state.until <= day).peekable();
+    let due: Vec<&LoanRow> = rows.iter().filter(|row| row.state.until <= day).collect();
     // The first unprocessed loan is unique to this slice, so it keys the aggregated postings.
-    let Some(first) = due.peek().map(|row| row.account_ref.account) else {
+    let Some(first) = due.first().map(|row| row.account_ref.account) else {
         return Ok(LoanSlice::default());
     };
     if rows.len() > ACCOUNTS_PER_SLICE_MAX {
         return Err(for_account(first)(ProcessingError::SliceTooLarge));
     }
 
+    let mut states = Vec::with_capacity(due.len());
+    let mut owed = Vec::with_capacity(due.len());
+    for row in &due {
+        let (state, amounts) = row
+            .begin_day(day, reference.rates)
+            .map_err(for_account(row.account_ref.account))?;
+        states.push(state);
+        owed.push(amounts);
+    }
+
+    let shares = share_funds(&due, owed, available);
     let mut slice = LoanSlice::default();
     let mut accruals = AccrualTotals::default();
-    for row in due {
-        let (state, repayment) = row
-            .process_day(day, available, reference, ledger, &mut accruals)
-            .map_err(for_account(row.account_ref.account))?;
-        slice.states.push((row.account_ref.account, state));
+    for ((row, mut state), share_minor) in due.into_iter().zip(states).zip(shares) {
+        let account = row.account_ref.account;
+        let repayment = row
+            .collect(day, &mut state, share_minor, ledger)
+            .map_err(for_account(account))?;
+        row.end_day(day, &mut state, reference, &mut accruals)
+            .map_err(for_account(account))?;
+        slice.states.push((account, state));
         slice.postings.extend(repayment);
     }
 
@@ -109,26 +130,80 @@ pub fn close_day(
     Ok(slice)
 }
 
+/// Returns what each loan collects, given its amounts due, and deducts that from `available`.
+fn share_funds(
+    rows: &[&LoanRow],
+    mut owed: Vec<Vec<AmountDue>>,
+    available: &mut BTreeMap<AccountNumber, i64>,
+) -> Vec<i64> {
+    let mut loans_by_source: BTreeMap<AccountNumber, Vec<usize>> = BTreeMap::new();
+    for (index, row) in rows.iter().enumerate() {
+        if let Some(source) = &row.repaid_from {
+            loans_by_source
+                .entry(source.account)
+                .or_default()
+                .push(index);
+        }
+    }
+
+    let mut shares = vec![0; rows.len()];
+    for (source, loans) in loans_by_source {
+        let Some(funds_minor) = available.get_mut(&source) else {
+            continue;
+        };
+
+        let claims: Vec<_> = loans
+            .iter()
+            .map(|index| std::mem::take(&mut owed[*index]))
+            .collect();
+        for (index, share_minor) in loans
+            .into_iter()
+            .zip(share_oldest_first(*funds_minor, &claims))
+        {
+            shares[index] = share_minor;
+            *funds_minor -= share_minor;
+        }
+    }
+
+    shares
+}
+
 impl LoanRow {
-    fn process_day(
+    /// Returns the state before the day's collection, and the amounts due.
+    fn begin_day(
         &self,
         day: Date,
-        available: &mut BTreeMap<AccountNumber, i64>,
+        posted: &PostedRates,
+    ) -> Result<(LoanState, Vec<AmountDue>), ProcessingError> {
+        let mut state = self.state.clone();
+        if state.write_off.is_none() {
+            state.begin_day(&self.agreement, day)?;
+            state.reprice(&self.agreement, day, posted)?;
+        }
+
+        let owed = state.amounts_due(day)?;
+        Ok((state, owed))
+    }
+
+    /// Accrues and classifies after the day's collection, and marks the day as processed.
+    fn end_day(
+        &self,
+        day: Date,
+        state: &mut LoanState,
         reference: LoanParameters<'_>,
-        ledger: PostingRules<'_>,
         accruals: &mut AccrualTotals,
-    ) -> Result<(LoanState, Option<Posting>), ProcessingError> {
+    ) -> Result<(), ProcessingError> {
+        if state.write_off.is_some() {
+            state.until = tomorrow(day)?;
+            return Ok(());
+        }
+
         let LoanParameters {
             risk,
             holidays,
             rates: posted,
         } = reference;
-        let mut state = self.state.clone();
         let agreement = self.agreement.on(day, posted)?;
-        state.begin_day(&agreement, day)?;
-        state.reprice(&self.agreement, day, posted)?;
-
-        let repayment = self.collect(day, &mut state, available, ledger)?;
         state.bill(&agreement, day, posted)?;
         state.end_day(&agreement, day)?;
 
@@ -156,33 +231,24 @@ impl LoanRow {
             accruals.add(accrual, &self.account_ref, self.currency, change);
         }
 
-        Ok((state, repayment))
+        Ok(())
     }
 
     fn collect(
         &self,
         day: Date,
         state: &mut LoanState,
-        available: &mut BTreeMap<AccountNumber, i64>,
+        share_minor: i64,
         ledger: PostingRules<'_>,
     ) -> Result<Option<Posting>, ProcessingError> {
         let Some(source) = &self.repaid_from else {
             return Ok(None);
         };
-
-        let Some(balance) = available
-            .get_mut(&source.account)
-            .filter(|minor| **minor > 0)
-        else {
-            return Ok(None);
-        };
-
-        let allocation = state.pay(&self.agreement, day, *balance)?;
-        if allocation.paid.is_empty() {
+        if share_minor == 0 {
             return Ok(None);
         }
 
-        *balance = allocation.unallocated_minor;
+        let allocation = state.pay(&self.agreement, day, share_minor)?;
         let lines = self.repayment(source, &allocation.paid, ledger)?;
         let key = PostingKey {
             day,
@@ -200,13 +266,22 @@ impl LoanRow {
         }))
     }
 
-    /// Builds write-off postings on the open day: reverses unpaid interest income, raises the allowance to
-    /// the outstanding principal, and charges the principal against it.
+    /// Writes the loan off on the open day, and returns its new state and the postings. They reverse unpaid interest income, raise
+    /// the allowance to the outstanding principal, and charge the principal against the allowance.
+    ///
+    /// Fails unless the loan is classified as loss, and still qualifies after today's payments. `risk` has the tables of the previous day.
     pub fn write_off(
         &self,
         on: Date,
+        risk: &RiskTables,
         ledger: PostingRules<'_>,
-    ) -> Result<Vec<Posting>, ProcessingError> {
+    ) -> Result<(LoanState, Vec<Posting>), ProcessingError> {
+        self.state.require_open_day(on)?;
+        let class_now = risk.classes.class(self.state.days_overdue(on));
+        if self.state.class != RiskClass::Loss || class_now != RiskClass::Loss {
+            return Err(ProcessingError::NotLoss);
+        }
+
         let outstanding = self.state.outstanding_minor()?;
         let mut postings = self.final_accruals(on, outstanding, ledger)?;
         let own = Leg::of(&self.account_ref);
@@ -225,8 +300,17 @@ impl LoanRow {
             text: None,
             lines,
         });
+        // A loan that owes only interest has no principal to charge.
+        postings.retain(|posting| !posting.lines.is_empty());
 
-        Ok(postings)
+        let state = LoanState {
+            write_off: Some(WriteOff {
+                on,
+                recovered: Debt::default(),
+            }),
+            ..self.state.clone()
+        };
+        Ok((state, postings))
     }
 
     /// Builds the postings that reverse unpaid interest income and set the allowance, for a loan that ends on the open day.
@@ -236,11 +320,7 @@ impl LoanRow {
         allowance_minor: i64,
         ledger: PostingRules<'_>,
     ) -> Result<Vec<Posting>, ProcessingError> {
-        if self.state.until != on {
-            return Err(ProcessingError::UnprocessedDays {
-                until: self.state.until,
-            });
-        }
+        self.state.require_open_day(on)?;
 
         let mut interest_paid = self.state.dues.iter().map(|due| due.interest_paid_minor);
         let interest_paid = interest_paid
@@ -285,37 +365,36 @@ impl LoanRow {
         ledger.lines(Event::FeeTaken, Leg::of(source), Leg::of(source), fee)
     }
 
-    /// Builds the repayment lines for penalty interest, interest and principal.
+    /// Builds the repayment lines for penalty interest, interest and principal. A written-off loan has no receivables, so its
+    /// recoveries are credited to profit and loss.
     pub fn repayment(
         &self,
         source: &AccountRef,
         paid: &[AmountDue],
         ledger: PostingRules<'_>,
     ) -> Result<Vec<Line>, ProcessingError> {
-        let sum = |components: &[DebtComponent]| {
-            let minors = paid
-                .iter()
-                .filter(|paid| components.contains(&paid.kind))
-                .map(|paid| paid.minor);
-            minors.fold(0_i64, i64::saturating_add)
-        };
-        let mut lines = Vec::new();
-
-        for (event, kinds) in [
-            (
+        let debt = Debt::of(paid);
+        let minors = [
+            debt.penalty_minor,
+            debt.interest_minor,
+            debt.principal_minor,
+        ];
+        let events = match self.state.write_off {
+            None => [
                 Event::PenaltyPaid,
-                &[DebtComponent::Penalty, DebtComponent::Fee][..],
-            ),
-            (
                 Event::LoanInterestPaid,
-                &[DebtComponent::OverdueInterest, DebtComponent::Interest][..],
-            ),
-            (
                 Event::LoanRepaid,
-                &[DebtComponent::OverduePrincipal, DebtComponent::Principal][..],
-            ),
-        ] {
-            let amount = Money::new(sum(kinds), self.currency);
+            ],
+            Some(_) => [
+                Event::PenaltyRecovered,
+                Event::InterestRecovered,
+                Event::PrincipalRecovered,
+            ],
+        };
+
+        let mut lines = Vec::new();
+        for (event, minor) in events.into_iter().zip(minors) {
+            let amount = Money::new(minor, self.currency);
             let leg = |account_ref| Leg {
                 account_ref,
                 product: &self.account_ref.product,

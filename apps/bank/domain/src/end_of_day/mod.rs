@@ -18,6 +18,7 @@ pub mod overdrafts;
 pub mod posting;
 pub mod receivables;
 pub mod time_deposits;
+pub mod waivers;
 
 pub use day::{DayError, Phase, SliceId, Step, UnitDay};
 pub use posting::{Line, Posting, PostingKey, PostingKind, PostingRules};
@@ -31,7 +32,7 @@ use crate::rules::RuleError;
 /// Maximum accounts per slice. Keeps a transaction, and its locks, to a few hundred milliseconds.
 pub const ACCOUNTS_PER_SLICE_MAX: usize = 4_096;
 
-/// A failed slice. Nothing may be persisted; the run stalls until the cause is fixed.
+/// A failed slice. Nothing may be persisted. The worker sets the failing account aside and continues with the others.
 #[derive(Debug, thiserror::Error)]
 #[error("end-of-day processing failed for account {account}")]
 pub struct SliceError {
@@ -77,6 +78,21 @@ pub enum ProcessingError {
         /// First date on which prepayment is possible.
         until: Date,
     },
+    /// The operation needs a loan that is on the balance sheet.
+    #[error("the loan is written off; only repayments and waivers are possible")]
+    WrittenOff,
+    /// The loan does not qualify for a write-off.
+    #[error("only a loan classified as loss can be written off")]
+    NotLoss,
+    /// The product has no prepayment terms.
+    #[error("the product does not allow early repayment")]
+    NoPrepayment,
+    /// A waiver exceeds the charges.
+    #[error("at most {max_minor} minor units of this charge can be waived")]
+    WaiverTooLarge {
+        /// The largest possible waiver, in minor units.
+        max_minor: i64,
+    },
     /// The product type does not match the account.
     #[error("the product type does not match the account")]
     ProductMismatch,
@@ -92,6 +108,22 @@ pub enum ProcessingError {
     /// Too many accounts at once.
     #[error("a slice has at most {ACCOUNTS_PER_SLICE_MAX} accounts")]
     SliceTooLarge,
+}
+
+impl ProcessingError {
+    /// True if a business rule forbids what a caller has asked for. Any other error is a fault of the bank.
+    pub fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::Rule(_)
+                | Self::PaymentDue { .. }
+                | Self::DueDateAdjusted { .. }
+                | Self::WrittenOff
+                | Self::NotLoss
+                | Self::NoPrepayment
+                | Self::WaiverTooLarge { .. }
+        )
+    }
 }
 
 pub(crate) fn for_account(account: AccountNumber) -> impl FnOnce(ProcessingError) -> SliceError {

@@ -41,6 +41,8 @@ pub enum PostingKind {
     MonthFee,
     /// Collection of a receivable.
     Collection,
+    /// Credit of a waived charge.
+    Waiver,
 }
 
 impl PostingKind {
@@ -60,6 +62,7 @@ impl PostingKind {
             Self::OpeningFee => "opening-fee",
             Self::MonthFee => "month-fee",
             Self::Collection => "collection",
+            Self::Waiver => "waiver",
         }
     }
 }

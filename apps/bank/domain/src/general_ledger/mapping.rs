@@ -53,6 +53,16 @@ pub enum Event {
     LoanImpaired,
     /// Loan write-off.
     LoanWrittenOff,
+    /// Recovery of written-off principal from a deposit, which reverses the impairment loss.
+    PrincipalRecovered,
+    /// Recovery of a written-off loan's interest from a deposit.
+    InterestRecovered,
+    /// Recovery of a written-off loan's penalty interest from a deposit.
+    PenaltyRecovered,
+    /// Waived fee credited to an account.
+    FeeWaived,
+    /// Waived overdraft interest credited to an account.
+    OverdraftInterestWaived,
     /// Sent to another unit.
     UnitTransferSent,
     /// Arrived from another unit.
@@ -81,7 +91,7 @@ pub enum Event {
 
 impl Event {
     /// All events. A mapping defines each exactly once.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 36] = [
         Self::CashDeposit,
         Self::CashWithdrawal,
         Self::Transfer,
@@ -101,6 +111,11 @@ impl Event {
         Self::PenaltyPaid,
         Self::LoanImpaired,
         Self::LoanWrittenOff,
+        Self::PrincipalRecovered,
+        Self::InterestRecovered,
+        Self::PenaltyRecovered,
+        Self::FeeWaived,
+        Self::OverdraftInterestWaived,
         Self::UnitTransferSent,
         Self::UnitTransferReceived,
         Self::BranchTransferSent,

@@ -11,12 +11,15 @@ use utoipa::ToSchema;
 
 use super::access::Access;
 use crate::common::business_day::{self, step_name};
-use crate::common::input;
+use crate::common::input::{self, EmptyBody};
 use crate::operations::closing_hold::ClosingHold;
 use crate::operations::cut_off::CutOffTaken;
+use crate::operations::set_aside::RetryRequested;
 use crate::tasks::task::Task;
 
-const CLOSED: &str = "SELECT max(day) AS day FROM closed_days";
+const SET_ASIDE: &str = "
+    SELECT account, step, since, error, retried_on FROM skipped_accounts JOIN accounts USING (account)
+    WHERE $1::text IS NULL OR member = $1 ORDER BY account, step";
 
 /// The business day of a unit.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -31,6 +34,27 @@ pub(super) struct BusinessDay {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = Date)]
     pub(super) closed: Option<Date>,
+    /// The accounts that end-of-day processing skips. Staff see only their own member's accounts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) set_aside: Vec<SetAsideAccount>,
+}
+
+/// An account whose end-of-day processing has failed.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct SetAsideAccount {
+    /// Account number.
+    pub(super) account: String,
+    /// The step that skips the account.
+    pub(super) step: String,
+    /// The first day that was skipped.
+    #[schema(value_type = String, format = Date)]
+    pub(super) since: Date,
+    /// The cause of the last failure.
+    pub(super) error: String,
+    /// The business day of the last failed retry; absent while a retry is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    retried_on: Option<Date>,
 }
 
 /// Progress of end-of-day processing.
@@ -64,17 +88,29 @@ impl Closing {
     }
 }
 
-struct GetBusinessDay;
+/// Reads the day for one member, or for all.
+struct GetBusinessDay<'a>(Option<&'a str>);
 
-impl TransactionBody for GetBusinessDay {
+impl TransactionBody for GetBusinessDay<'_> {
     type Output = BusinessDay;
     async fn run(&self, tx: &Transaction) -> Result<BusinessDay, Failure> {
         let record = business_day::read(tx).await?;
-        let row = tx.query_opt(CLOSED, &[]).await?;
+        let mut set_aside = Vec::new();
+        for row in tx.query(SET_ASIDE, &[&self.0]).await? {
+            set_aside.push(SetAsideAccount {
+                account: row.try_get("account")?,
+                step: row.try_get("step")?,
+                since: row.try_get("since")?,
+                error: row.try_get("error")?,
+                retried_on: row.try_get("retried_on")?,
+            });
+        }
+
         Ok(BusinessDay {
             open: record.open(),
             closing: Closing::of(&record),
-            closed: row.map(|row| row.try_get("day")).transpose()?.flatten(),
+            closed: business_day::last_closed(tx).await?,
+            set_aside,
         })
     }
 }
@@ -90,7 +126,9 @@ pub(super) async fn get_business_day(
     Path(account): Path<String>,
 ) -> Result<Json<BusinessDay>, Rejection> {
     input::routed_account(&access, &account)?;
-    Ok(Json(access.read(&GetBusinessDay).await?))
+    Ok(Json(
+        access.read(&GetBusinessDay(access.member_filter())).await?,
+    ))
 }
 
 /// Request for a manual cut-off.
@@ -144,4 +182,19 @@ pub(super) async fn hold_closing(
             },
         )
         .await?)
+}
+
+/// Retries the unit's accounts that end-of-day processing has set aside, so that they catch up. Reserved for the centre.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/business-day/retry", tag = "business day", request_body = EmptyBody,
+    params(("account" = String, Path, description = "Any account number of the unit")),
+    responses((status = 201, description = "Requested", body = RetryRequested)),
+)]
+pub(super) async fn retry_set_aside(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<EmptyBody>,
+) -> Result<Reply, Rejection> {
+    input::routed_account(&access, &account)?;
+    Ok(access.execute(&write.key, Task::EndOfDayRetry).await?)
 }

@@ -192,7 +192,7 @@ fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
     let (domain, family, subfamily) = match (kind, credit) {
         (PostingKind::Deposit, true) => ("PMNT", "CNTR", "CDPT"),
         (PostingKind::Withdrawal, false) => ("PMNT", "CNTR", "CWDL"),
-        (PostingKind::Fee, true) => ("ACMT", "MCOP", "CHRG"),
+        (PostingKind::Fee | PostingKind::Waiver, true) => ("ACMT", "MCOP", "CHRG"),
         (PostingKind::Fee, false) => ("ACMT", "MDOP", "CHRG"),
         (PostingKind::TimeDeposit, _) => ("LDAS", time_deposit, "DPST"),
         (PostingKind::TimeDepositPaid, _) => ("LDAS", time_deposit, "RPMT"),

@@ -2,23 +2,27 @@
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_bank_domain::end_of_day::loans::LoanAgreement;
+use dujiang_bank_domain::end_of_day::loans::{Debt, LoanAgreement, LoanRow};
 use dujiang_bank_domain::rules::RateSource;
 use dujiang_bank_domain::rules::loan::floating::{FloatingRate, Repricing};
 use dujiang_bank_domain::rules::loan::schedule::Method;
-use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use dujiang_sdk::{Failure, Rejection, Reply, Transaction, TransactionBody, Write};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::access::Access;
-use crate::catalog::products::posted_rates;
+use crate::catalog::products::{Catalog, posted_rates};
+use crate::common::business_day;
 use crate::common::errors::{account_not_found, internal_error};
 use crate::common::input::{self, Amount, EmptyBody};
 use crate::common::rows::currency_of;
 use crate::operations::lending::disbursement::{DisburseLoan, LoanDisbursed};
 use crate::operations::lending::repayment::{PrepaymentReceipt, RepaymentReceipt, WrittenOff};
+use crate::subledgers::loans;
+use crate::subledgers::locked_loan::{read_current, rule_failure};
+use crate::subledgers::set_aside::set_aside_since;
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
@@ -26,7 +30,7 @@ const LOAN: &str = "
     SELECT principal_minor, agreement, drawn_on, repaid_from, until, class, currency, balance_minor
     FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account) WHERE account = $1";
 const SCHEDULE: &str = "
-    SELECT coalesce(payable, due) AS due, principal_minor, interest_minor, principal_paid_minor, interest_paid_minor
+    SELECT instalment, coalesce(payable, due) AS due, principal_minor, interest_minor, principal_paid_minor, interest_paid_minor
     FROM repayment_schedule
     WHERE account = $1 ORDER BY instalment";
 
@@ -97,15 +101,89 @@ pub(super) struct Loan {
     drawn_on: Date,
     /// Repayment account.
     repaid_from: String,
-    /// Outstanding principal.
+    /// Outstanding principal on the balance sheet; 0 after a write-off.
     outstanding: Money,
     /// The first day that end-of-day processing has not covered.
     #[schema(value_type = String, format = Date)]
     next_accrual_day: Date,
     /// Risk classification at the end of the previous day.
     class: String,
-    /// Instalments in order.
+    /// What a repayment can pay on `next_accrual_day`. After a write-off, this is all remaining debt.
+    due: DebtView,
+    /// Days past due of the oldest unpaid instalment on `next_accrual_day`.
+    days_overdue: u32,
+    /// The off-balance-sheet record; absent unless the loan is written off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    written_off: Option<WriteOffView>,
+    /// The first day that end-of-day processing has skipped; absent unless the loan is set aside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    set_aside_since: Option<Date>,
+    /// Instalments in order. After a write-off, they stay as they were on that day.
     schedule: Vec<InstalmentView>,
+}
+
+/// An amount of debt by component.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct DebtView {
+    /// Principal.
+    pub(super) principal_minor: i64,
+    /// Contractual interest.
+    pub(super) interest_minor: i64,
+    /// Penalty interest.
+    pub(super) penalty_minor: i64,
+    /// The sum.
+    pub(super) total: Money,
+}
+
+impl DebtView {
+    fn of(debt: Debt, currency: Currency) -> Self {
+        Self {
+            principal_minor: debt.principal_minor,
+            interest_minor: debt.interest_minor,
+            penalty_minor: debt.penalty_minor,
+            total: Money::new(debt.total_minor(), currency),
+        }
+    }
+
+    /// What is due on the loan's first unprocessed day.
+    pub(super) fn due(row: &LoanRow) -> Result<Self, Failure> {
+        let debt = row
+            .state
+            .due_now(&row.agreement)
+            .map_err(|error| internal_error(&error))?;
+        Ok(Self::of(debt, row.currency))
+    }
+}
+
+/// The record of a write-off.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct WriteOffView {
+    /// Day of the write-off.
+    #[schema(value_type = String, format = Date)]
+    on: Date,
+    /// The principal that was written off.
+    principal: Money,
+    /// What the borrower has paid since.
+    recovered: DebtView,
+}
+
+impl WriteOffView {
+    fn of(row: &LoanRow) -> Result<Option<Self>, Failure> {
+        let Some(write_off) = row.state.write_off else {
+            return Ok(None);
+        };
+
+        let principal_minor = row
+            .state
+            .outstanding_minor()
+            .map_err(|error| internal_error(&error))?;
+        Ok(Some(Self {
+            on: write_off.on,
+            principal: Money::new(principal_minor, row.currency),
+            recovered: DebtView::of(write_off.recovered, row.currency),
+        }))
+    }
 }
 
 /// Floating rate terms.
@@ -138,6 +216,8 @@ impl FloatingView {
 /// An instalment.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct InstalmentView {
+    /// Its number in the schedule. A prepayment has a row of its own, which can share its date with an instalment.
+    number: i16,
     /// Payment date, after any business day adjustment.
     #[schema(value_type = String, format = Date)]
     due: Date,
@@ -183,6 +263,7 @@ impl TransactionBody for GetLoan {
         let mut schedule = Vec::new();
         for due in tx.query(SCHEDULE, &[&account]).await? {
             schedule.push(InstalmentView {
+                number: due.try_get("instalment")?,
                 due: due.try_get("due")?,
                 principal_minor: due.try_get("principal_minor")?,
                 interest_minor: due.try_get("interest_minor")?,
@@ -190,6 +271,15 @@ impl TransactionBody for GetLoan {
                 interest_paid_minor: due.try_get("interest_paid_minor")?,
             });
         }
+
+        // Nothing is due on a loan that was cancelled, or that a legacy system still services.
+        let serviced = loans::read(tx, &[self.0]).await?.pop().map(|loan| loan.row);
+        let due = serviced.as_ref().map(DebtView::due).transpose()?;
+        let has_due = due.as_ref().is_some_and(|due| due.total.minor > 0);
+        let days_overdue = match &serviced {
+            Some(row) if has_due => row.state.days_overdue(until),
+            _ => 0,
+        };
 
         Ok(Loan {
             principal: Money::new(row.try_get("principal_minor")?, currency),
@@ -200,12 +290,20 @@ impl TransactionBody for GetLoan {
             outstanding: Money::new(-row.try_get::<_, i64>("balance_minor")?, currency),
             next_accrual_day: until,
             class: row.try_get("class")?,
+            due: due.unwrap_or_else(|| DebtView::of(Debt::default(), currency)),
+            days_overdue,
+            written_off: serviced
+                .as_ref()
+                .map(WriteOffView::of)
+                .transpose()?
+                .flatten(),
+            set_aside_since: set_aside_since(tx, self.0).await?,
             schedule,
         })
     }
 }
 
-/// Returns a loan with its repayment schedule.
+/// Returns a loan with its amount due and its repayment schedule.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/loan", tag = "loans",
     params(("account" = String, Path, description = "Account number of the loan")),
@@ -219,6 +317,71 @@ pub(super) async fn get_loan(
     Ok(Json(access.read(&GetLoan(account)).await?))
 }
 
+/// The cost of ending a loan today.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct PayoffQuote {
+    /// The business day on which the quote is valid.
+    #[schema(value_type = String, format = Date)]
+    day: Date,
+    /// The amount to pay first, with a repayment.
+    repayment: DebtView,
+    /// The principal and interest that an early repayment in full then pays.
+    early_repayment: DebtView,
+    /// The fee for that early repayment.
+    fee: Money,
+    /// Interest of a credit line since its last bill. It becomes payable with the next bill.
+    unbilled_interest: Money,
+    /// The sum of all these amounts.
+    total: Money,
+}
+
+struct GetPayoff(AccountNumber);
+
+impl TransactionBody for GetPayoff {
+    type Output = PayoffQuote;
+    async fn run(&self, tx: &Transaction) -> Result<PayoffQuote, Failure> {
+        let day = business_day::read(tx).await?.open();
+        let loan = read_current(tx, self.0, day).await?;
+        let catalog = Catalog::read(tx).await?;
+        let terms = loan.prepayment_terms(&catalog)?;
+        let early = terms.as_ref().map(|terms| (terms, loan.agreement.opened));
+
+        let row = &loan.row;
+        let payoff = row
+            .state
+            .payoff(&row.agreement, early, &catalog.rates)
+            .map_err(|why| rule_failure(&why))?;
+        let prepaid = Debt {
+            principal_minor: payoff.prepayment.principal_minor,
+            interest_minor: payoff.prepayment.interest_minor,
+            penalty_minor: 0,
+        };
+
+        Ok(PayoffQuote {
+            day,
+            repayment: DebtView::of(payoff.repayment, row.currency),
+            early_repayment: DebtView::of(prepaid, row.currency),
+            fee: Money::new(payoff.prepayment.fee_minor, row.currency),
+            unbilled_interest: Money::new(payoff.unbilled_interest_minor, row.currency),
+            total: Money::new(payoff.total_minor(), row.currency),
+        })
+    }
+}
+
+/// Quotes what it costs to end a loan on the open day. Rejected if the loan cannot be repaid early today.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/loan/payoff", tag = "loans",
+    params(("account" = String, Path, description = "Account number of the loan")),
+    responses((status = 200, description = "The quote", body = PayoffQuote)),
+)]
+pub(super) async fn get_payoff(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<PayoffQuote>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    Ok(Json(access.read(&GetPayoff(account)).await?))
+}
+
 /// Request to repay an amount due.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -228,7 +391,7 @@ pub(super) struct RepaymentRequest {
 }
 
 /// Repays an amount due from the repayment account, ahead of end-of-day collection. A credit line accepts any
-/// amount up to its balance.
+/// amount up to its balance, and a written-off loan up to its remaining debt.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/repayments", tag = "loans", request_body = RepaymentRequest,
     operation_id = "repay_loan",
@@ -286,7 +449,7 @@ pub(super) async fn repay_early(
         .await?)
 }
 
-/// Writes off a loan classified as loss. The borrower's legal obligation is unaffected.
+/// Writes off a loan classified as loss. The debt stays on record, and end-of-day processing goes on collecting it.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/write-off", tag = "loans", request_body = EmptyBody,
     params(("account" = String, Path, description = "Account number of the loan")),

@@ -3,6 +3,7 @@
 mod access;
 mod account_states;
 mod accounts;
+mod arrears;
 mod balance;
 mod bulk_transfers;
 mod business_day;
@@ -38,4 +39,5 @@ mod suspense;
 mod time_deposits;
 mod trial_balance;
 mod vouchers;
+mod waivers;
 mod xml;

@@ -160,6 +160,7 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
             open,
             closing,
             closed,
+            ..
         }) = day
         else {
             return vec![
@@ -180,7 +181,7 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
         ]
     });
 
-    let tables = vec![ReportTable {
+    let mut tables = vec![ReportTable {
         title: Text::new("Business days", "营业日"),
         columns: vec![
             column("Unit", "单元", false),
@@ -191,16 +192,59 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
         rows: rows.collect(),
         footer: Vec::new(),
     }];
+    let set_aside = set_aside_table(units);
+    let (status, summary) = if set_aside.rows.is_empty() {
+        (
+            ReportStatus::Ok,
+            Text::new("All units responded", "所有单元均已响应"),
+        )
+    } else {
+        tables.push(set_aside);
+        let summary = Text::new(
+            "End of day has set accounts aside; follow the runbook RecordsSetAside",
+            "日终处理已搁置部分账户，请按运维手册 RecordsSetAside 处理",
+        );
+        (ReportStatus::Failed, summary)
+    };
+
     if let Some(report) = incomplete(units) {
         return AppReport { tables, ..report };
     }
 
-    let summary = Text::new("All units responded", "所有单元均已响应");
     AppReport {
-        status: ReportStatus::Ok,
+        status,
         summary,
         notes: Vec::new(),
         tables,
+    }
+}
+
+fn set_aside_table(units: &UnitResponses<BusinessDay>) -> ReportTable {
+    let mut rows = Vec::new();
+    for (unit, day) in units {
+        for skipped in day.iter().flat_map(|day| &day.set_aside) {
+            let cells = [
+                unit,
+                &skipped.account,
+                &skipped.step,
+                &skipped.since.to_string(),
+                &skipped.error,
+            ];
+            rows.push(cells.map(|cell| Text::from(cell.as_str())).to_vec());
+        }
+    }
+
+    ReportTable {
+        title: Text::new("Accounts set aside", "已搁置账户"),
+        columns: vec![
+            column("Unit", "单元", false),
+            column("Account", "账号", false),
+            column("Step", "步骤", false),
+            column("Since", "起始日", false),
+            column("Error", "错误", false),
+        ],
+        rows,
+        footer: Vec::new(),
     }
 }
 

@@ -8,10 +8,10 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::state::ApiState;
 use super::{
-    account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog,
+    account_states, accounts, arrears, balance, bulk_transfers, business_day, camt053, catalog,
     credit_lines, customers, exchange, holds, kyc, loans, lost_postings, members, officers, orders,
     pacs008, pain001, payments, postings, receivables, reports, restores, restores_report,
-    statement, suspense, time_deposits, trial_balance, vouchers,
+    statement, suspense, time_deposits, trial_balance, vouchers, waivers,
 };
 use crate::api::events::endpoint;
 
@@ -77,6 +77,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(business_day::get_business_day))
         .routes(routes!(business_day::take_cut_off))
         .routes(routes!(business_day::hold_closing))
+        .routes(routes!(business_day::retry_set_aside))
         .routes(routes!(trial_balance::get_trial_balance))
         .routes(routes!(vouchers::book_voucher))
         .routes(routes!(vouchers::get_voucher))
@@ -90,6 +91,9 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(time_deposits::cancel_notice))
         .routes(routes!(loans::disburse_loan))
         .routes(routes!(loans::get_loan))
+        .routes(routes!(loans::get_payoff))
+        .routes(routes!(arrears::list_arrears))
+        .routes(routes!(waivers::waive_charge))
         .routes(routes!(credit_lines::open_credit_line))
         .routes(routes!(credit_lines::draw_credit))
         .routes(routes!(loans::repay_loan))
@@ -116,4 +120,5 @@ pub(crate) fn instance_router() -> OpenApiRouter {
         .routes(routes!(reports::report_business_days))
         .routes(routes!(reports::report_trial_balance))
         .routes(routes!(restores_report::report_restores))
+        .routes(routes!(arrears::report_arrears))
 }

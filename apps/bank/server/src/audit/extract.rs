@@ -21,6 +21,7 @@ use super::queries::{
     self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, FAMILY, announced, closing, currency,
     exchange, exchange_rate, holidays, kind, line, number, parse_gl_key, rate, risk,
 };
+use super::servicing;
 
 /// Entries per read; fits well within the transaction timeout.
 const PAGE: i64 = 50_000;
@@ -49,7 +50,7 @@ pub struct AuditExtract {
     /// The ledger data.
     pub input: AuditInput,
     /// Count of accounts whose interest cannot be recomputed, by product: the terms changed or are
-    /// unsupported, its import is not complete, or a notice cancellation and a withdrawal fall on the same day.
+    /// unsupported, its import is not complete, or version 0.1 stored a notice cancellation and a withdrawal on the same day.
     pub skipped: BTreeMap<String, u64>,
     /// Index of each account in the ledger data.
     indexes: HashMap<String, usize>,
@@ -160,6 +161,7 @@ impl AuditExtract {
         input.accounts.extend(other.accounts);
         input.balances.extend(other.balances);
         input.conditions.extend(other.conditions);
+        servicing::merge(&mut input.servicing, other.servicing);
         input.exchanges.deals.extend(other.exchanges.deals);
         if let Some((own, other)) = input.receivables.as_mut().zip(other.receivables) {
             own.restricted.extend(other.restricted);
@@ -204,6 +206,9 @@ impl AuditExtract {
             restricted,
             dormant,
             launches,
+            loans,
+            waivers,
+            set_aside,
         ] = snapshot;
 
         let through = through
@@ -249,6 +254,7 @@ impl AuditExtract {
                     .collect::<Result<_, _>>()?,
                 deals: exchanges.iter().map(exchange).collect::<Result<_, _>>()?,
             },
+            servicing: servicing::read(loans, waivers, set_aside)?,
             balances: Vec::with_capacity(accounts.len()),
             trial: trial.iter().map(line).collect::<Result<_, _>>()?,
         };
@@ -329,7 +335,7 @@ impl AuditExtract {
         } else {
             in_force(&line.versions, opened_under).and_then(|kind| own.product(class, kind))
         };
-        let product = known.unwrap_or_else(|| {
+        let mut product = known.unwrap_or_else(|| {
             *self.skipped.entry(code.to_owned()).or_default() += 1;
             Product::UnknownTerms(
                 class
@@ -339,6 +345,13 @@ impl AuditExtract {
                     .collect(),
             )
         });
+
+        // A loan that owed no principal has no write-off entry.
+        if let (Product::Loan(loan), Some(record)) =
+            (&mut product, self.input.servicing.write_offs.get(&account))
+        {
+            loan.written_off = Some(record.on);
+        }
 
         // Only current accounts have fees and limits.
         if line
@@ -410,6 +423,8 @@ impl AuditExtract {
             Kind::Fee if gives_back.is_none() && posting.as_bytes().get(14) != Some(&b'8') => {
                 Kind::Other
             }
+            // End of day derives its posting IDs from their keys, also as UUID version 8.
+            Kind::Repayment if posting.as_bytes().get(14) == Some(&b'8') => Kind::LoanCollection,
             kind => kind,
         };
 
@@ -420,8 +435,9 @@ impl AuditExtract {
         };
 
         // Interest accruals and receivables are internal accounts, but are attributed to a customer account.
-        let is_attributed =
-            matches!(kind, Kind::Interest | Kind::Tax | Kind::Repayment) || code == RECEIVABLES;
+        let is_attributed = matches!(kind, Kind::Interest | Kind::Tax)
+            || kind.is_repayment()
+            || code == RECEIVABLES;
         let is_attributed = is_attributed && account == "bank";
         Ok(Entry {
             number: number(row, "entry")?,

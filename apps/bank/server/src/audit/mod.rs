@@ -7,3 +7,4 @@ mod agreements;
 mod conditions;
 pub(crate) mod extract;
 pub(crate) mod queries;
+mod servicing;

@@ -13,6 +13,8 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use tokio_postgres::Row;
 
+use super::servicing;
+
 // A debit that a restore has replayed is exempt from fees and product limits.
 macro_rules! entries {
     ($which:literal) => {
@@ -51,7 +53,7 @@ const ACCOUNTS: &str = "
         ) ELSE due <> drawn_on + make_interval(months => gone.by) OR gone.by % (agreement->'terms'->>'every_months')::integer <> 0 END)
         GROUP BY account
     ), contracts AS (
-        SELECT account, jsonb_agg(jsonb_build_object('since', since, 'contract', contract) ORDER BY since) AS contract
+        SELECT account, jsonb_agg(jsonb_build_object('since', since, 'contract', contract, 'cancelled', cancelled_notices) ORDER BY since) AS contract
         FROM time_deposits GROUP BY account
     )
     SELECT account, currency, member, branch, cohort, limit_minor, balance_minor, product,
@@ -99,7 +101,7 @@ const DORMANT: &str = "
         AND product IN (SELECT code FROM product_versions WHERE product->'fees' @> '[{\"event\": \"month\"}]')";
 
 /// Queries to run in one snapshot, in this order.
-pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
+pub const AUDIT_SNAPSHOT_QUERIES: [&str; 16] = [
     // Before the first closing, choose a day that precedes all entries.
     "SELECT coalesce((SELECT max(day) FROM closed_days), day - 2) AS day FROM business_day",
     ACCOUNTS,
@@ -120,6 +122,9 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
     RESTRICTED_DEBTORS,
     DORMANT,
     "SELECT code, version_position(code, version) AS version, first_day, audience FROM product_launches ORDER BY code, launch",
+    servicing::LOANS,
+    servicing::PENALTY_WAIVERS,
+    servicing::SET_ASIDE,
 ];
 /// What a unit shares with those that it was split from or into: their ID, and one slot of each.
 pub(super) const FAMILY: &str = "
@@ -271,6 +276,8 @@ pub(super) fn kind(name: &str) -> Kind {
         "interest" => Kind::Interest,
         "interest_tax" => Kind::Tax,
         "repayment" | "repayment_reversed" => Kind::Repayment,
+        "write_off" => Kind::WriteOff,
+        "waiver" => Kind::Waiver,
         "deposit" => Kind::Deposit,
         "withdrawal" => Kind::Withdrawal,
         "transfer" | "transfer_out" => Kind::Transfer,

@@ -15,6 +15,12 @@ const WRITE: &str = "UPDATE business_day SET closing = $1";
 const WRITE_OPEN: &str = "UPDATE business_day SET closing = $1, day = $2::date";
 /// Also holds the day open until the transaction ends.
 const OPEN_DAY: &str = "SELECT booking_day() AS day";
+const LAST_CLOSED: &str = "SELECT max(day) AS day FROM closed_days";
+
+/// Returns the last closed day, if any.
+pub(crate) async fn last_closed(tx: &Transaction) -> Result<Option<Date>, Failure> {
+    Ok(tx.query_one(LAST_CLOSED, &[]).await?.try_get("day")?)
+}
 
 /// Reads the row without locking it.
 pub(crate) async fn read(tx: &Transaction) -> Result<UnitDay, Failure> {

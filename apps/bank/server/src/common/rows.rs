@@ -52,6 +52,13 @@ pub(crate) fn parse_account_number(text: &str) -> Result<AccountNumber, Failure>
         .map_err(|_| Failure::internal("a row has a malformed account number"))
 }
 
+/// Parses the column `account` of each row.
+pub(crate) fn account_numbers(rows: &[Row]) -> Result<Vec<AccountNumber>, Failure> {
+    rows.iter()
+        .map(|row| parse_account_number(row.try_get("account")?))
+        .collect()
+}
+
 pub(crate) fn created_at(row: &Row) -> Result<Timestamp, Failure> {
     Timestamp::from_microsecond(row.try_get("created_us")?).map_err(|error| internal_error(&error))
 }

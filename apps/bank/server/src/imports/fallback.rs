@@ -39,7 +39,9 @@ const BLOCKERS: &str = "
         UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
         UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state JOIN accounts USING (account)
-            WHERE until > opened_on AND greatest(booked_penalty_minor, penalty_minor) > penalty_paid_minor
+            WHERE until > opened_on AND greatest(booked_penalty_minor, penalty_minor) > penalty_paid_minor + penalty_waived_minor
+        UNION ALL SELECT 'written-off debt is owed', account FROM loan_state WHERE is_recoverable
+        UNION ALL SELECT 'end of day has set accounts aside', account FROM skipped_accounts
         UNION ALL SELECT 'newer deposits or loans depend on imported accounts', linked FROM (
             SELECT account, paid_to AS linked FROM payees UNION ALL SELECT account, repaid_from FROM loan_agreements
         ) AS links JOIN accounts USING (account) WHERE import_id IS NULL AND state <> 'closed'

@@ -47,7 +47,7 @@ text_enum! {
         TimeDeposit = "time_deposit",
         /// Principal of a time deposit, back to a current account.
         TimeDepositPaid = "time_deposit_paid",
-        /// Loan repayment.
+        /// Loan repayment, or the recovery of written-off debt.
         Repayment = "repayment",
         /// Aggregate interest accrual on loans.
         LoanAccrual = "loan_accrual",
@@ -63,6 +63,8 @@ text_enum! {
         MemberSettlement = "member_settlement",
         /// Loan write-off against the allowance.
         WriteOff = "write_off",
+        /// Credit of a waived fee, or of waived overdraft interest.
+        Waiver = "waiver",
         /// Manual general ledger voucher.
         Voucher = "voucher",
         /// Year-end transfer to retained earnings.

@@ -78,6 +78,7 @@ impl Scope {
                 | "accounts/{account}/state"
                 | "accounts/{account}/time-deposit"
                 | "accounts/{account}/loan"
+                | "accounts/{account}/loan/payoff"
                 | "products/{code}"
                 | "rates/{name}"
                 | "rates/{name}/table"
@@ -131,6 +132,7 @@ impl Scope {
                 "accounts/{account}/postings/{posting}/reversal"
                 | "accounts/{account}/discrepancies/{discrepancy}/resolution"
                 | "accounts/{account}/lost-postings"
+                | "accounts/{account}/waivers"
                 | "members/{member}/vouchers"
                 | "members/{member}/vouchers/{posting}/reversal",
             ) => Self::Corrections,
@@ -147,6 +149,8 @@ impl Scope {
                 | "reports/business-days"
                 | "reports/trial-balance"
                 | "reports/restores"
+                | "reports/arrears"
+                | "accounts/{account}/arrears"
                 | "accounts/{account}/restores"
                 | "accounts/{account}/suspense"
                 | "accounts/{account}/kyc-expired-customers"
@@ -161,7 +165,8 @@ impl Scope {
             (
                 "POST",
                 "accounts/{account}/business-day/cut-off"
-                | "accounts/{account}/business-day/closing-hold",
+                | "accounts/{account}/business-day/closing-hold"
+                | "accounts/{account}/business-day/retry",
             ) => Self::BusinessDay,
             ("PUT", "members/{member}")
             | (

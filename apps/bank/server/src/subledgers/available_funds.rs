@@ -9,20 +9,23 @@ use dujiang_bank_domain::parties::state::AccountAction;
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 
+use crate::common::business_day::last_closed;
 use crate::common::rows::parse_account_number;
 use crate::ledger::locking::LockedAccounts;
+use crate::ledger::value_dated::read_balances;
 
-/// Net amount booked or value-dated after the day.
+/// Net amount booked or value-dated after the day. A debit that was back-valued to the day since then reduces its funds.
 const LATER: &str = "
     SELECT account, sum(amount_minor)::bigint AS minor FROM entries
-    WHERE account = ANY($1) AND booking_day > $2::date - 31 AND (booking_day > $2::date OR value_day > $2::date)
+    WHERE account = ANY($1) AND booking_day > $2::date - 31 AND (booking_day > $2::date AND amount_minor > 0 OR value_day > $2::date)
     GROUP BY account";
 /// Accounts of customers suspended for expired KYC documents.
 const KYC_SUSPENDED: &str = "
     SELECT account FROM accounts JOIN kyc_expirations USING (customer) WHERE account = ANY($1) AND suspended";
 
 /// Locks `sources` and `others` and returns each source's collectable funds, if positive: the lower of its
-/// closing and current balances, less holds and blocks.
+/// closing and current balances, less holds and blocks. For a closed day, which an account catches up with, the lowest balance
+/// since that day applies.
 pub(crate) async fn lock(
     tx: &Transaction,
     day: Date,
@@ -48,15 +51,21 @@ pub(crate) async fn lock(
     }
 
     let suspended = kyc_suspended(tx, &mut accounts, sources).await?;
+    let is_closed = last_closed(tx).await?.is_some_and(|closed| day <= closed);
     let mut available = BTreeMap::new();
     for source in sources {
         let Ok(account) = accounts.get(*source) else {
             continue;
         };
 
-        let closing_balance = account
-            .balance_minor
-            .saturating_sub(later.get(source).copied().unwrap_or(0));
+        let closing_balance = if is_closed {
+            read_balances(tx, *source, account.balance_minor, day)
+                .await?
+                .lowest_from(day)
+        } else {
+            let later_minor = later.get(source).copied().unwrap_or(0);
+            account.balance_minor.saturating_sub(later_minor)
+        };
 
         // States and blocks that stop the holder also stop collection.
         let blocked = if suspended.contains(source) {

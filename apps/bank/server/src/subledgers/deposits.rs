@@ -2,9 +2,9 @@
 //! results.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
 
 use dujiang_bank_domain::AccountNumber;
-use dujiang_bank_domain::end_of_day::SliceId;
 use dujiang_bank_domain::end_of_day::deposits::{
     DepositRow, DepositSlice, DepositState, History, Totals, accrue,
 };
@@ -20,12 +20,12 @@ use tokio_postgres::types::ToSql;
 
 use super::loans::{interest, interest_parts};
 use super::posting::{account_refs, post_end_of_day};
-use super::slice::{SliceProgress, bounds};
+use super::slice::{Bounds, SliceProgress, bounds_of};
 use super::{overdrafts, time_deposits};
 use crate::catalog::products::Catalog;
 use crate::common::chart::{accounting_rules, booking_entity, product_class};
 use crate::common::errors::{concurrent_update, internal_error};
-use crate::common::rows::{currency_of, parse_account_number};
+use crate::common::rows::{account_numbers, currency_of, parse_account_number};
 
 /// A slice of accounts with their closing balances: the current balance less later-booked and forward-valued
 /// entries. Both change atomically, so one snapshot suffices and no lock is needed.
@@ -38,6 +38,7 @@ const ROWS: &str = "
         FROM accounts
         WHERE account > $1 AND account <= $2 AND opened_on <= $3::date AND state <> 'closed'
             AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+            AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'deposits')
         ORDER BY account LIMIT $4
     ), later AS MATERIALIZED (
         SELECT account, sum(amount_minor) AS minor FROM (
@@ -66,6 +67,21 @@ const ROWS: &str = "
     FROM slice LEFT JOIN later USING (account) LEFT JOIN backdated USING (account) LEFT JOIN accrual USING (account)
         LEFT JOIN paid_elsewhere USING (account)
     ORDER BY account";
+/// The first account that [`ROWS`] selects, or that was a time deposit on the day.
+const FIRST: &str = "
+    SELECT account FROM accounts WHERE account > $1 AND account <= $2 AND opened_on <= $3::date
+        AND (state <> 'closed' OR EXISTS (SELECT FROM time_deposits WHERE account = accounts.account AND since > $3::date))
+        AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+        AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'deposits')
+    ORDER BY account LIMIT 1";
+/// Dates an overdraft from the closing balances of the skipped days `$2` to `$3`.
+const DATE_OVERDRAFT: &str = "
+    UPDATE overdrafts SET since = coalesce((
+        SELECT $2::date + max(days) + 1 FROM generate_series(0, $3::date - $2::date) AS days
+        WHERE (SELECT balance_minor FROM accounts WHERE account = $1) >= coalesce((
+            SELECT sum(amount_minor) FROM entries
+            WHERE account = $1 AND booking_day > $2::date - 31 AND greatest(booking_day, value_day) > $2::date + days), 0)
+    ), least(since, $2::date)) WHERE account = $1";
 /// Movements for recomputation: excludes the account's own interest and tax, but includes shortfall covers.
 const MOVEMENTS: &str = "
     SELECT entries.account, entries.value_day, entries.amount_minor
@@ -101,30 +117,68 @@ const INSERT: &str = "
         AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)
     RETURNING 1";
 
+/// Returns the first account in a range that [`accrue_slice`] would process.
+pub(crate) async fn first_candidate(
+    tx: &Transaction,
+    day: Date,
+    (after, through): &Bounds,
+) -> Result<Option<AccountNumber>, Failure> {
+    Ok(account_numbers(&tx.query(FIRST, &[after, through, &day]).await?)?.pop())
+}
+
 /// Accrues the day's interest for the next slice of a range.
 pub(crate) async fn accrue_slice(
     tx: &Transaction,
-    slice: SliceId,
+    day: Date,
+    bounds: &Bounds,
     size: usize,
     catalog: &Catalog,
 ) -> Result<SliceProgress, Failure> {
-    let (after, through) = bounds(slice);
-    let accounts = read(tx, &(after.clone(), through.clone()), slice.day, size).await?;
+    let accounts = read(tx, bounds, day, size).await?;
     let done = SliceProgress::of(&accounts, size, |account| account.end.account);
-    accrue_day(tx, slice.day, accounts, catalog).await?;
+    accrue_day(tx, day, accounts, catalog).await?;
 
     // Time deposits in the same range, including those closed since.
+    let (after, through) = bounds;
     let through = done
         .through()
-        .map_or(through, |account| account.to_string());
-    time_deposits::accrue_day(tx, slice.day, (&after, &through), catalog).await?;
+        .map_or_else(|| through.clone(), |account| account.to_string());
+    time_deposits::accrue_day(tx, day, (after, &through), catalog).await?;
     Ok(done)
+}
+
+/// Processes one of the `skipped` days for an account that was set aside.
+///
+/// A time deposit takes the days one by one. A current account is recomputed once, on the last day, as after a back-valued entry.
+pub(crate) async fn catch_up(
+    tx: &Transaction,
+    account: AccountNumber,
+    day: Date,
+    skipped: RangeInclusive<Date>,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let only = bounds_of(account);
+    if day == *skipped.end() {
+        let mut accounts = read(tx, &only, day, 1).await?;
+        for account in &mut accounts {
+            account.backdated = true;
+        }
+
+        accrue_day(tx, day, accounts, catalog).await?;
+        tx.query(
+            DATE_OVERDRAFT,
+            &[&account.to_string(), skipped.start(), &day],
+        )
+        .await?;
+    }
+
+    time_deposits::accrue_day(tx, day, (&only.0, &only.1), catalog).await
 }
 
 /// Reads the first accounts in `(after, through]` as of the end of a day.
 pub(crate) async fn read(
     tx: &Transaction,
-    (after, through): &(String, String),
+    (after, through): &Bounds,
     day: Date,
     max_rows: usize,
 ) -> Result<Vec<DepositAccount>, Failure> {

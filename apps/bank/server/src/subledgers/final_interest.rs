@@ -4,15 +4,15 @@ use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::deposits::{Totals, close};
 use dujiang_bank_domain::rules::product::ProductKind;
 use dujiang_sdk::{Code, Failure, Transaction};
-use jiff::civil::Date;
 
+use super::set_aside::require_caught_up;
 use super::slice::bounds_of;
 use super::{deposits, loans};
 use crate::catalog::products::Catalog;
 use crate::common::business_day;
 use crate::common::chart::accounting_rules;
 use crate::common::errors::internal_error;
-use crate::common::rows::parse_account_number;
+use crate::common::rows::account_numbers;
 use crate::ledger::locking::LockedAccounts;
 
 /// The account's product, and conditions that prevent closure.
@@ -39,6 +39,7 @@ pub(crate) async fn settle_interest(
 ) -> Result<Totals, Failure> {
     let (mut accounts, _) = LockedAccounts::lock(tx, &[account], 0).await?;
     accounts.get(account).map_err(Failure::Rejected)?;
+    require_caught_up(tx, account).await?;
 
     let day = business_day::read(tx).await?;
     let open = day.open();
@@ -49,7 +50,7 @@ pub(crate) async fn settle_interest(
 
     for (applies, why) in [
         (
-            has_outstanding_loan(tx, &name, open).await?,
+            has_outstanding_loan(tx, &name).await?,
             "a loan is repaid from this account; repay the loan first",
         ),
         (
@@ -114,24 +115,19 @@ pub(crate) async fn settle_interest(
     now.less(before).map_err(|error| internal_error(&error))
 }
 
-/// True if a loan repaid from the account is outstanding. Written-off loans are excluded.
-async fn has_outstanding_loan(
-    tx: &Transaction,
-    account: &str,
-    open: Date,
-) -> Result<bool, Failure> {
-    for row in tx.query(LOANS, &[&account]).await? {
-        let loan = parse_account_number(row.try_get("account")?)?;
-        for found in loans::read(tx, &bounds_of(loan), open, 1).await? {
-            if found
-                .row
-                .state
-                .has_debt()
-                .map_err(|error| internal_error(&error))?
-            {
-                return Ok(true);
-            }
+/// True if a loan repaid from the account is outstanding, even if it is written off.
+async fn has_outstanding_loan(tx: &Transaction, account: &str) -> Result<bool, Failure> {
+    let numbers = account_numbers(&tx.query(LOANS, &[&account]).await?)?;
+    for loan in loans::read(tx, &numbers).await? {
+        if loan
+            .row
+            .state
+            .has_debt()
+            .map_err(|error| internal_error(&error))?
+        {
+            return Ok(true);
         }
     }
+
     Ok(false)
 }

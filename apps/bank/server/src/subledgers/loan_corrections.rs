@@ -1,7 +1,7 @@
 //! Corrects term loans by reversing postings and replaying the rest: after a wrong repayment or disbursement, and after a
 //! back-valued credit to the repayment account.
 
-use dujiang_bank_domain::end_of_day::loans::Repayment;
+use dujiang_bank_domain::end_of_day::loans::{self, Debt, LoanHistory, Repayment, ReplayedLoan};
 use dujiang_bank_domain::end_of_day::{Posting, PostingKey, PostingKind as DomainKind};
 use dujiang_bank_domain::parties::state::AccountAction;
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
@@ -11,20 +11,23 @@ use uuid::Uuid;
 
 use super::locked_loan::LockedLoan;
 use super::posting::post_instruction;
+use super::set_aside::require_caught_up;
+use super::waivers::require_no_waiver_after;
 use crate::catalog::products::Catalog;
 use crate::common::chart::accounting_rules;
 use crate::common::errors::internal_error;
-use crate::common::rows::{currency_of, parse_account_number};
+use crate::common::rows::{account_numbers, currency_of};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::PostingKind;
-use crate::ledger::value_dated::ValueDatedBalances;
+use crate::ledger::value_dated::{read_balances, require_cover};
 use crate::ledger::writer::{Leg, NewPosting};
 
-/// The term loans of a repayment account on which penalty interest has accrued.
+/// The term loans of a repayment account on which penalty interest has accrued. Less than a minor unit counts, because half of
+/// one is rounded up and charged.
 const PENALIZED: &str = "
     SELECT account FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
-    WHERE repaid_from = $1 AND state <> 'closed' AND NOT agreement ? 'credit' AND (penalty_minor > 0 OR EXISTS (
-        SELECT FROM repayment_schedule WHERE repayment_schedule.account = loan_agreements.account AND grace_minor > 0
+    WHERE repaid_from = $1 AND state <> 'closed' AND NOT agreement ? 'credit' AND (penalty_minor > 0 OR penalty_atoms > 0 OR EXISTS (
+        SELECT FROM repayment_schedule WHERE repayment_schedule.account = loan_agreements.account AND (grace_minor > 0 OR grace_atoms > 0)
     )) ORDER BY account";
 /// A loan's repayments, found through the entries of its repayment account.
 const REPAYMENTS: &str = "
@@ -37,6 +40,12 @@ const REPAYMENTS: &str = "
             SELECT posting FROM entries WHERE account = $2 AND booking_day >= (SELECT opened_on FROM accounts WHERE account = $1)))
         AND kind = 'repayment' AND state = 'completed' AND postings.account = $1
     GROUP BY postings.posting ORDER BY 2, 1";
+/// What a posting has recovered of written-off debt. Other repayments have no entries on profit and loss.
+const RECOVERED: &str = "
+    SELECT coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/670101'), 0)::bigint AS principal,
+        coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/601101'), 0)::bigint AS interest,
+        coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/601102'), 0)::bigint AS penalty
+    FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting) WHERE postings.posting = $1";
 /// A prepayment is an instalment without days, or one that is due off the monthly cycle or the imported dates.
 const IS_PREPAID_ON: &str = "
     SELECT FROM repayment_schedule JOIN loan_agreements USING (account) WHERE account = $1 AND due = $2 AND (due = from_day OR NOT EXISTS (
@@ -60,7 +69,7 @@ async fn repayments(
     loan: &LockedLoan,
 ) -> Result<Vec<(Uuid, Repayment)>, Failure> {
     let names =
-        [loan.row.account_ref.account, loan.repaid_from()?].map(|number| number.to_string());
+        [loan.row().account_ref.account, loan.repaid_from()?].map(|number| number.to_string());
     let decode = |row: tokio_postgres::Row| {
         let repayment = Repayment {
             value_on: row.try_get("value_day")?,
@@ -85,13 +94,23 @@ async fn post_reversal(
     original: Uuid,
     (text, key): (&str, Option<&str>),
 ) -> Result<Uuid, Failure> {
-    let own = loan.row.account_ref.account;
-    let source = loan.repaid_from()?;
+    let own = loan.row().account_ref.account;
     let rows = tx.query(REVERSE, &[&original]).await?;
     let first = rows
         .first()
         .ok_or_else(|| not_reversible("the posting is reversed"))?;
-    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[own, source], rows.len()).await?;
+    let value_on: Date = first.try_get("value_day")?;
+    let mut numbers: Vec<AccountNumber> = Vec::new();
+    for row in &rows {
+        numbers.extend(
+            row.try_get::<_, &str>("account")?
+                .parse::<AccountNumber>()
+                .ok(),
+        );
+    }
+
+    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, rows.len()).await?;
+    let mut debited = None;
     let currency = currency_of(first)?;
     let mut legs = Vec::with_capacity(rows.len());
 
@@ -105,8 +124,14 @@ async fn post_reversal(
         {
             None => Leg::internal(name, Money::new(minor, currency)),
             Some(account) if account.number == own => account.force_credit(minor)?,
-            Some(account) if minor > 0 => account.reverse_in(minor)?,
-            Some(account) => account.reverse_out(-minor).map_err(Failure::Rejected)?,
+            Some(account) if minor > 0 => {
+                require_no_waiver_after(tx, account.number, value_on).await?;
+                account.reverse_in(minor)?
+            }
+            Some(account) => {
+                debited = Some(account.number);
+                account.reverse_out(-minor).map_err(Failure::Rejected)?
+            }
         };
 
         legs.push(Leg {
@@ -127,7 +152,7 @@ async fn post_reversal(
 
     let key = key.map(str::to_owned);
     let reverses = Some(original);
-    let value_day = Some(first.try_get("value_day")?);
+    let value_day = Some(value_on);
     writer
         .post(
             tx,
@@ -140,6 +165,12 @@ async fn post_reversal(
             }],
         )
         .await?;
+
+    // The reversal of a disbursement takes the funds back as of the day on which they were paid out.
+    if let Some(number) = debited {
+        let account = accounts.get(number).map_err(Failure::Rejected)?;
+        require_cover(tx, account, value_on, writer.day()).await?;
+    }
 
     Ok(posting)
 }
@@ -155,8 +186,11 @@ pub(crate) async fn reverse(
 ) -> Result<Uuid, Failure> {
     let catalog = Catalog::read(tx).await?;
     let loan = LockedLoan::lock(tx, loan).await?;
-    let row = &loan.row;
-    let name = loan.row.account_ref.account.to_string();
+    let row = loan.row();
+    let name = loan.row().account_ref.account.to_string();
+    if row.state.write_off.is_some() {
+        return reverse_recovery(tx, &loan, original, (text, key)).await;
+    }
     if row.state.credit.is_some() {
         return Err(not_reversible(
             "a posting of a credit line cannot be reversed; draw or repay the amount",
@@ -204,96 +238,178 @@ pub(crate) async fn reverse(
     let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
     let replayed = row
         .state
-        .replay(&row.agreement, &kept, |_| 0, &catalog.rates)
+        .replay(&row.agreement, &kept, &catalog.rates)
         .map_err(|error| internal_error(&error))?;
     let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
-    loan.save(tx, replayed.state).await.map(|()| reversal)
+    loan.save(tx, replayed).await.map(|()| reversal)
+}
+
+/// Reverses a payment of written-off debt, which is then owed again.
+async fn reverse_recovery(
+    tx: &Transaction,
+    loan: &LockedLoan,
+    original: Uuid,
+    (text, key): (&str, &str),
+) -> Result<Uuid, Failure> {
+    let row = tx.query_one(RECOVERED, &[&original]).await?;
+    let recovered = Debt {
+        principal_minor: row.try_get("principal")?,
+        interest_minor: row.try_get("interest")?,
+        penalty_minor: row.try_get("penalty")?,
+    };
+    if recovered.total_minor() == 0 {
+        return Err(not_reversible(
+            "the loan is written off; only a payment since the write-off can be reversed",
+        ));
+    }
+
+    let mut state = loan.row().state.clone();
+    state
+        .reverse_recovery(recovered)
+        .map_err(|error| internal_error(&error))?;
+    let reversal = post_reversal(tx, loan, original, (text, Some(key))).await?;
+    loan.save(tx, state).await.map(|()| reversal)
 }
 
 /// After a credit with the value date `since`, repeats the collections of the account's loans from that day, if that lowers their
 /// penalty interest. Later repayments are reversed and collected again, which refunds the penalty that they paid.
+///
+/// Rejects the credit if overdraft interest was waived after `since`, or if one of the loans is set aside.
 pub(crate) async fn recollect(
     tx: &Transaction,
     source: AccountNumber,
     since: Date,
 ) -> Result<(), Failure> {
-    for found in tx.query(PENALIZED, &[&source.to_string()]).await? {
-        let catalog = Catalog::read(tx).await?;
-        let loan = LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?;
-        let row = &loan.row;
-        let account = loan.source();
-        let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else {
-            return Ok(());
-        };
+    require_no_waiver_after(tx, source, since).await?;
 
-        let reserved = account
-            .held_minor
-            .saturating_add(blocked.unwrap_or_default());
-        let (kept, later): (Vec<_>, Vec<_>) = repayments(tx, &loan)
-            .await?
-            .into_iter()
-            .partition(|(_, movement)| movement.value_on < since);
-        let mut balances =
-            ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
+    let mut locked = Vec::new();
+    let mut posted = Vec::new();
+    for number in account_numbers(&tx.query(PENALIZED, &[&source.to_string()]).await?)? {
+        let loan = LockedLoan::lock(tx, number).await?;
+        let (postings, amounts): (Vec<Uuid>, Vec<Repayment>) =
+            repayments(tx, &loan).await?.into_iter().unzip();
+        posted.push((postings, amounts));
+        locked.push(loan);
+    }
 
-        for (_, movement) in &later {
+    let Some(account) = locked.first().map(LockedLoan::source) else {
+        return Ok(());
+    };
+    let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else {
+        return Ok(());
+    };
+
+    let reserved = account
+        .held_minor
+        .saturating_add(blocked.unwrap_or_default());
+    let balances = read_balances(tx, source, account.balance_minor, since).await?;
+    let available = |day, refunded: &[Repayment]| {
+        let mut balances = balances.clone();
+        for repayment in refunded {
             balances.add(
-                movement.value_on,
-                movement.penalty_minor + movement.interest_minor + movement.principal_minor,
+                repayment.value_on,
+                repayment.penalty_minor + repayment.interest_minor + repayment.principal_minor,
             );
         }
+        balances.lowest_from(day).saturating_sub(reserved)
+    };
 
-        let available = |day| {
-            if day < since {
-                0
-            } else {
-                balances.lowest_from(day).saturating_sub(reserved)
-            }
-        };
-        let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
-        let replayed = row
-            .state
-            .replay(&row.agreement, &kept, available, &catalog.rates)
-            .map_err(|error| internal_error(&error))?;
-
-        if !replayed.improves_on(&row.state) {
-            continue;
-        }
-
-        let text = format!(
-            "loan {}, collected again after a back-valued credit",
-            row.account_ref.account
-        );
-        for (posting, _) in later {
-            post_reversal(tx, &loan, posting, (&text, None)).await?;
-        }
-
-        let from = row
-            .repaid_from
-            .as_ref()
-            .ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
-        let mut postings = Vec::with_capacity(replayed.collections.len());
-        for (value_on, paid) in &replayed.collections {
-            let lines = row
-                .repayment(from, paid, accounting_rules()?)
-                .map_err(|error| internal_error(&error))?;
-            let key = PostingKey {
-                day: loan.day,
-                kind: DomainKind::Repayment,
-                account: row.account_ref.account,
-                part: 0,
-            };
-            postings.push(Posting {
-                key,
-                booked_on: loan.day,
-                value_on: *value_on,
-                text: None,
-                lines,
-            });
-        }
-
-        post_instruction(tx, &postings, &[&row.account_ref, from], &text).await?;
-        loan.save(tx, replayed.state).await?;
+    let mut histories = Vec::with_capacity(locked.len());
+    for (loan, (_, repayments)) in locked.iter().zip(&posted) {
+        let row = loan.row();
+        histories.push(LoanHistory {
+            agreement: &row.agreement,
+            state: &row.state,
+            repayments,
+        });
     }
+
+    let catalog = Catalog::read(tx).await?;
+    let replayed = loans::recollect(&histories, since, available, &catalog.rates)
+        .map_err(|error| internal_error(&error))?;
+
+    // All refunds come first, because one loan may collect what another gives back.
+    for ((loan, (postings, amounts)), outcome) in locked.iter().zip(&posted).zip(&replayed) {
+        for (posting, repayment) in postings.iter().zip(amounts) {
+            if outcome.is_some() && repayment.value_on >= since {
+                post_reversal(tx, loan, *posting, (&recollection_text(loan), None)).await?;
+            }
+        }
+    }
+
+    for (loan, outcome) in locked.iter().zip(replayed) {
+        if let Some(replayed) = outcome {
+            post_collections(tx, loan, replayed).await?;
+        }
+    }
+
     Ok(())
+}
+
+/// True unless [`recollect`] would reject a credit with the value date `since`. A refund that cannot be refused asks first.
+pub(crate) async fn accepts_back_valued_credit(
+    tx: &Transaction,
+    source: AccountNumber,
+    since: Date,
+) -> Result<bool, Failure> {
+    let checks = async {
+        require_no_waiver_after(tx, source, since).await?;
+        for loan in account_numbers(&tx.query(PENALIZED, &[&source.to_string()]).await?)? {
+            require_caught_up(tx, loan).await?;
+        }
+        Ok(())
+    };
+
+    match checks.await {
+        Err(Failure::Rejected(_)) => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
+}
+
+fn recollection_text(loan: &LockedLoan) -> String {
+    format!(
+        "loan {}, collected again after a back-valued credit",
+        loan.row().account_ref.account
+    )
+}
+
+/// Posts the collections of a replay with their value dates, and stores the loan's new state.
+async fn post_collections(
+    tx: &Transaction,
+    loan: &LockedLoan,
+    replayed: ReplayedLoan,
+) -> Result<(), Failure> {
+    let row = loan.row();
+    let from = row
+        .repaid_from
+        .as_ref()
+        .ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
+    let mut postings = Vec::with_capacity(replayed.collections.len());
+    for (value_on, paid) in &replayed.collections {
+        let lines = row
+            .repayment(from, paid, accounting_rules()?)
+            .map_err(|error| internal_error(&error))?;
+        let key = PostingKey {
+            day: loan.day,
+            kind: DomainKind::Repayment,
+            account: row.account_ref.account,
+            part: 0,
+        };
+        postings.push(Posting {
+            key,
+            booked_on: loan.day,
+            value_on: *value_on,
+            text: None,
+            lines,
+        });
+    }
+
+    post_instruction(
+        tx,
+        &postings,
+        &[&row.account_ref, from],
+        &recollection_text(loan),
+    )
+    .await?;
+    loan.save(tx, replayed.state).await
 }

@@ -1,43 +1,62 @@
 //! Daily loan processing: loads a slice, applies the domain's rules and stores states, schedules and
 //! postings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_bank_domain::AccountNumber;
-use dujiang_bank_domain::end_of_day::SliceId;
 use dujiang_bank_domain::end_of_day::loans::{
-    InstalmentState, LoanAgreement, LoanParameters, LoanRow, LoanState, PostedTotals,
-    RevolvingBalance, close_day,
+    Debt, InstalmentState, LoanAgreement, LoanParameters, LoanRow, LoanState, PostedTotals,
+    RevolvingBalance, WriteOff, close_day,
 };
 use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
 use dujiang_bank_domain::rules::interest::{ATOMS_PER_MINOR, Interest};
 use dujiang_bank_domain::rules::loan::classification::RiskClass;
+use dujiang_bank_domain::rules::loan::prepayment::PrepaymentTerms;
 use dujiang_bank_domain::rules::loan::schedule::Instalment;
+use dujiang_bank_domain::rules::product::ProductKind;
 use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 use serde_json::Value;
 use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
 
 use super::available_funds;
 use super::posting::{account_ref, account_refs, post_end_of_day};
-use super::slice::{SliceProgress, bounds};
+use super::slice::{Bounds, SliceProgress};
 use crate::catalog::products::Catalog;
 use crate::common::chart::accounting_rules;
-use crate::common::errors::{concurrent_update, internal_error};
-use crate::common::rows::{currency_of, enum_to_text, parse_account_number};
+use crate::common::errors::{account_not_found, concurrent_update, internal_error};
+use crate::common::rows::{account_numbers, currency_of, enum_to_text, parse_account_number};
 
 /// Slice size; a loan can have several hundred instalments.
 const LOANS: usize = 256;
+/// The loans that still need the day `$3`, selected by a condition on the parameters `$1` and `$2`.
+macro_rules! unprocessed {
+    ($which:literal) => {
+        concat!(
+            "SELECT account FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
+            WHERE until <= $3 AND drawn_on <= $3 AND (state <> 'closed' OR is_recoverable)
+                AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+                AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'loans') AND ",
+            $which
+        )
+    };
+}
+const IN_RANGE: &str = unprocessed!("account > $1 AND account <= $2 ORDER BY account LIMIT $4");
+const WITH_SIBLINGS: &str = unprocessed!(
+    "account = ANY(ARRAY(SELECT unnest($1::text[]) UNION SELECT account FROM loan_agreements WHERE repaid_from = ANY($2)))"
+);
 const ROWS: &str = "
     SELECT account, accounts.currency, member, branch, product, product_version, cohort, drawn_on, agreement, repaid_from,
         until, penalty_minor, penalty_atoms, penalty_paid_minor, booked_interest_minor, booked_penalty_minor,
-        booked_provision_minor, class, drawn_minor, period, exact_minor, exact_atoms
+        booked_provision_minor, class, drawn_minor, period, exact_minor, exact_atoms, penalty_waived_minor,
+        written_off_on, recovered_principal_minor, recovered_interest_minor, recovered_penalty_minor
     FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
         LEFT JOIN credit_state USING (account)
-    WHERE account > $1 AND account <= $2 AND drawn_on <= $3 AND state <> 'closed'
+    WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) AND (state <> 'closed' OR written_off_on IS NOT NULL)
         AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
-    ORDER BY account LIMIT $4";
+    ORDER BY account";
 const SCHEDULES: &str = "
     SELECT account, instalment, from_day, due, coalesce(payable, due) AS payable, days, opening_minor, principal_minor,
         interest_minor, principal_paid_minor, interest_paid_minor, grace_minor, grace_atoms
@@ -59,9 +78,13 @@ const WRITE: &str = "
 const UPDATE: &str = "
     UPDATE loan_state SET until = $1, penalty_minor = new.penalty, penalty_atoms = new.atoms,
         penalty_paid_minor = new.paid, booked_interest_minor = new.interest, booked_penalty_minor = new.booked_penalty,
-        booked_provision_minor = new.provision, class = new.class
-    FROM unnest($2::text[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[], $9::text[])
-        AS new (account, penalty, atoms, paid, interest, booked_penalty, provision, class)
+        booked_provision_minor = new.provision, class = new.class, penalty_waived_minor = new.waived,
+        written_off_on = new.written_off, recovered_principal_minor = new.recovered_principal,
+        recovered_interest_minor = new.recovered_interest, recovered_penalty_minor = new.recovered_penalty, is_recoverable = new.recoverable
+    FROM unnest($2::text[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[], $9::text[],
+            $11::bigint[], $12::date[], $13::bigint[], $14::bigint[], $15::bigint[], $16::boolean[])
+        AS new (account, penalty, atoms, paid, interest, booked_penalty, provision, class,
+            waived, written_off, recovered_principal, recovered_interest, recovered_penalty, recoverable)
     WHERE loan_state.account = new.account AND loan_state.until <= $10
     RETURNING 1";
 const CHANGE: &str = "
@@ -71,49 +94,63 @@ const CHANGE: &str = "
         AS new (account, instalment, payable, principal, interest, grace, atoms)
     WHERE repayment_schedule.account = new.account AND repayment_schedule.instalment = new.instalment";
 
+/// Returns the first loans in a range that still need the day.
+pub(crate) async fn candidates(
+    tx: &Transaction,
+    day: Date,
+    (after, through): &Bounds,
+    max_rows: usize,
+) -> Result<Vec<AccountNumber>, Failure> {
+    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
+    account_numbers(&tx.query(IN_RANGE, &[after, through, &day, &limit]).await?)
+}
+
 /// Processes the day for the next slice of a range.
+///
+/// Loans that share a repayment account compete for its funds. If one of them has an amount due, the slice takes them all, even
+/// from another range.
 pub(crate) async fn close_slice(
     tx: &Transaction,
-    slice: SliceId,
+    day: Date,
+    bounds: &Bounds,
     size: usize,
     catalog: &Catalog,
 ) -> Result<SliceProgress, Failure> {
     let max_rows = size.min(LOANS);
-    let rows = read(tx, &bounds(slice), slice.day, max_rows)
-        .await?
-        .into_iter()
-        .map(|read| read.row);
-    let rows: Vec<LoanRow> = rows.collect();
-    let done = SliceProgress::of(&rows, max_rows, |row| row.account_ref.account);
+    let numbers = candidates(tx, day, bounds, max_rows).await?;
+    let done = SliceProgress::of(&numbers, max_rows, |account| *account);
+    let mut rows = read_rows(tx, &numbers).await?;
+
+    let sources = sources_of_due_loans(day, &rows)?;
+    let mut available = BTreeMap::new();
+    if !sources.is_empty() {
+        let parameters: [&(dyn ToSql + Sync); 3] = [&names(&numbers), &names(&sources), &day];
+        let loans = account_numbers(&tx.query(WITH_SIBLINGS, &parameters).await?)?;
+        available = available_funds::lock(tx, day, &sources, &loans).await?;
+
+        // Read again under the locks. Another range may have processed the siblings, or a borrower may have paid written-off debt.
+        rows = read_rows(tx, &loans).await?;
+    }
+
     if rows.is_empty() {
         return Ok(done);
     }
 
-    let mut available = lock_funds(tx, slice.day, &rows).await?;
-    let next = slice
-        .day
-        .tomorrow()
-        .map_err(|error| internal_error(&error))?;
+    let next = day.tomorrow().map_err(|error| internal_error(&error))?;
     let announced = LoanParameters {
-        risk: catalog.tables.risk(slice.day)?,
+        risk: catalog.tables.risk(day)?,
         holidays: catalog.tables.holidays(next)?,
         rates: &catalog.rates,
     };
 
-    let computed = close_day(
-        slice.day,
-        &rows,
-        &mut available,
-        announced,
-        accounting_rules()?,
-    )
-    .map_err(|error| internal_error(&error))?;
+    let computed = close_day(day, &rows, &mut available, announced, accounting_rules()?)
+        .map_err(|error| internal_error(&error))?;
     let before: BTreeMap<AccountNumber, &LoanState> = rows
         .iter()
         .map(|row| (row.account_ref.account, &row.state))
         .collect();
 
-    write_states(tx, slice.day, &computed.states).await?;
+    write_states(tx, day, &computed.states).await?;
     write_schedules(tx, &before, &computed.states).await?;
 
     let mut ends = BTreeMap::new();
@@ -137,15 +174,50 @@ pub(crate) struct StoredLoan {
     pub(crate) agreement: Agreement,
 }
 
-/// Reads the first loans in `(after, through]` that were disbursed by `day`.
+impl StoredLoan {
+    /// Prepayment terms on the loan's first unprocessed day, if the product allows prepayment.
+    pub(crate) fn prepayment_terms(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<Option<PrepaymentTerms>, Failure> {
+        let terms = catalog
+            .line(&self.product)?
+            .terms(&self.agreement, self.row.state.until);
+        match terms.map_err(|error| internal_error(&error))?.kind {
+            ProductKind::TermLoan(loan) => Ok(loan.early),
+            // Revolving credit is repayable at any time, without prepayment terms.
+            _ => Ok(None),
+        }
+    }
+}
+
+fn names(accounts: &[AccountNumber]) -> Vec<String> {
+    accounts.iter().map(ToString::to_string).collect()
+}
+
+/// Reads one loan. Fails with `account.not_found` if [`read`] omits the loan.
+pub(crate) async fn read_one(tx: &Transaction, loan: AccountNumber) -> Result<StoredLoan, Failure> {
+    read(tx, &[loan])
+        .await?
+        .pop()
+        .ok_or_else(|| account_not_found(loan))
+}
+
+async fn read_rows(tx: &Transaction, loans: &[AccountNumber]) -> Result<Vec<LoanRow>, Failure> {
+    let stored = read(tx, loans).await?;
+    Ok(stored.into_iter().map(|loan| loan.row).collect())
+}
+
+/// Reads loans in the order of their numbers. Omits a loan that is preloaded, or was closed other than by a write-off.
 pub(crate) async fn read(
     tx: &Transaction,
-    (after, through): &(String, String),
-    day: Date,
-    max_rows: usize,
+    loans: &[AccountNumber],
 ) -> Result<Vec<StoredLoan>, Failure> {
-    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
-    let found = tx.query(ROWS, &[after, through, &day, &limit]).await?;
+    if loans.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let found = tx.query(ROWS, &[&names(loans)]).await?;
     let mut rows = found.iter().map(loan).collect::<Result<Vec<_>, _>>()?;
     read_schedules(tx, &mut rows).await?;
     read_sources(tx, &mut rows, &found).await?;
@@ -221,6 +293,13 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
         .try_get::<_, Option<i64>>("drawn_minor")?
         .map(drawn)
         .transpose()?;
+    let written_off_on: Option<Date> = row.try_get("written_off_on")?;
+    let recovered = Debt {
+        principal_minor: row.try_get("recovered_principal_minor")?,
+        interest_minor: row.try_get("recovered_interest_minor")?,
+        penalty_minor: row.try_get("recovered_penalty_minor")?,
+    };
+
     Ok(LoanRow {
         account_ref: end,
         currency,
@@ -231,6 +310,7 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
             dues: Vec::new(),
             penalty: interest(row, "penalty_minor", "penalty_atoms")?,
             penalty_paid_minor: row.try_get("penalty_paid_minor")?,
+            penalty_waived_minor: row.try_get("penalty_waived_minor")?,
             booked: PostedTotals {
                 interest_minor: row.try_get("booked_interest_minor")?,
                 penalty_minor: row.try_get("booked_penalty_minor")?,
@@ -238,6 +318,7 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
             },
             class,
             credit,
+            write_off: written_off_on.map(|on| WriteOff { on, recovered }),
         },
     })
 }
@@ -297,24 +378,20 @@ async fn read_sources(tx: &Transaction, rows: &mut [LoanRow], read: &[Row]) -> R
     Ok(())
 }
 
-/// Locks the loans with amounts due and their repayment accounts, and returns the collectable funds.
-async fn lock_funds(
-    tx: &Transaction,
-    day: Date,
-    rows: &[LoanRow],
-) -> Result<BTreeMap<AccountNumber, i64>, Failure> {
-    let is_due = |row: &&LoanRow| {
-        row.state
+/// Returns the repayment accounts of the loans with amounts due.
+fn sources_of_due_loans(day: Date, rows: &[LoanRow]) -> Result<Vec<AccountNumber>, Failure> {
+    let mut sources = BTreeSet::new();
+    for row in rows {
+        let owed = row
+            .state
             .amounts_due(day)
-            .is_ok_and(|owed| !owed.is_empty())
-    };
-    let due = || rows.iter().filter(is_due);
-    let sources: Vec<AccountNumber> = due()
-        .filter_map(|row| row.repaid_from.as_ref().map(|end| end.account))
-        .collect();
-    let loans: Vec<AccountNumber> = due().map(|row| row.account_ref.account).collect();
+            .map_err(|error| internal_error(&error))?;
+        if !owed.is_empty() {
+            sources.extend(row.repaid_from.as_ref().map(|source| source.account));
+        }
+    }
 
-    available_funds::lock(tx, day, &sources, &loans).await
+    Ok(sources.into_iter().collect())
 }
 
 /// Stores loan states after daily processing or an intraday instruction.
@@ -348,6 +425,18 @@ pub(crate) async fn write_states(
         .map(|(_, state)| enum_to_text(&state.class))
         .collect::<Result<Vec<_>, _>>()?;
 
+    let written_off_on: Vec<Option<Date>> = states
+        .iter()
+        .map(|(_, state)| state.write_off.map(|write_off| write_off.on))
+        .collect();
+    let mut is_recoverable = Vec::with_capacity(states.len());
+    for (_, state) in states {
+        is_recoverable.push(
+            state.write_off.is_some()
+                && state.has_debt().map_err(|error| internal_error(&error))?,
+        );
+    }
+
     let written = tx
         .query(
             UPDATE,
@@ -362,6 +451,12 @@ pub(crate) async fn write_states(
                 &column(|state| state.booked.provision_minor),
                 &class,
                 &processed_day,
+                &column(|state| state.penalty_waived_minor),
+                &written_off_on,
+                &column(|state| recovered(state).principal_minor),
+                &column(|state| recovered(state).interest_minor),
+                &column(|state| recovered(state).penalty_minor),
+                &is_recoverable,
             ],
         )
         .await?;
@@ -371,6 +466,13 @@ pub(crate) async fn write_states(
     }
 
     write_credit(tx, states).await
+}
+
+fn recovered(state: &LoanState) -> Debt {
+    state
+        .write_off
+        .map(|write_off| write_off.recovered)
+        .unwrap_or_default()
 }
 
 /// Stores the drawn amount and accrual of credit lines.

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_bank_domain::end_of_day::Posting;
 use dujiang_bank_domain::end_of_day::loans::{LoanRow, LoanState};
 use dujiang_bank_domain::end_of_day::posting::{PostingKey, PostingKind};
+use dujiang_bank_domain::end_of_day::waivers::Charge;
+use dujiang_bank_domain::end_of_day::{Posting, ProcessingError};
 use dujiang_bank_domain::rules::loan::allocation::AmountDue;
 use dujiang_bank_domain::rules::loan::prepayment::PrepaymentTerms;
-use dujiang_bank_domain::rules::product::ProductKind;
-use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Code, Failure, Transaction};
 use jiff::civil::Date;
 
-use super::loans::{StoredLoan, read, write_schedules, write_states};
-use super::posting::post_instruction;
-use super::slice::bounds_of;
+use super::loans::{StoredLoan, read_one, write_schedules, write_states};
+use super::posting::{account_refs, post_instruction};
+use super::set_aside::require_caught_up;
+use super::waivers;
 use crate::catalog::products::Catalog;
 use crate::common::chart::accounting_rules;
 use crate::common::errors::{account_not_found, internal_error};
@@ -23,21 +23,57 @@ use crate::common::rows::parse_account_number;
 use crate::ledger::account::LockedAccount;
 use crate::ledger::locking::LockedAccounts;
 
-const SOURCE: &str = "SELECT repaid_from FROM loan_agreements WHERE account = $1";
+/// Version 0.1 let a borrower close the repayment account of a written-off loan. The borrower's oldest active current account at the
+/// same member then takes its place.
+const SOURCE: &str = "
+    SELECT coalesce((
+        SELECT other.account FROM accounts AS closed JOIN accounts AS other USING (customer, member, currency)
+        WHERE closed.account = repaid_from AND closed.state = 'closed' AND is_recoverable
+            AND other.state = 'active' AND default_gl(other.account) IS NOT NULL
+        ORDER BY other.account LIMIT 1
+    ), repaid_from) AS repaid_from
+    FROM loan_agreements JOIN loan_state USING (account) WHERE account = $1";
 const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = $1";
+
+/// Maps a business rule violation to a rejection, and any other error to an internal failure.
+pub(crate) fn rule_failure(why: &ProcessingError) -> Failure {
+    match why {
+        ProcessingError::Rule(error) => Failure::rejected(Code::Rejected, error.to_string()),
+        why if why.is_refusal() => Failure::rejected(Code::Rejected, why.to_string()),
+        why => internal_error(why),
+    }
+}
+
+/// Reads a loan whose amounts are those of the open day. Fails retryably while its end-of-day processing is pending, and is
+/// rejected while the loan is set aside.
+pub(crate) async fn read_current(
+    tx: &Transaction,
+    loan: AccountNumber,
+    open: Date,
+) -> Result<StoredLoan, Failure> {
+    require_caught_up(tx, loan).await?;
+    let stored = read_one(tx, loan).await?;
+
+    // Nothing accrues on a written-off loan, so its amounts are always current.
+    let state = &stored.row.state;
+    if state.until != open && state.write_off.is_none() {
+        let detail = "end-of-day processing of the loan is pending; retry later";
+        return Err(Failure::not_executed(Code::Overloaded, detail));
+    }
+
+    Ok(stored)
+}
 
 /// A loan and its repayment account, locked on the open day.
 pub(crate) struct LockedLoan {
-    pub(crate) row: LoanRow,
+    stored: StoredLoan,
     pub(crate) day: Date,
-    product: String,
-    agreement: Agreement,
     /// The repayment account.
     source: LockedAccount,
 }
 
 impl LockedLoan {
-    /// Locks the loan. Fails retryably while its end-of-day processing for the previous day is pending.
+    /// Locks the loan. Fails as [`read_current`] does.
     pub(crate) async fn lock(tx: &Transaction, loan: AccountNumber) -> Result<Self, Failure> {
         let name = loan.to_string();
         let source = tx
@@ -46,31 +82,28 @@ impl LockedLoan {
             .ok_or_else(|| account_not_found(loan))?;
         let source = parse_account_number(source.try_get("repaid_from")?)?;
         let (mut accounts, writer) = LockedAccounts::lock(tx, &[loan, source], 0).await?;
-        let found = read(tx, &bounds_of(loan), writer.day(), 1).await?.pop();
-        let StoredLoan {
-            row,
-            product,
-            agreement,
-        } = found.ok_or_else(|| account_not_found(loan))?;
-
-        if row.state.until != writer.day() {
-            let detail = "end-of-day processing of the loan is pending; retry later";
-            return Err(Failure::not_executed(Code::Overloaded, detail));
+        let mut stored = read_current(tx, loan, writer.day()).await?;
+        if stored.row.state.write_off.is_some() {
+            let name = source.to_string();
+            stored.row.repaid_from = account_refs(tx, &[&name]).await?.remove(&name);
         }
 
         let source = accounts.get(source).map_err(Failure::Rejected)?.clone();
         Ok(Self {
-            row,
+            stored,
             day: writer.day(),
-            product,
-            agreement,
             source,
         })
     }
 
+    /// The loan, as it was when it was locked.
+    pub(crate) fn row(&self) -> &LoanRow {
+        &self.stored.row
+    }
+
     /// Product code.
     pub(crate) fn product(&self) -> &str {
-        &self.product
+        &self.stored.product
     }
 
     /// The repayment account, as it was when the loan was locked.
@@ -80,7 +113,7 @@ impl LockedLoan {
 
     /// The repayment account's number.
     pub(crate) fn repaid_from(&self) -> Result<AccountNumber, Failure> {
-        let source = self.row.repaid_from.as_ref().map(|end| end.account);
+        let source = self.row().repaid_from.as_ref().map(|end| end.account);
         source.ok_or_else(|| Failure::internal("a loan has no repayment account"))
     }
 
@@ -89,16 +122,8 @@ impl LockedLoan {
         &self,
         catalog: &Catalog,
     ) -> Result<Option<(PrepaymentTerms, Date)>, Failure> {
-        let terms = catalog
-            .line(&self.product)?
-            .terms(&self.agreement, self.day);
-        match terms.map_err(|error| internal_error(&error))?.kind {
-            ProductKind::TermLoan(loan) => {
-                Ok(loan.early.map(|early| (early, self.agreement.opened)))
-            }
-            // Revolving credit is repayable at any time, without prepayment terms.
-            _ => Ok(None),
-        }
+        let terms = self.stored.prepayment_terms(catalog)?;
+        Ok(terms.map(|terms| (terms, self.stored.agreement.opened)))
     }
 
     /// Debits a repayment and its fee. Rejected if the holder could not withdraw that amount.
@@ -110,7 +135,7 @@ impl LockedLoan {
         fee_minor: i64,
     ) -> Result<(), Failure> {
         let source = self
-            .row
+            .row()
             .repaid_from
             .as_ref()
             .ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
@@ -119,7 +144,7 @@ impl LockedLoan {
         self.source.clone().debit(sum).map_err(Failure::Rejected)?;
 
         let rules = accounting_rules()?;
-        let account = self.row.account_ref.account;
+        let account = self.row().account_ref.account;
         let posting = |kind, lines| Posting {
             key: PostingKey {
                 day: self.day,
@@ -133,13 +158,13 @@ impl LockedLoan {
             lines,
         };
 
-        let fee = Money::new(fee_minor, self.row.currency);
+        let fee = Money::new(fee_minor, self.row().currency);
         let repaid = self
-            .row
+            .row()
             .repayment(source, paid, rules)
             .map_err(|error| internal_error(&error))?;
         let fee = self
-            .row
+            .row()
             .fee(source, fee, rules)
             .map_err(|error| internal_error(&error))?;
 
@@ -154,7 +179,7 @@ impl LockedLoan {
         post_instruction(
             tx,
             &postings,
-            &[&self.row.account_ref, source],
+            &[&self.row().account_ref, source],
             &format!("loan {account}"),
         )
         .await?;
@@ -162,35 +187,47 @@ impl LockedLoan {
         self.save(tx, state).await
     }
 
-    /// Stores the loan's new state and schedule.
+    /// Stores the loan's new state and schedule, and records a change of its waived penalty interest.
     pub(crate) async fn save(&self, tx: &Transaction, state: LoanState) -> Result<(), Failure> {
-        let account = self.row.account_ref.account;
+        let account = self.row().account_ref.account;
+        let waived_minor = state.penalty_waived_minor - self.row().state.penalty_waived_minor;
+        if waived_minor != 0 {
+            waivers::record(tx, account, Charge::Penalty, self.day, waived_minor).await?;
+        }
+
         let states = [(account, state)];
         write_states(tx, self.day, &states).await?;
-        write_schedules(tx, &BTreeMap::from([(account, &self.row.state)]), &states).await
+        write_schedules(tx, &BTreeMap::from([(account, &self.row().state)]), &states).await
     }
 
-    /// Writes the loan off, closes its account and returns the lost principal.
-    pub(crate) async fn write_off(&self, tx: &Transaction) -> Result<Money, Failure> {
-        let postings = self
-            .row
-            .write_off(self.day, accounting_rules()?)
+    /// Writes the loan off, closes its account and returns the lost principal. The debt stays on record.
+    pub(crate) async fn write_off(
+        &self,
+        tx: &Transaction,
+        catalog: &Catalog,
+    ) -> Result<Money, Failure> {
+        let classified_on = self
+            .day
+            .yesterday()
             .map_err(|error| internal_error(&error))?;
-        let account = self.row.account_ref.account.to_string();
-        post_instruction(
-            tx,
-            &postings,
-            &[&self.row.account_ref],
-            &format!("write-off of loan {account}"),
-        )
-        .await?;
-        tx.query(CLOSE, &[&account]).await?;
-
-        let minor = self
-            .row
-            .state
+        let (state, postings) = self
+            .row()
+            .write_off(
+                self.day,
+                catalog.tables.risk(classified_on)?,
+                accounting_rules()?,
+            )
+            .map_err(|why| rule_failure(&why))?;
+        let minor = state
             .outstanding_minor()
             .map_err(|error| internal_error(&error))?;
-        Ok(Money::new(minor, self.row.currency))
+
+        let account = self.row().account_ref.account.to_string();
+        let text = format!("write-off of loan {account}");
+        post_instruction(tx, &postings, &[&self.row().account_ref], &text).await?;
+        self.save(tx, state).await?;
+        tx.query(CLOSE, &[&account]).await?;
+
+        Ok(Money::new(minor, self.row().currency))
     }
 }

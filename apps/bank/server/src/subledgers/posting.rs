@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use tokio_postgres::Row;
 use uuid::Uuid;
 
+use crate::common::business_day::last_closed;
 use crate::common::chart::{
     accounting_rules, booking_entity, entry_gl_key, gl_key, principal_code_of, product_class,
 };
@@ -63,6 +64,8 @@ enum PostingSource<'a> {
 }
 
 /// Writes end-of-day postings. IDs derive from the posting keys, so a duplicate fails.
+///
+/// An account that catches up has postings for closed days. They keep their value dates, and are booked on the open day.
 pub(crate) async fn post_end_of_day(
     tx: &Transaction,
     postings: &[Posting],
@@ -105,9 +108,17 @@ async fn post_all(
     let (debits, others): (Vec<&Posting>, Vec<&Posting>) = postings
         .iter()
         .partition(|posting| is_interest_debit(posting, ends));
+    let last_closed = match source {
+        PostingSource::EndOfDay => last_closed(tx).await?,
+        PostingSource::Instruction(_) => None,
+    };
     let mut drafts = Vec::with_capacity(postings.len());
     for posting in others.into_iter().chain(debits) {
         let mut draft = header(posting, source)?;
+        if last_closed.is_some_and(|closed| posting.booked_on <= closed) {
+            draft.booking_day = Some(writer.day());
+        }
+
         for line in &posting.lines {
             drafts.extend(shortfall(&draft, line, ends, &mut accounts)?);
             draft.legs.push(leg(line, ends, &mut accounts)?);
@@ -339,6 +350,7 @@ fn kind(kind: DomainKind) -> PostingKind {
         DomainKind::Fee => PostingKind::Fee,
         DomainKind::OpeningFee | DomainKind::MonthFee => PostingKind::FeeDue,
         DomainKind::Collection => PostingKind::Collection,
+        DomainKind::Waiver => PostingKind::Waiver,
     }
 }
 

@@ -6,7 +6,7 @@ use dujiang_bank_domain::end_of_day::posting::{AccountRef, INTRADAY_PART};
 use dujiang_bank_domain::end_of_day::receivables::{
     CollectionRun, Debtor, OpenItem, month_fee, opening_fee,
 };
-use dujiang_bank_domain::end_of_day::{Phase, Posting, SliceId, Step};
+use dujiang_bank_domain::end_of_day::{Phase, Posting, Step};
 use dujiang_bank_domain::parties::state::{AccountAction, Lifecycle};
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
 use dujiang_bank_domain::rules::product::line::Agreement;
@@ -18,22 +18,25 @@ use uuid::Uuid;
 
 use super::available_funds;
 use super::posting::{account_ref, account_refs, post_end_of_day, posting_id, record_receivables};
-use super::slice::{SliceProgress, bounds};
+use super::slice::{Bounds, SliceProgress};
 use crate::catalog::products::Catalog;
 use crate::common::business_day;
 use crate::common::chart::accounting_rules;
 use crate::common::errors::internal_error;
-use crate::common::rows::{currency_of, enum_from_text, parse_account_number};
+use crate::common::rows::{account_numbers, currency_of, enum_from_text, parse_account_number};
 use crate::ledger::locking::LockedAccounts;
 
 /// The next accounts with open receivables or with a product (`$4`) that charges a fee today.
 const CANDIDATES: &str = "
     (SELECT DISTINCT account FROM receivables
-        WHERE open_minor > 0 AND account > $1 AND account <= $2 ORDER BY account LIMIT $3)
+        WHERE open_minor > 0 AND account > $1 AND account <= $2
+            AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'receivables')
+        ORDER BY account LIMIT $3)
     UNION
     (SELECT account FROM unnest($4::text[]) AS charged (code) CROSS JOIN LATERAL (
         SELECT account FROM accounts WHERE product = code AND account > $1 AND account <= $2
             AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+            AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'receivables')
         ORDER BY account LIMIT $3
     ) AS of_product ORDER BY account LIMIT $3)
     ORDER BY account LIMIT $3";
@@ -93,36 +96,40 @@ impl DebtorAccount {
     }
 }
 
+/// Returns the first accounts in a range that owe a receivable, or may be charged a fee on the day.
+pub(crate) async fn candidates(
+    tx: &Transaction,
+    day: Date,
+    (after, through): &Bounds,
+    size: usize,
+    catalog: &Catalog,
+) -> Result<Vec<AccountNumber>, Failure> {
+    let limit = i64::try_from(size).unwrap_or(i64::MAX);
+    let charged = charged_on(day, catalog);
+    account_numbers(
+        &tx.query(CANDIDATES, &[after, through, &limit, &charged])
+            .await?,
+    )
+}
+
 /// Charges fees and collects receivables for the next slice of a range.
 pub(crate) async fn collect_slice(
     tx: &Transaction,
-    slice: SliceId,
+    day: Date,
+    bounds: &Bounds,
     size: usize,
     catalog: &Catalog,
 ) -> Result<SliceProgress, Failure> {
-    let (after, through) = bounds(slice);
-    let limit = i64::try_from(size).unwrap_or(i64::MAX);
-    let charged = charged_on(slice.day, catalog);
-    let found = tx
-        .query(CANDIDATES, &[&after, &through, &limit, &charged])
-        .await?;
-    let candidates = found
-        .iter()
-        .map(|row| parse_account_number(row.try_get("account")?))
-        .collect::<Result<Vec<_>, _>>()?;
-
+    let candidates = candidates(tx, day, bounds, size, catalog).await?;
     let done = SliceProgress::of(&candidates, size, |account| *account);
     // Lock before reading: an account closed in the meantime has already paid.
-    let available = available_funds::lock(tx, slice.day, &candidates, &[]).await?;
+    let available = available_funds::lock(tx, day, &candidates, &[]).await?;
     let accounts = read(tx, &candidates).await?;
-    charge(tx, slice.day, &accounts, catalog).await?;
+    charge(tx, day, &accounts, catalog).await?;
 
-    let booked_on = slice
-        .day
-        .tomorrow()
-        .map_err(|error| internal_error(&error))?;
+    let booked_on = day.tomorrow().map_err(|error| internal_error(&error))?;
     let when = CollectionRun {
-        day: slice.day,
+        day,
         booked_on,
         first_part: 0,
     };
@@ -147,6 +154,17 @@ async fn read(tx: &Transaction, accounts: &[AccountNumber]) -> Result<Vec<Debtor
         .iter()
         .map(DebtorAccount::from_row)
         .collect()
+}
+
+/// Charges the fees of a day that the account has skipped, without collecting them.
+pub(crate) async fn catch_up(
+    tx: &Transaction,
+    account: AccountNumber,
+    day: Date,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    LockedAccounts::lock(tx, &[account], 0).await?;
+    charge(tx, day, &read(tx, &[account]).await?, catalog).await
 }
 
 /// Idempotently charges the fees due at the end of a day.

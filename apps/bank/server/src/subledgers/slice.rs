@@ -42,8 +42,11 @@ impl SliceProgress {
 const BEFORE_ALL: &str = "";
 const AFTER_ALL: &str = "~";
 
-/// The exclusive lower and inclusive upper bound of a slice.
-pub(crate) fn bounds(slice: SliceId) -> (String, String) {
+/// The exclusive lower and the inclusive upper bound of a range of account numbers.
+pub(crate) type Bounds = (String, String);
+
+/// The bounds of a slice.
+pub(crate) fn bounds(slice: SliceId) -> Bounds {
     let text = |number: Option<AccountNumber>, none: &str| {
         number.map_or(none.to_owned(), |number| number.to_string())
     };
@@ -54,7 +57,7 @@ pub(crate) fn bounds(slice: SliceId) -> (String, String) {
 }
 
 /// Bounds that match exactly one account: no other valid number differs from it only in the check digit.
-pub(crate) fn bounds_of(account: AccountNumber) -> (String, String) {
+pub(crate) fn bounds_of(account: AccountNumber) -> Bounds {
     let name = account.to_string();
     (name[..name.len() - 1].to_owned(), name)
 }

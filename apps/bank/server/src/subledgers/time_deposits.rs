@@ -6,14 +6,16 @@ use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
 use dujiang_bank_domain::end_of_day::time_deposits::{Holding, TimeDeposit, accrue};
 use dujiang_bank_domain::end_of_day::{Posting, ProcessingError};
+use dujiang_bank_domain::rules::notice::Notice;
 use dujiang_bank_domain::rules::product::ProductKind;
 use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_sdk::{Code, Failure, Transaction};
 use jiff::civil::Date;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio_postgres::Row;
 
 use super::posting::{account_ref, account_refs, post_end_of_day, post_instruction};
+use super::set_aside::require_caught_up;
 use super::slice::bounds_of;
 use crate::catalog::products::Catalog;
 use crate::common::business_day;
@@ -23,21 +25,24 @@ use crate::common::rows::parse_account_number;
 use crate::journal::append::record_system_change;
 use crate::ledger::locking::LockedAccounts;
 
-/// Contracts in effect at the end of a day, for accounts in `($1, $2]`.
+/// Contracts in effect at the end of a day, for accounts in `($1, $2]`. Accounts that are set aside are included only if `$4`.
 const CONTRACTS: &str = "
     SELECT account, contract, paid_to, member, branch, product, product_version, cohort, opened_on FROM (
         SELECT DISTINCT ON (account) account, contract FROM time_deposits
         WHERE account > $1 AND account <= $2 AND since <= $3::date ORDER BY account, since DESC
     ) AS latest JOIN accounts USING (account) JOIN payees USING (account)
-    WHERE contract IS NOT NULL AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true) ORDER BY account";
+    WHERE contract IS NOT NULL AND coalesce(import_id NOT IN (SELECT import_id FROM preloaded_imports), true)
+        AND ($4 OR account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'deposits')) ORDER BY account";
 const PAYEE: &str = "SELECT paid_to FROM payees WHERE account = $1";
 /// Records the payout accounts.
 const INSERT_PAYEES: &str =
     "INSERT INTO payees (account, paid_to) SELECT * FROM unnest($1::text[], $2::text[])";
 const UPSERT: &str = "
-    INSERT INTO time_deposits (account, since, contract)
-    SELECT account, $2::date, contract FROM unnest($1::text[], $3::jsonb[]) AS new (account, contract)
+    INSERT INTO time_deposits (account, since, contract, cancelled_notices)
+    SELECT account, $2::date, contract, '[]' FROM unnest($1::text[], $3::jsonb[]) AS new (account, contract)
     ON CONFLICT (account, since) DO UPDATE SET contract = excluded.contract";
+const ADD_CANCELLATION: &str = "
+    UPDATE time_deposits SET cancelled_notices = cancelled_notices || $3::jsonb WHERE account = $1 AND since = $2";
 const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = ANY($1)";
 
 /// Processes one day for the time deposits in `(after, through]`.
@@ -47,7 +52,7 @@ pub(crate) async fn accrue_day(
     (after, through): (&str, &str),
     catalog: &Catalog,
 ) -> Result<(), Failure> {
-    let deposits = read(tx, day, (after, through), catalog).await?;
+    let deposits = read(tx, day, (after, through), false, catalog).await?;
     let next = day.tomorrow().map_err(|error| internal_error(&error))?;
     let announced = (&catalog.rates, catalog.tables.holidays(next)?);
     let slice = accrue(day, &deposits, announced, accounting_rules()?)
@@ -71,9 +76,12 @@ async fn read<'c>(
     tx: &Transaction,
     day: Date,
     (after, through): (&str, &str),
+    includes_set_aside: bool,
     catalog: &'c Catalog,
 ) -> Result<Vec<TimeDeposit<'c>>, Failure> {
-    let rows = tx.query(CONTRACTS, &[&after, &through, &day]).await?;
+    let rows = tx
+        .query(CONTRACTS, &[&after, &through, &day, &includes_set_aside])
+        .await?;
     let names = rows
         .iter()
         .map(|row| row.try_get("paid_to"))
@@ -201,6 +209,8 @@ impl<'c> CurrentContract<'c> {
         )
         .await?;
 
+        require_caught_up(tx, account).await?;
+
         // Read this before the contract: once the previous day is closed, all its changes are visible.
         let closing = business_day::read(tx).await?.closing().is_some();
         let current = Self::read(tx, account, writer.day(), catalog).await?;
@@ -235,7 +245,7 @@ impl<'c> CurrentContract<'c> {
         catalog: &'c Catalog,
     ) -> Result<Self, Failure> {
         let (after, through) = bounds_of(account);
-        let deposits = read(tx, day, (&after, &through), catalog).await?;
+        let deposits = read(tx, day, (&after, &through), true, catalog).await?;
         let mut deposit = deposits
             .into_iter()
             .next()
@@ -281,6 +291,21 @@ impl<'c> CurrentContract<'c> {
             .adjust_accrual(Some(contract), 0, self.day, rates, rules)
             .map_err(rule_failure)?;
         self.change(tx, Some(contract), &postings, "notice").await
+    }
+
+    /// Records the cancellation of a notice for the auditor. Must follow [`Self::amend`], which stores the day's row.
+    pub(crate) async fn record_cancellation(
+        &self,
+        tx: &Transaction,
+        notice: &Notice,
+    ) -> Result<(), Failure> {
+        let account = self.deposit.account_ref.account.to_string();
+        let principal_minor = self.deposit.holding.principal().minor;
+        let cancellation = json!([{"notice": notice, "principal_minor": principal_minor}]);
+
+        tx.query(ADD_CANCELLATION, &[&account, &self.day, &cancellation])
+            .await
+            .map(drop)
     }
 }
 

@@ -162,6 +162,11 @@ impl Task {
                     "dismissing a discrepancy, or booking it to another account, needs an officer's order and its approval",
                 ));
             }
+            Self::Waiver(_) if principal.kind() != PrincipalType::Officer => {
+                return Err(forbidden(
+                    "waiving a charge needs an officer's order and its approval",
+                ));
+            }
             // The restore may have discarded the account.
             Self::DiscrepancyResolution {
                 account,
@@ -341,6 +346,7 @@ impl Task {
             | Self::RelationEnd { .. }
             | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
             Self::WriteOff { .. }
+            | Self::Waiver(_)
             | Self::DiscrepancyResolution { .. }
             | Self::Reapplication(_)
             | Self::GapVerification { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
@@ -360,7 +366,7 @@ impl Task {
             Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => {
                 Ok(Authority::Duty(Duty::Staff))
             }
-            Self::CutOff { .. } | Self::ClosingHold { .. } => {
+            Self::CutOff { .. } | Self::ClosingHold { .. } | Self::EndOfDayRetry => {
                 Ok(Authority::Duty(Duty::BusinessDay))
             }
         }

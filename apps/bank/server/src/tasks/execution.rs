@@ -24,6 +24,7 @@ use crate::operations::lending::credit_lines::DrawCredit;
 use crate::operations::lending::repayment::{PrepayLoan, RepayLoan, WriteOffLoan};
 use crate::operations::payments::reversals::ReversePosting;
 use crate::operations::payments::suspense::{PlaceInSuspense, ReleaseSuspense};
+use crate::operations::set_aside::RequestRetry;
 use crate::operations::staff::{self, register_member};
 use crate::operations::time_deposits::{OpenTimeDeposit, SetNotice, WithdrawTimeDeposit};
 use crate::operations::vouchers::{PostVoucher, ReverseVoucher};
@@ -259,6 +260,7 @@ impl Task {
             Self::Loan(loan) => loan.run(tx).await,
             Self::CreditLine(credit) => credit.run(tx).await,
             Self::WriteOff { loan } => WriteOffLoan(*loan).run(tx).await,
+            Self::Waiver(waiver) => waiver.run(tx).await,
             Self::Suspense {
                 account,
                 amount,
@@ -442,6 +444,7 @@ impl Task {
                 .run(tx)
                 .await
             }
+            Self::EndOfDayRetry => RequestRetry.run(tx).await,
             Self::CutOff { day } => TakeCutOff { day: *day }.run(tx).await,
             Self::ClosingHold { seconds } => ClosingHold { seconds: *seconds }.run(tx).await,
         }

@@ -26,6 +26,7 @@ use crate::operations::lost_postings::LostPosting;
 use crate::operations::members::MemberRequest;
 use crate::operations::staff::OfficerChange;
 use crate::operations::vouchers::VoucherRequest;
+use crate::operations::waivers::WaiveCharge;
 
 /// A business command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -145,6 +146,8 @@ pub(crate) enum Task {
     CreditLine(OpenCreditLine),
     /// A loan is written off.
     WriteOff { loan: AccountNumber },
+    /// A charge is waived.
+    Waiver(WaiveCharge),
     /// Cash is placed in suspense.
     Suspense {
         account: AccountNumber,
@@ -239,6 +242,8 @@ pub(crate) enum Task {
     CutOff { day: Date },
     /// The closing of the business day is delayed.
     ClosingHold { seconds: u8 },
+    /// The accounts that end-of-day processing has set aside are retried.
+    EndOfDayRetry,
 }
 
 impl Task {
@@ -314,6 +319,7 @@ impl Task {
             | Self::Lift { account, .. }
             | Self::AccountStep { account, .. }
             | Self::WriteOff { loan: account }
+            | Self::Waiver(WaiveCharge { account, .. })
             | Self::DiscrepancyResolution { account, .. }
             | Self::GapVerification { account, .. }
             | Self::Reapplication(LostPosting { account, .. })
@@ -333,6 +339,7 @@ impl Task {
             Self::Officer(change) => ("officer", format!("{}/{}", change.member, change.officer)),
             Self::CutOff { day } => ("day", day.to_string()),
             Self::ClosingHold { .. } => ("day", "closing".to_owned()),
+            Self::EndOfDayRetry => ("day", "set-aside".to_owned()),
             Self::Member { member, .. }
             | Self::Limits { member, .. }
             | Self::Voucher { member, .. }
@@ -362,6 +369,7 @@ impl Task {
             Self::Loan(_) => "loan",
             Self::CreditLine(_) => "credit_line",
             Self::WriteOff { .. } => "write_off",
+            Self::Waiver(_) => "waiver",
             Self::Suspense { .. } => "suspense",
             Self::SuspenseRelease { .. } => "suspense_release",
             Self::DiscrepancyResolution { .. } => "discrepancy_resolution",
@@ -384,6 +392,7 @@ impl Task {
             Self::ExchangeRate { .. } => "exchange_rate",
             Self::CutOff { .. } => "cut_off",
             Self::ClosingHold { .. } => "closing_hold",
+            Self::EndOfDayRetry => "end_of_day_retry",
         }
     }
 
@@ -396,6 +405,8 @@ impl Task {
                 | Self::Lift { .. }
                 | Self::AccountStep { .. }
                 | Self::WriteOff { .. }
+                | Self::Waiver(_)
+                | Self::EndOfDayRetry
                 | Self::DiscrepancyResolution { .. }
                 | Self::GapVerification { .. }
                 | Self::Document { .. }

@@ -223,7 +223,7 @@ pub(super) fn is_house(account: &str) -> bool {
 }
 
 /// Kinds of system-generated postings. The auditor recomputes their amounts; here they only have to balance.
-const SYSTEM_KINDS: [&str; 18] = [
+const SYSTEM_KINDS: [&str; 19] = [
     "migration",
     "fee",
     "time_deposit",
@@ -242,6 +242,7 @@ const SYSTEM_KINDS: [&str; 18] = [
     "member_settlement",
     "year_end",
     "write_off",
+    "waiver",
 ];
 
 /// Whether the bank generated a posting without a client request.

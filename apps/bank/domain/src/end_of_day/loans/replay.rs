@@ -1,13 +1,14 @@
 //! Recomputes a term loan's arrears and penalty interest from its repayments by value date.
 //!
-//! The schedule is kept, because it depends only on rates and prepayments.
+//! The schedule is kept, because it depends only on rates and prepayments. A prepayment is a row of the schedule that is due on
+//! the day of the prepayment. Payments go to the oldest rows first, so that row is in arrears if an earlier repayment is reversed.
 
 use jiff::civil::Date;
 
 use super::agreement::LoanAgreement;
 use super::state::LoanState;
 use crate::end_of_day::ProcessingError;
-use crate::rules::loan::allocation::AmountDue;
+use crate::rules::loan::allocation::{AmountDue, share_oldest_first};
 use crate::rules::{Interest, PostedRates};
 
 /// A posted repayment, in minor units.
@@ -55,18 +56,147 @@ impl ReplayedLoan {
     }
 }
 
+/// A term loan with its posted repayments.
+#[derive(Debug, Clone, Copy)]
+pub struct LoanHistory<'a> {
+    /// Contract terms.
+    pub agreement: &'a LoanAgreement,
+    /// The state on the open day.
+    pub state: &'a LoanState,
+    /// Repayments and prepayments that are not reversed.
+    pub repayments: &'a [Repayment],
+}
+
+/// Repeats the collections of one repayment account's loans from `since`, the value date of a back-valued credit.
+///
+/// `available(day, refunded)` is the total that can have been collected by `day`, if the repayments `refunded` are reversed first.
+/// The result has one element per loan. For `Some`, reverse the loan's repayments from `since` on, and post the new collections. `None`
+/// means that the loan stays as it is, because the borrower would not gain.
+pub fn recollect(
+    loans: &[LoanHistory<'_>],
+    since: Date,
+    available: impl Fn(Date, &[Repayment]) -> i64,
+    posted: &PostedRates,
+) -> Result<Vec<Option<ReplayedLoan>>, ProcessingError> {
+    let mut chosen: Vec<usize> = (0..loans.len()).collect();
+    loop {
+        let histories: Vec<LoanHistory<'_>> = chosen.iter().map(|index| loans[*index]).collect();
+        let repayments = histories.iter().flat_map(|loan| loan.repayments).copied();
+        let refunded: Vec<Repayment> = repayments
+            .filter(|repayment| repayment.value_on >= since)
+            .collect();
+        let replayed = replay_together(&histories, since, |day| available(day, &refunded), posted)?;
+
+        // A loan that keeps its repayments leaves other funds to the rest, which must therefore be replayed again.
+        let unimproved = replayed
+            .iter()
+            .zip(&histories)
+            .rposition(|(new, old)| !new.improves_on(old.state));
+        if let Some(position) = unimproved {
+            chosen.remove(position);
+            continue;
+        }
+
+        let mut results = vec![None; loans.len()];
+        for (index, loan) in chosen.into_iter().zip(replayed) {
+            results[index] = Some(loan);
+        }
+        return Ok(results);
+    }
+}
+
+/// Replays loans day by day. Repayments before `since` are kept, and from that day on the loans share `available(day)`.
+fn replay_together(
+    loans: &[LoanHistory<'_>],
+    since: Date,
+    available: impl Fn(Date) -> i64,
+    posted: &PostedRates,
+) -> Result<Vec<ReplayedLoan>, ProcessingError> {
+    let mut replays = Vec::with_capacity(loans.len());
+    for loan in loans {
+        let state = loan.state.rewound(loan.agreement)?;
+        replays.push(ReplayedLoan {
+            state,
+            collections: Vec::new(),
+        });
+    }
+
+    let first_days: Vec<Date> = replays.iter().map(|replay| replay.state.until).collect();
+    let mut collected_minor = 0_i64;
+    let mut next_day = first_days.iter().copied().min();
+    while let Some(day) = next_day {
+        let mut owed = vec![Vec::new(); loans.len()];
+        for (index, (replay, loan)) in replays.iter_mut().zip(loans).enumerate() {
+            if replay.state.until != day {
+                continue;
+            }
+
+            replay.state.begin_day(loan.agreement, day)?;
+            for repayment in loan.repayments {
+                if repayment.value_on < since && repayment.value_on.max(first_days[index]) == day {
+                    replay.state.apply_oldest_first(repayment)?;
+                }
+            }
+            owed[index] = replay.state.amounts_due(day)?;
+        }
+
+        let is_collecting = day >= since && owed.iter().any(|amounts| !amounts.is_empty());
+        let funds_minor = if is_collecting {
+            available(day).saturating_sub(collected_minor)
+        } else {
+            0
+        };
+        let shares = share_oldest_first(funds_minor, &owed);
+        for ((replay, loan), share_minor) in replays.iter_mut().zip(loans).zip(shares) {
+            if share_minor > 0 {
+                let allocation = replay.state.pay(loan.agreement, day, share_minor)?;
+                replay.collections.push((day, allocation.paid));
+                collected_minor += share_minor;
+            }
+
+            if replay.state.until == day && day < loan.state.until {
+                replay
+                    .state
+                    .end_day(loan.agreement.on(day, posted)?.as_ref(), day)?;
+            }
+        }
+
+        let positions = replays.iter().map(|replay| replay.state.until);
+        next_day = positions.filter(|until| *until > day).min();
+    }
+
+    // The part of a waiver whose penalty interest no longer exists lapses. It would otherwise cancel future penalty interest.
+    for ReplayedLoan { state, .. } in &mut replays {
+        let excess_minor = -state.unpaid_penalty_minor(state.penalty)?;
+        state.penalty_waived_minor -= excess_minor.min(state.penalty_waived_minor).max(0);
+    }
+
+    Ok(replays)
+}
+
 impl LoanState {
-    /// Replays every day with only the given repayments, and collects amounts due up to `available(day)`, which is the total
-    /// that can have been collected by then.
+    /// Returns the state on the open day if only the given repayments had been made.
     ///
     /// Fails for revolving credit, whose bills depend on its repayments, and if a repayment exceeds the schedule.
     pub fn replay(
         &self,
         agreement: &LoanAgreement,
         repayments: &[Repayment],
-        available: impl Fn(Date) -> i64,
         posted: &PostedRates,
-    ) -> Result<ReplayedLoan, ProcessingError> {
+    ) -> Result<Self, ProcessingError> {
+        let history = LoanHistory {
+            agreement,
+            state: self,
+            repayments,
+        };
+        let replayed = replay_together(&[history], Date::MAX, |_| 0, posted)?.pop();
+        replayed
+            .map(|loan| loan.state)
+            .ok_or(ProcessingError::OutOfRange)
+    }
+
+    /// Returns the state without any payment, on the first day on which something can be due.
+    fn rewound(&self, agreement: &LoanAgreement) -> Result<Self, ProcessingError> {
         if self.credit.is_some() {
             return Err(ProcessingError::ProductMismatch);
         }
@@ -78,9 +208,8 @@ impl LoanState {
             .iter()
             .map(|due| due.payable)
             .fold(self.until, Date::min);
-        let first = takeover.map_or(first_due, |takeover| takeover.on);
         let mut state = Self {
-            until: first,
+            until: takeover.map_or(first_due, |takeover| takeover.on),
             penalty: Interest::from_minor(takeover.map_or(0, |takeover| takeover.penalty_minor)),
             penalty_paid_minor: 0,
             ..self.clone()
@@ -92,32 +221,7 @@ impl LoanState {
             due.in_grace = Interest::ZERO;
         }
 
-        let mut collections = Vec::new();
-        let mut collected = 0_i64;
-        loop {
-            let day = state.until;
-            state.begin_day(agreement, day)?;
-            for repayment in repayments
-                .iter()
-                .filter(|repayment| repayment.value_on.max(first) == day)
-            {
-                state.apply_oldest_first(repayment)?;
-            }
-
-            let funds = available(day).saturating_sub(collected);
-            if funds > 0 {
-                let allocation = state.pay(agreement, day, funds)?;
-                collected += funds - allocation.unallocated_minor;
-                collections
-                    .extend(Some((day, allocation.paid)).filter(|(_, paid)| !paid.is_empty()));
-            }
-
-            if day == self.until {
-                return Ok(ReplayedLoan { state, collections });
-            }
-
-            state.end_day(agreement.on(day, posted)?.as_ref(), day)?;
-        }
+        Ok(state)
     }
 
     fn apply_oldest_first(&mut self, repayment: &Repayment) -> Result<(), ProcessingError> {

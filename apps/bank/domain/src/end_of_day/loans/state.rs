@@ -7,7 +7,7 @@ use super::agreement::LoanAgreement;
 use crate::end_of_day::ProcessingError;
 use crate::money::{Currency, Money};
 use crate::rules::calendar::{BusinessDays, tomorrow};
-use crate::rules::loan::allocation::{Allocation, AmountDue, DebtComponent};
+use crate::rules::loan::allocation::{Allocation, AmountDue, DebtComponent, total_minor};
 use crate::rules::loan::classification::{RiskClass, RiskTables};
 use crate::rules::loan::floating::reprice;
 use crate::rules::loan::overdue::{Arrears, days_overdue};
@@ -19,7 +19,7 @@ use crate::rules::{Accrual, Interest, Opening, PostedRates, RuleError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InstalmentState {
-    /// The scheduled instalment, identified by its unadjusted due date.
+    /// The scheduled instalment, identified by its number.
     pub instalment: Instalment,
     /// Due date after business-day adjustment.
     pub payable: Date,
@@ -55,6 +55,9 @@ pub struct LoanState {
     pub penalty: Interest,
     /// Penalty interest paid.
     pub penalty_paid_minor: i64,
+    /// Penalty interest that the bank has waived.
+    #[serde(default)]
+    pub penalty_waived_minor: i64,
     /// Amounts posted to the general ledger.
     pub booked: PostedTotals,
     /// The class by days overdue.
@@ -62,6 +65,62 @@ pub struct LoanState {
     /// Revolving balance. Monthly bills are stored in `dues`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credit: Option<RevolvingBalance>,
+    /// Set once the loan is written off. The schedule and the penalty interest then keep the values of that day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_off: Option<WriteOff>,
+}
+
+/// The off-balance-sheet record of a written-off loan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WriteOff {
+    /// Day of the write-off.
+    pub on: Date,
+    /// What the borrower has paid since.
+    pub recovered: Debt,
+}
+
+/// An amount of debt by component, in minor units.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Debt {
+    /// Principal.
+    pub principal_minor: i64,
+    /// Contractual interest.
+    pub interest_minor: i64,
+    /// Penalty interest.
+    pub penalty_minor: i64,
+}
+
+impl Debt {
+    /// Sums amounts by component.
+    pub fn of(amounts: &[AmountDue]) -> Self {
+        let mut debt = Self::default();
+        debt.add(amounts);
+        debt
+    }
+
+    pub(super) fn add(&mut self, amounts: &[AmountDue]) {
+        for amount in amounts {
+            let sum = match amount.kind {
+                DebtComponent::Penalty | DebtComponent::Fee => &mut self.penalty_minor,
+                DebtComponent::OverdueInterest | DebtComponent::Interest => {
+                    &mut self.interest_minor
+                }
+                DebtComponent::OverduePrincipal | DebtComponent::Principal => {
+                    &mut self.principal_minor
+                }
+            };
+            *sum = sum.saturating_add(amount.minor);
+        }
+    }
+
+    /// The sum of the components, saturating on overflow.
+    pub fn total_minor(&self) -> i64 {
+        self.principal_minor
+            .saturating_add(self.interest_minor)
+            .saturating_add(self.penalty_minor)
+    }
 }
 
 /// Drawn balance of revolving credit.
@@ -75,7 +134,7 @@ pub struct RevolvingBalance {
 }
 
 /// Amounts charged for a prepayment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PrepaymentAmounts {
     /// Principal.
     pub principal_minor: i64,
@@ -104,7 +163,7 @@ impl InstalmentState {
         self.instalment.interest_minor - self.interest_paid_minor
     }
 
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.principal_open() > 0 || self.interest_open() > 0
     }
 
@@ -122,7 +181,7 @@ impl InstalmentState {
     }
 
     /// Returns straight-line accrued interest at the end of `day`, rounded half up.
-    fn earned(&self, day: Date) -> Result<i64, RuleError> {
+    pub fn earned(&self, day: Date) -> Result<i64, RuleError> {
         let Instalment {
             from,
             due,
@@ -149,9 +208,11 @@ impl LoanState {
             dues: schedule.iter().copied().map(InstalmentState::of).collect(),
             penalty: Interest::ZERO,
             penalty_paid_minor: 0,
+            penalty_waived_minor: 0,
             booked: PostedTotals::default(),
             class: RiskClass::Normal,
             credit: None,
+            write_off: None,
         }
     }
 
@@ -167,7 +228,7 @@ impl LoanState {
         }
     }
 
-    /// Returns the outstanding principal.
+    /// Returns the outstanding principal. For a written-off loan, this is the principal that was written off.
     pub fn outstanding_minor(&self) -> Result<i64, RuleError> {
         match &self.credit {
             Some(drawn) => Ok(drawn.minor),
@@ -175,8 +236,12 @@ impl LoanState {
         }
     }
 
-    /// True if any debt remains, including unbilled interest.
+    /// True if any debt remains, including unbilled interest and written-off debt.
     pub fn has_debt(&self) -> Result<bool, RuleError> {
+        if self.write_off.is_some() {
+            return Ok(!self.amounts_due(self.until)?.is_empty());
+        }
+
         let unbilled = self
             .credit
             .as_ref()
@@ -201,16 +266,25 @@ impl LoanState {
             .unwrap_or(0)
     }
 
+    /// Fails unless the loan is on the balance sheet, and `day` is its first unprocessed day.
+    pub(super) fn require_open_day(&self, day: Date) -> Result<(), ProcessingError> {
+        if self.write_off.is_some() {
+            return Err(ProcessingError::WrittenOff);
+        }
+        if self.until != day {
+            return Err(ProcessingError::UnprocessedDays { until: self.until });
+        }
+
+        Ok(())
+    }
+
     /// Charges deferred penalty interest after grace periods expire. Fails if earlier days are unprocessed.
     pub(super) fn begin_day(
         &mut self,
         agreement: &LoanAgreement,
         day: Date,
     ) -> Result<(), ProcessingError> {
-        if self.until != day {
-            return Err(ProcessingError::UnprocessedDays { until: self.until });
-        }
-
+        self.require_open_day(day)?;
         for due in &mut self.dues {
             if due.is_open() && agreement.penalty.applies(due.payable, day) {
                 self.penalty = self.penalty.plus(due.in_grace)?;
@@ -281,13 +355,17 @@ impl LoanState {
         )
     }
 
-    /// Allocates a payment to the amounts due on `day`. Earlier days must be processed.
+    /// Allocates a payment to the amounts due on `day`. Earlier days must be processed. A payment on a written-off loan is a recovery.
     pub fn pay(
         &mut self,
         agreement: &LoanAgreement,
         day: Date,
         minor: i64,
     ) -> Result<Allocation, ProcessingError> {
+        if self.write_off.is_some() {
+            return Ok(self.recover(minor)?);
+        }
+
         self.begin_day(agreement, day)?;
         let allocation = agreement.order.allocate(minor, &self.amounts_due(day)?)?;
         self.apply_payments(&allocation.paid)?;
@@ -312,6 +390,7 @@ impl LoanState {
                 drawn.minor -= more;
                 allocation.unallocated_minor -= more;
                 allocation.paid.push(AmountDue {
+                    instalment: None,
                     due: day,
                     kind: DebtComponent::Principal,
                     minor: more,
@@ -324,15 +403,8 @@ impl LoanState {
 
     /// Draws revolving credit on the open day. Fails while any amount is due.
     pub fn draw(&mut self, day: Date, minor: i64) -> Result<(), ProcessingError> {
-        if self.until != day {
-            return Err(ProcessingError::UnprocessedDays { until: self.until });
-        }
-
-        let owed = self.amounts_due(day)?;
-        let owed_minor = owed
-            .iter()
-            .map(|owed| owed.minor)
-            .fold(0, i64::saturating_add);
+        self.require_open_day(day)?;
+        let owed_minor = total_minor(&self.amounts_due(day)?);
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
@@ -435,11 +507,7 @@ impl LoanState {
         posted: &PostedRates,
     ) -> Result<PrepaymentAmounts, ProcessingError> {
         self.begin_day(agreement, on)?;
-        let owed_minor = self
-            .amounts_due(on)?
-            .iter()
-            .map(|owed| owed.minor)
-            .fold(0, i64::saturating_add);
+        let owed_minor = total_minor(&self.amounts_due(on)?);
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
@@ -503,19 +571,35 @@ impl LoanState {
         })
     }
 
-    /// Returns the amounts due on `day`. Penalty interest is one item, dated like the oldest arrears.
+    /// Returns the amounts due on `day`. Penalty interest is one item, dated like the oldest arrears. All debt of a
+    /// written-off loan is due.
     pub fn amounts_due(&self, day: Date) -> Result<Vec<AmountDue>, RuleError> {
-        self.amounts_due_by(day, day)
+        match &self.write_off {
+            Some(write_off) => self.unrecovered(write_off),
+            None => self.amounts_due_by(day, day),
+        }
+    }
+
+    /// Returns the part of `accrued` penalty interest that is neither paid nor waived.
+    pub(super) fn unpaid_penalty_minor(&self, accrued: Interest) -> Result<i64, RuleError> {
+        let unpaid = accrued.rounded()?.checked_sub(self.penalty_paid_minor);
+        let unpaid = unpaid.and_then(|minor| minor.checked_sub(self.penalty_waived_minor));
+        unpaid.ok_or(RuleError::OutOfRange)
     }
 
     /// Returns the unpaid amounts payable through `until`, classified as of `day`.
-    fn amounts_due_by(&self, day: Date, until: Date) -> Result<Vec<AmountDue>, RuleError> {
+    pub(super) fn amounts_due_by(
+        &self,
+        day: Date,
+        until: Date,
+    ) -> Result<Vec<AmountDue>, RuleError> {
         let mut owed = Vec::new();
         let fallen_due = self
             .dues
             .iter()
             .filter(|due| due.payable <= until && due.is_open());
         for open in fallen_due {
+            let instalment = Some(open.instalment.number);
             let due = open.instalment.due;
             let (interest, principal) = if open.payable < day {
                 (
@@ -526,21 +610,23 @@ impl LoanState {
                 (DebtComponent::Interest, DebtComponent::Principal)
             };
             owed.push(AmountDue {
+                instalment,
                 due,
                 kind: interest,
                 minor: open.interest_open(),
             });
             owed.push(AmountDue {
+                instalment,
                 due,
                 kind: principal,
                 minor: open.principal_open(),
             });
         }
 
-        let penalty = self.penalty.rounded()?.checked_sub(self.penalty_paid_minor);
-        let minor = penalty.ok_or(RuleError::OutOfRange)?;
+        let minor = self.unpaid_penalty_minor(self.penalty)?;
         let due = owed.first().map_or(day, |owed| owed.due);
         owed.push(AmountDue {
+            instalment: None,
             due,
             kind: DebtComponent::Penalty,
             minor,
@@ -556,7 +642,7 @@ impl LoanState {
             let due = self
                 .dues
                 .iter_mut()
-                .find(|due| due.instalment.due == paid.due);
+                .find(|due| Some(due.instalment.number) == paid.instalment);
             let sum = match (paid.kind, due) {
                 (DebtComponent::Penalty | DebtComponent::Fee, _) => &mut self.penalty_paid_minor,
                 (DebtComponent::OverdueInterest | DebtComponent::Interest, Some(due)) => {
@@ -666,7 +752,11 @@ impl LoanState {
         let mut penalty = self.penalty_paid_minor;
         if overdue <= risk.suspended_after_days {
             interest = interest.max(self.earned(agreement, day, posted)?);
-            penalty = penalty.max(self.penalty.rounded()?);
+            penalty = penalty.max(
+                self.penalty
+                    .rounded()?
+                    .saturating_sub(self.penalty_waived_minor),
+            );
         }
 
         let provision_minor = risk

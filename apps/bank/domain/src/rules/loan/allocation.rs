@@ -42,12 +42,48 @@ impl DebtComponent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AmountDue {
+    /// Number of the schedule row that owes the amount. A due date does not identify a row, because a prepayment can share it.
+    /// `None` for an amount of the whole loan, such as penalty interest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instalment: Option<u16>,
     /// Due date.
     pub due: Date,
     /// Debt component.
     pub kind: DebtComponent,
     /// Amount in minor units.
     pub minor: i64,
+}
+
+/// Sums amounts in minor units, saturating on overflow.
+pub fn total_minor(amounts: &[AmountDue]) -> i64 {
+    let minors = amounts.iter().map(|amount| amount.minor);
+    minors.fold(0, i64::saturating_add)
+}
+
+/// Divides the funds of one repayment account among its loans, oldest due date first (Civil Code of China, article 560).
+///
+/// `owed` has the amounts due of each loan, and the result has each loan's share in the same order. For equal dates, the earlier
+/// loan comes first. A loan then allocates its share in its own [`AllocationOrder`].
+pub fn share_oldest_first(funds_minor: i64, owed: &[Vec<AmountDue>]) -> Vec<i64> {
+    let mut claims = Vec::new();
+    for (loan, amounts) in owed.iter().enumerate() {
+        claims.extend(
+            amounts
+                .iter()
+                .map(|amount| (amount.due, loan, amount.minor)),
+        );
+    }
+    claims.sort_unstable();
+
+    let mut left_minor = funds_minor.max(0);
+    let mut shares = vec![0; owed.len()];
+    for (_, loan, minor) in claims {
+        let taken_minor = minor.clamp(0, left_minor);
+        left_minor -= taken_minor;
+        shares[loan] += taken_minor;
+    }
+
+    shares
 }
 
 /// Primary sort key of the allocation.

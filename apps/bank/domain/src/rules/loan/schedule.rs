@@ -109,15 +109,37 @@ impl Period {
     }
 
     /// Returns the interest days elapsed before `on`.
-    fn elapsed_days(&self, count: PeriodCount, on: Date) -> i32 {
+    fn elapsed_days(&self, count: PeriodCount, on: Date) -> Result<i32, RuleError> {
         if on >= self.due {
-            return self.days;
+            return Ok(self.days);
         }
-        match count {
-            // Calendar days, capped at the period's interest days.
-            PeriodCount::WholeMonths => calendar_days(self.from, on).min(self.days),
+
+        Ok(match count {
+            PeriodCount::WholeMonths => self.months_and_odd_days(on)?.min(self.days),
             PeriodCount::Days(count) => count.days(self.from, on),
+        })
+    }
+
+    /// Counts 30 days for each whole month of the period before `on`, plus the calendar days after the last whole month.
+    fn months_and_odd_days(&self, on: Date) -> Result<i32, RuleError> {
+        // A loan that is due on the 31st can have a period from 28 February. Its months still end on the 31st.
+        let is_shortened =
+            self.from == self.from.last_of_month() && self.due.day() > self.from.day();
+        let anchor = if is_shortened { self.due } else { self.from };
+        let month_index = |day: Date| i32::from(day.year()) * 12 + i32::from(day.month());
+        let after_months = |months| {
+            add_months(
+                anchor,
+                month_index(self.from) - month_index(anchor) + months,
+            )
+        };
+
+        let mut months = month_index(on) - month_index(self.from);
+        if after_months(months)? > on {
+            months -= 1;
         }
+
+        Ok(months * 30 + calendar_days(after_months(months)?, on))
     }
 }
 
@@ -244,7 +266,8 @@ impl LoanTerms {
         let mut from = period.from;
         let mut sum = Interest::ZERO;
         for to in rates.changes(period.from, until).chain([until]) {
-            let days = period.elapsed_days(self.count, to) - period.elapsed_days(self.count, from);
+            let days =
+                period.elapsed_days(self.count, to)? - period.elapsed_days(self.count, from)?;
             let minor_days = i128::from(minor) * i128::from(days);
             sum = sum.plus(Interest::earned(
                 minor_days,

@@ -28,10 +28,10 @@ use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use jiff::ToSpan;
 use jiff::civil::{Date, date};
 
-const DRAWN: Date = date(2026, 6, 10);
+pub(super) const DRAWN: Date = date(2026, 6, 10);
 const DUE: Date = date(2026, 7, 10);
 
-fn test_account(serial: u64, branch: &str, class: &str) -> AccountRef {
+pub(super) fn test_account(serial: u64, branch: &str, class: &str) -> AccountRef {
     AccountRef {
         account: AccountNumber::new(Slot::new(1).unwrap(), serial).unwrap(),
         entity: BookingEntity {
@@ -42,12 +42,12 @@ fn test_account(serial: u64, branch: &str, class: &str) -> AccountRef {
     }
 }
 
-fn source() -> AccountRef {
+pub(super) fn source() -> AccountRef {
     test_account(1, "1", "personal-current")
 }
 
 /// 1,000 yuan for a month of 30 days at 12 %: 10 yuan of interest; late, 101,000 fen cost 50.5 a day.
-fn loan(grace_days: u16) -> LoanRow {
+pub(super) fn loan(grace_days: u16) -> LoanRow {
     let terms = LoanTerms {
         method: Method::Bullet,
         rate: "12%".parse().unwrap(),
@@ -83,7 +83,7 @@ fn loan(grace_days: u16) -> LoanRow {
     }
 }
 
-fn posted() -> PostedRates {
+pub(super) fn posted() -> PostedRates {
     let mut posted = PostedRates::default();
     for (from, rate) in [(DRAWN, "12%"), (date(2027, 1, 1), "6%")] {
         posted.publish("lpr", from, rate.parse().unwrap()).unwrap();
@@ -91,7 +91,7 @@ fn posted() -> PostedRates {
     posted
 }
 
-fn risk() -> RiskTables {
+pub(super) fn risk() -> RiskTables {
     serde_json::from_str(include_str!(
         "../../../../../../examples/tables/loan-risk.json"
     ))
@@ -99,7 +99,7 @@ fn risk() -> RiskTables {
 }
 
 /// Friday, 10 July, and Monday, 13 July, are closed; Sunday, 12 July, is not.
-fn holidays() -> BusinessDays {
+pub(super) fn holidays() -> BusinessDays {
     BusinessDays {
         closed: [DUE, date(2026, 7, 13)].into(),
         open: [date(2026, 7, 12)].into(),
@@ -150,7 +150,7 @@ fn close(day: Date, row: &LoanRow, balance: i64) -> Result<(LoanSlice, i64), Sli
 }
 
 /// Processes days through `until` with `funds` available on the given dates; returns the amounts collected.
-fn run_until(row: &mut LoanRow, until: Date, funds: &[(Date, i64)]) -> Vec<i64> {
+pub(super) fn run_until(row: &mut LoanRow, until: Date, funds: &[(Date, i64)]) -> Vec<i64> {
     let mut collected = Vec::new();
     while row.state.until <= until {
         let day = row.state.until;

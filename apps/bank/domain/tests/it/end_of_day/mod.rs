@@ -2,6 +2,7 @@
 
 mod day;
 mod deposits;
+mod loan_servicing;
 mod loans;
 mod receivables;
 mod simulation;

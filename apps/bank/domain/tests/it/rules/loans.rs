@@ -283,7 +283,12 @@ fn owed() -> Vec<AmountDue> {
         (new, DebtComponent::Penalty, 1),
         (new, DebtComponent::Fee, 5),
     ]
-    .map(|(due, kind, minor)| AmountDue { due, kind, minor })
+    .map(|(due, kind, minor)| AmountDue {
+        instalment: None,
+        due,
+        kind,
+        minor,
+    })
     .to_vec()
 }
 

@@ -2,16 +2,17 @@
 //! ended. It uses the same transitions and journal records as a manual request.
 
 use dujiang_bank_domain::AccountNumber;
-use dujiang_bank_domain::end_of_day::SliceId;
 use dujiang_bank_domain::parties::party::DOCUMENT_GRACE_DAYS;
 use dujiang_bank_domain::parties::state::{DORMANT_AFTER_DAYS, LifecycleTransition};
 use dujiang_sdk::{Failure, Transaction, TransactionBody};
+use jiff::civil::Date;
+use tokio_postgres::Row;
 
 use super::kyc_expiry::{self, record_expired};
 use crate::common::rows::parse_account_number;
 use crate::ledger::locking::LockedAccounts;
 use crate::operations::accounts::states::ChangeAccountState;
-use crate::subledgers::slice::{SliceProgress, bounds};
+use crate::subledgers::slice::{Bounds, SliceProgress};
 use crate::tasks::journaling::{self, Initiator};
 use crate::tasks::task::Task;
 
@@ -23,38 +24,49 @@ const ACCOUNTS: usize = 64;
 const CANDIDATES: &str = "
     (SELECT account, NULL::text AS customer FROM deposit_state JOIN accounts USING (account)
         WHERE account > $1 AND account <= $2 AND last_activity_on <= $3::date - $4::integer AND state = 'active'
+            AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'dormancy')
         ORDER BY account LIMIT $6)
     UNION ALL
     (SELECT account, customer FROM kyc_expirations JOIN customers USING (customer) JOIN accounts USING (customer)
         WHERE account > $1 AND account <= $2 AND since <= $3::date + 1 - $5::integer
             AND customers.state = 'active' AND accounts.state <> 'closed' AND NOT EXISTS (
                 SELECT FROM accounts AS own JOIN fenced_imports USING (import_id) WHERE own.customer = customers.customer OFFSET 0)
+            AND account NOT IN (SELECT account FROM skipped_accounts WHERE step = 'dormancy')
         ORDER BY account LIMIT $6)
     ORDER BY account LIMIT $6";
+
+/// Returns the first rows of [`CANDIDATES`] in a range.
+pub(super) async fn candidates(
+    tx: &Transaction,
+    day: Date,
+    (after, through): &Bounds,
+    max_rows: usize,
+) -> Result<Vec<Row>, Failure> {
+    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
+    tx.query(
+        CANDIDATES,
+        &[
+            after,
+            through,
+            &day,
+            &DORMANT_AFTER_DAYS,
+            &DOCUMENT_GRACE_DAYS,
+            &limit,
+        ],
+    )
+    .await
+}
 
 /// Processes the next slice of a range.
 pub(crate) async fn process_slice(
     tx: &Transaction,
-    slice: SliceId,
+    day: Date,
+    bounds: &Bounds,
     size: usize,
 ) -> Result<SliceProgress, Failure> {
-    record_expired(tx, slice.day).await?;
+    record_expired(tx, day).await?;
     let max_rows = size.min(ACCOUNTS);
-    let (after, through) = bounds(slice);
-    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
-    let found = tx
-        .query(
-            CANDIDATES,
-            &[
-                &after,
-                &through,
-                &slice.day,
-                &DORMANT_AFTER_DAYS,
-                &DOCUMENT_GRACE_DAYS,
-                &limit,
-            ],
-        )
-        .await?;
+    let found = candidates(tx, day, bounds, max_rows).await?;
 
     let mut accounts = Vec::new();
     let mut idle = Vec::new();
@@ -69,7 +81,7 @@ pub(crate) async fn process_slice(
     }
 
     // Lock order: customers, accounts, journal.
-    let (customers, their_accounts) = kyc_expiry::lock(tx, slice.day, &customers).await?;
+    let (customers, their_accounts) = kyc_expiry::lock(tx, day, &customers).await?;
     if !idle.is_empty() || !their_accounts.is_empty() {
         LockedAccounts::lock(tx, &[&idle[..], &their_accounts].concat(), 0).await?;
     }

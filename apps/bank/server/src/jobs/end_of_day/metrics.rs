@@ -27,6 +27,9 @@ pub(crate) struct Metrics {
     closing: Family<UnitLabels, Gauge>,
     accounts: Family<StepLabels, Counter>,
     failures: Family<UnitLabels, Counter>,
+    /// The platform's alerts `BackgroundJobFailing` and `RecordsSetAside` read these two.
+    failing: Family<UnitLabels, Gauge>,
+    set_aside: Family<UnitLabels, Gauge>,
 }
 
 impl Metrics {
@@ -46,6 +49,43 @@ impl Metrics {
             "Failed attempts of end-of-day processing",
             self.failures.clone(),
         );
+        registry.register(
+            "job_failing",
+            "1 while the last attempt of end-of-day processing has failed",
+            self.failing.clone(),
+        );
+        registry.register(
+            "records_set_aside",
+            "Accounts that end-of-day processing skips",
+            self.set_aside.clone(),
+        );
+    }
+
+    pub(crate) fn set_failing(&self, unit: &UnitId, is_failing: bool) {
+        let labels = UnitLabels {
+            unit: unit.to_string(),
+        };
+        self.failing
+            .get_or_create(&labels)
+            .set(i64::from(is_failing));
+    }
+
+    pub(crate) fn set_accounts_aside(&self, unit: &UnitId, accounts: i64) {
+        let labels = UnitLabels {
+            unit: unit.to_string(),
+        };
+        self.set_aside.get_or_create(&labels).set(accounts);
+    }
+
+    /// Returns a guard that removes the unit's gauges when this instance stops processing the unit. They would otherwise keep
+    /// an alert firing.
+    pub(crate) fn track<'a>(&'a self, unit: &UnitId) -> UnitGauges<'a> {
+        UnitGauges {
+            metrics: self,
+            labels: UnitLabels {
+                unit: unit.to_string(),
+            },
+        }
     }
 
     pub(crate) fn set_closing(&self, unit: &UnitId, day: &UnitDay) {
@@ -71,5 +111,23 @@ impl Metrics {
                 unit: unit.to_string(),
             })
             .inc();
+    }
+}
+
+/// See [`Metrics::track`].
+pub(crate) struct UnitGauges<'a> {
+    metrics: &'a Metrics,
+    labels: UnitLabels,
+}
+
+impl Drop for UnitGauges<'_> {
+    fn drop(&mut self) {
+        for gauges in [
+            &self.metrics.closing,
+            &self.metrics.failing,
+            &self.metrics.set_aside,
+        ] {
+            gauges.remove(&self.labels);
+        }
     }
 }

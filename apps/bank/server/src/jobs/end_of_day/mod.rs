@@ -7,3 +7,5 @@ mod member_settlement;
 pub(crate) mod metrics;
 mod range_worker;
 pub(crate) mod runner;
+mod set_aside;
+mod steps;

@@ -1,20 +1,24 @@
 //! Processes an account range slice by slice, one transaction each, adapting the slice size to the database's
 //! speed.
+//!
+//! A slice that fails permanently is halved until one account remains. If that account fails alone, it is set aside.
 
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::day::SliceExtent;
 use dujiang_bank_domain::end_of_day::{ACCOUNTS_PER_SLICE_MAX, DayError, SliceId, Step};
 use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
 
-use super::dormancy;
 use super::metrics::Metrics;
+use super::set_aside::{self, is_permanent};
+use super::steps;
 use crate::catalog::products::Catalog;
 use crate::common::business_day;
 use crate::common::errors::{concurrent_update, internal_error};
-use crate::subledgers::slice::SliceProgress;
-use crate::subledgers::{deposits, loans, receivables};
+use crate::subledgers::slice::{bounds, bounds_of};
 
 /// Default slice size: a few hundred milliseconds of work.
 const ACCOUNTS: usize = 2_048;
-/// Minimum slice size.
+/// Minimum slice size after timeouts.
 const ACCOUNTS_MIN: usize = 64;
 const _: () = assert!(ACCOUNTS <= ACCOUNTS_PER_SLICE_MAX);
 
@@ -40,6 +44,14 @@ pub(crate) async fn process_range(
                 metrics.record_accounts(unit.unit().name(), step, accounts);
                 size = (size * 2).min(ACCOUNTS);
             }
+            Err(failure) if is_permanent(&failure) && size > 1 => size /= 2,
+            Err(failure) if is_permanent(&failure) => {
+                let Some((slice, account)) = unit.read(&FirstAccount { range, catalog }).await?
+                else {
+                    return Err(failure);
+                };
+                process_alone(unit, slice, account, catalog).await?;
+            }
             // The slice may have exceeded the transaction timeout; retry with a smaller one.
             Err(Failure::NotExecuted { .. } | Failure::LockTimeout(_) | Failure::Conflict(_))
                 if size > ACCOUNTS_MIN =>
@@ -49,6 +61,44 @@ pub(crate) async fn process_range(
             Err(failure) => return Err(failure),
         }
     }
+}
+
+/// Processes the first account of a slice, or sets the account aside.
+async fn process_alone(
+    unit: &UnitContext,
+    slice: SliceId,
+    account: AccountNumber,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let attempt = Alone {
+        slice,
+        account,
+        catalog,
+        cause: None,
+    };
+    let cause = match unit.write(&attempt).await {
+        Err(failure) if is_permanent(&failure) => internal_error(&failure).to_string(),
+        outcome => return outcome,
+    };
+
+    unit.write(&Alone {
+        cause: Some(&cause),
+        ..attempt
+    })
+    .await?;
+    tracing::error!(unit = %unit.unit().name(), %account, day = %slice.day, cause, "end-of-day processing set an account aside");
+    Ok(())
+}
+
+/// Moves the range's cursor. This comes last in a transaction, because all range workers contend for the day's row.
+async fn advance(tx: &Transaction, slice: SliceId, reached: SliceExtent) -> Result<(), Failure> {
+    let mut day = business_day::lock(tx).await?;
+    day.advance(slice, reached).map_err(|error| match error {
+        DayError::Stale => concurrent_update(),
+        error => internal_error(&error),
+    })?;
+
+    business_day::write(tx, &day).await
 }
 
 struct Slice<'a> {
@@ -66,29 +116,63 @@ impl TransactionBody for Slice<'_> {
             return Ok(None);
         };
 
-        let done = self.run_step(tx, slice).await?;
-        // Lock the day last, because all range workers contend for it.
-        let mut day = business_day::lock(tx).await?;
-        day.advance(slice, done.reached)
-            .map_err(|error| match error {
-                DayError::Stale => concurrent_update(),
-                error => internal_error(&error),
-            })?;
-        business_day::write(tx, &day).await?;
-
+        let done = steps::run(
+            tx,
+            (slice.step, slice.day),
+            &bounds(slice),
+            self.size,
+            self.catalog,
+        )
+        .await?;
+        advance(tx, slice, done.reached).await?;
         Ok(Some((slice.step, done.accounts)))
     }
 }
 
-impl Slice<'_> {
-    async fn run_step(&self, tx: &Transaction, slice: SliceId) -> Result<SliceProgress, Failure> {
-        match slice.step {
-            Step::Loans => loans::close_slice(tx, slice, self.size, self.catalog).await,
-            Step::Deposits => deposits::accrue_slice(tx, slice, self.size, self.catalog).await,
-            Step::Receivables => {
-                receivables::collect_slice(tx, slice, self.size, self.catalog).await
-            }
-            Step::Dormancy => dormancy::process_slice(tx, slice, self.size).await,
+/// Reads the next slice of a range, and its first account.
+struct FirstAccount<'a> {
+    range: usize,
+    catalog: &'a Catalog,
+}
+
+impl TransactionBody for FirstAccount<'_> {
+    type Output = Option<(SliceId, AccountNumber)>;
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        let Some(slice) = business_day::read(tx).await?.next_slice(self.range) else {
+            return Ok(None);
+        };
+
+        let first = steps::first_account(tx, slice, self.catalog).await?;
+        Ok(first.map(|account| (slice, account)))
+    }
+}
+
+/// Moves the cursor past the first account of a slice.
+struct Alone<'a> {
+    slice: SliceId,
+    account: AccountNumber,
+    catalog: &'a Catalog,
+    /// Why the account is set aside; `None` to process the account.
+    cause: Option<&'a str>,
+}
+
+impl TransactionBody for Alone<'_> {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let SliceId { step, day, .. } = self.slice;
+        if let Some(cause) = self.cause {
+            set_aside::insert(tx, self.slice, self.account, cause).await?;
+        } else {
+            steps::run(
+                tx,
+                (step, day),
+                &bounds_of(self.account),
+                ACCOUNTS_MIN,
+                self.catalog,
+            )
+            .await?;
         }
+
+        advance(tx, self.slice, SliceExtent::Account(self.account)).await
     }
 }

@@ -15,9 +15,9 @@ use dujiang_sdk::{Failure, PollInterval, Problem, Transaction, TransactionBody, 
 use futures_util::future::join_all;
 use jiff::civil::Time;
 
-use super::day_close;
 use super::metrics::Metrics;
 use super::range_worker::process_range;
+use super::{day_close, set_aside};
 use crate::catalog::products::ReadCatalog;
 use crate::common::business_day;
 use crate::common::clock::now_in_china;
@@ -41,8 +41,11 @@ const BOUNDS: &str = "
 /// Runs for one unit until dropped. Without a `cut_off` time, cut-offs are manual.
 pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metrics) {
     let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
+    let _gauges = metrics.track(unit.unit().name());
     loop {
-        let pause = match step(&unit, cut_off, metrics).await {
+        let outcome = step(&unit, cut_off, metrics).await;
+        metrics.set_failing(unit.unit().name(), outcome.is_err());
+        let pause = match outcome {
             Ok(true) => {
                 poll.after(true);
                 continue;
@@ -80,9 +83,11 @@ async fn step(
     cut_off: Option<Time>,
     metrics: &Metrics,
 ) -> Result<bool, Failure> {
-    let day = unit.read(&ReadDay).await?;
+    let (day, accounts_aside) = unit.read(&ReadDay).await?;
+    metrics.set_accounts_aside(unit.unit().name(), accounts_aside);
     metrics.set_closing(unit.unit().name(), &day);
     match day.phase() {
+        Phase::Open if accounts_aside > 0 && set_aside::retry(unit).await? => {}
         Phase::Open => {
             let now = now_in_china();
             if !cut_off.is_some_and(|time| is_due(day.open(), time, now)) {
@@ -112,12 +117,13 @@ async fn step(
     Ok(true)
 }
 
+/// Reads the business day, and the number of accounts that are set aside.
 struct ReadDay;
 
 impl TransactionBody for ReadDay {
-    type Output = UnitDay;
-    async fn run(&self, tx: &Transaction) -> Result<UnitDay, Failure> {
-        business_day::read(tx).await
+    type Output = (UnitDay, i64);
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        Ok((business_day::read(tx).await?, set_aside::count(tx).await?))
     }
 }
 

@@ -144,7 +144,7 @@ impl TransactionBody for DrawCredit {
         let credit = LockedLoan::lock(tx, self.account).await?;
         let into = credit.repaid_from()?;
         let origin = ParentAccount::read(tx, into, self.amount.currency).await?;
-        let mut state = credit.row.state.clone();
+        let mut state = credit.row().state.clone();
         state
             .draw(credit.day, self.amount.minor)
             .map_err(|why| Failure::rejected(Code::Rejected, why.to_string()))?;

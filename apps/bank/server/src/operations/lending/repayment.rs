@@ -1,8 +1,7 @@
 //! Intraday loan operations: repayment, prepayment and write-off.
 
 use dujiang_bank_domain::end_of_day::ProcessingError;
-use dujiang_bank_domain::rules::loan::allocation::{AmountDue, DebtComponent};
-use dujiang_bank_domain::rules::loan::classification::RiskClass;
+use dujiang_bank_domain::rules::loan::allocation::{AmountDue, DebtComponent, total_minor};
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
 use http::StatusCode;
@@ -11,21 +10,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::catalog::products::Catalog;
-use crate::subledgers::locked_loan::LockedLoan;
+use crate::subledgers::locked_loan::{LockedLoan, rule_failure};
 
 fn reject<T>(detail: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::rejected(Code::Rejected, detail))
-}
-
-/// Maps a business rule violation to a rejection, and any other error to an internal failure.
-fn rule_failure(why: &ProcessingError) -> Failure {
-    match why {
-        ProcessingError::Rule(error) => Failure::rejected(Code::Rejected, error.to_string()),
-        ProcessingError::PaymentDue { .. } | ProcessingError::DueDateAdjusted { .. } => {
-            Failure::rejected(Code::Rejected, why.to_string())
-        }
-        why => Failure::internal(why.to_string()),
-    }
 }
 
 /// A completed repayment.
@@ -43,6 +31,9 @@ pub(crate) struct RepaymentAllocation {
     /// `penalty`, `interest`, `principal`, `overdue_interest`, ...
     #[schema(value_type = String)]
     kind: DebtComponent,
+    /// The number of its instalment; absent for an amount of the whole loan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    instalment: Option<u16>,
     /// The due date of its instalment.
     #[schema(value_type = String, format = Date)]
     due: Date,
@@ -56,13 +47,13 @@ pub(crate) struct RepayLoan {
 }
 
 /// Rejects a currency other than the loan's.
-fn check_currency(loan: &LockedLoan, amount: Money) -> Result<(), Failure> {
-    if loan.row.currency == amount.currency {
+pub(crate) fn check_currency(loan: &LockedLoan, amount: Money) -> Result<(), Failure> {
+    if loan.row().currency == amount.currency {
         return Ok(());
     }
     Err(Failure::rejected(
         BankCode::CurrencyMismatch,
-        format!("the loan is in {}", loan.row.currency),
+        format!("the loan is in {}", loan.row().currency),
     ))
 }
 
@@ -72,12 +63,12 @@ impl TransactionBody for RepayLoan {
         let loan = LockedLoan::lock(tx, self.loan).await?;
         check_currency(&loan, self.amount)?;
 
-        let mut state = loan.row.state.clone();
-        let agreement = &loan.row.agreement;
+        let mut state = loan.row().state.clone();
+        let agreement = &loan.row().agreement;
         let minor = self.amount.minor;
         let allocation = match state.credit {
-            Some(_) => state.repay(agreement, loan.day, minor),
-            None => state.pay(agreement, loan.day, minor),
+            Some(_) if state.write_off.is_none() => state.repay(agreement, loan.day, minor),
+            _ => state.pay(agreement, loan.day, minor),
         };
         let allocation = allocation.map_err(|why| rule_failure(&why))?;
 
@@ -91,14 +82,12 @@ impl TransactionBody for RepayLoan {
         let remaining = state
             .amounts_due(loan.day)
             .map_err(|error| rule_failure(&error.into()))?;
-        let remaining = remaining
-            .iter()
-            .map(|owed| owed.minor)
-            .fold(0, i64::saturating_add);
+        let remaining = total_minor(&remaining);
         loan.post_repayment(tx, state, &allocation.paid, 0).await?;
 
         let part = |owed: &AmountDue| RepaymentAllocation {
             kind: owed.kind,
+            instalment: owed.instalment,
             due: owed.due,
             minor: owed.minor,
         };
@@ -140,14 +129,14 @@ impl TransactionBody for PrepayLoan {
             .map_or(Ok(()), |amount| check_currency(&loan, amount))?;
 
         let Some((terms, drawn)) = loan.prepayment_terms(&catalog)? else {
-            return reject("the product does not allow early repayment");
+            return Err(rule_failure(&ProcessingError::NoPrepayment));
         };
 
-        let mut state = loan.row.state.clone();
+        let mut state = loan.row().state.clone();
         let minor = self.principal.map(|amount| amount.minor);
         let repaid = state
             .prepay(
-                &loan.row.agreement,
+                &loan.row().agreement,
                 (&terms, drawn),
                 loan.day,
                 minor,
@@ -157,7 +146,7 @@ impl TransactionBody for PrepayLoan {
 
         let holidays = catalog.tables.holidays(loan.day)?;
         state
-            .adjust_due_dates(&loan.row.agreement, holidays)
+            .adjust_due_dates(&loan.row().agreement, holidays)
             .map_err(|error| rule_failure(&error.into()))?;
 
         let instalments = state
@@ -166,6 +155,7 @@ impl TransactionBody for PrepayLoan {
             .filter(|due| due.instalment.due > loan.day)
             .count();
         let paid = |kind, minor| AmountDue {
+            instalment: None,
             due: loan.day,
             kind,
             minor,
@@ -178,7 +168,7 @@ impl TransactionBody for PrepayLoan {
         loan.post_repayment(tx, state, &paid, repaid.fee_minor)
             .await?;
 
-        let money = |minor| Money::new(minor, loan.row.currency);
+        let money = |minor| Money::new(minor, loan.row().currency);
         let response = PrepaymentReceipt {
             principal: money(repaid.principal_minor),
             interest: money(repaid.interest_minor),
@@ -203,14 +193,12 @@ impl TransactionBody for WriteOffLoan {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let loan = LockedLoan::lock(tx, self.0).await?;
-        if loan.row.state.class != RiskClass::Loss {
-            return reject("only a loan classified as loss can be written off");
-        }
+        let catalog = Catalog::read(tx).await?;
 
         StoredResponse::json(
             StatusCode::CREATED,
             &WrittenOff {
-                principal: loan.write_off(tx).await?,
+                principal: loan.write_off(tx, &catalog).await?,
             },
         )
     }

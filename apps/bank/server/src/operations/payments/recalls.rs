@@ -18,9 +18,11 @@ use crate::ledger::internal_accounts::IN_TRANSIT;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::originals::Original;
 use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::value_dated::require_cover;
 use crate::ledger::writer::{Leg, NewPosting};
 use crate::policy::lookup::Delegation;
 use crate::policy::principal::Principal;
+use crate::subledgers::loan_corrections::{accepts_back_valued_credit, recollect};
 
 /// Message kind.
 pub(crate) const RECALL_MESSAGE: &str = "recall";
@@ -207,6 +209,7 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     let posting = request.debit(&credit, payee, has_open_gap)?;
 
     writer.post(tx, vec![posting]).await?;
+    require_cover(tx, payee, credit.value_day, writer.day()).await?;
     tx.query(REVERSED, &[&credit.posting]).await.map(drop)
 }
 
@@ -245,15 +248,27 @@ pub(crate) async fn settle(
         let credit =
             suspense::credit_or_suspend(tx, &mut accounts, payer, transfer.amount, message.id)
                 .await?;
-        let refund = request.refund(
+        let mut refund = request.refund(
             message.id,
             recall.try_get("idempotency_key")?,
             &transfer,
             credit,
         );
 
+        // The payee is already debited. If the payer's past cannot change, the refund has today's value date.
+        let is_earlier = transfer.value_day < writer.day();
+        let is_back_valued =
+            is_earlier && accepts_back_valued_credit(tx, payer, transfer.value_day).await?;
+        if is_earlier && !is_back_valued {
+            refund.value_day = None;
+        }
+
         writer.post(tx, vec![refund]).await?;
         tx.query(REVERSED, &[&transfer.posting]).await?;
+
+        if is_back_valued {
+            recollect(tx, payer, transfer.value_day).await?;
+        }
     }
 
     tx.query(END, &[&message.id, &state.as_str(), &reason])

@@ -17,7 +17,7 @@ use super::{await_closed, cut_off, launch_product, lending, time_deposits, until
 use crate::support::{World, amount, fresh_key};
 
 /// Loads the audit input as the `audit` command does.
-async fn read(admin: &Client) -> AuditInput {
+pub(super) async fn read(admin: &Client) -> AuditInput {
     let mut snapshot = AUDIT_SNAPSHOT_QUERIES.map(|_| Vec::new());
     for (rows, sql) in snapshot.iter_mut().zip(AUDIT_SNAPSHOT_QUERIES) {
         *rows = admin.query(sql, &[]).await.unwrap();
@@ -195,6 +195,7 @@ fn time_deposit(held: &Value) -> TimeDeposit {
             convention: None,
         }),
         notice_terms: at_notice.then_some((1, 1_000_000)),
+        whole_units: false,
         notices: Vec::new(),
         tax: (!at_notice).then(|| fixed("20%")),
         takeover: None,

@@ -110,6 +110,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
         overdraft_allowance: Some("130401".into()),
         retained_profit: None,
         exchanges: Exchanges::default(),
+        servicing: dujiang_bank_auditor::input::Servicing::default(),
         balances,
         trial: trial.collect(),
     }
@@ -260,6 +261,7 @@ fn time_deposit_account(world: &World, time: &TimeAccount) -> Account {
             accrued: "223102".into(),
             rate: posted("corporate"),
             current: posted("current"),
+            whole_units: term.is_some(),
             term,
             notice_terms: at_notice,
             notices: time.notices.clone(),

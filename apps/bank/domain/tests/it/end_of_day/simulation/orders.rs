@@ -80,7 +80,7 @@ pub(crate) fn kinds() -> [ProductKind; 2] {
     [
         product(&format!(
             r#"{{"type": "fixed_term", "months": [1, 3], "rates": [{{"from_months": 1, "rate": {corporate}}}],
-            "current_rate": {current}, "count": "whole_months", "renews": true, "partial_withdrawal": true, "tax": {tax},
+            "current_rate": {current}, "count": "whole_months", "balance_basis": "major_units", "renews": true, "partial_withdrawal": true, "tax": {tax},
             "business_days": "modified_following"}}"#
         )),
         product(&format!(
@@ -142,7 +142,13 @@ impl World {
             } => {
                 let principal = Money::new(*minor, Currency::CNY);
                 let holding = if let Some(months) = *months {
-                    let ProductKind::FixedTerm { rates, count, .. } = &self.kinds[0] else {
+                    let ProductKind::FixedTerm {
+                        rates,
+                        count,
+                        balance_basis,
+                        ..
+                    } = &self.kinds[0]
+                    else {
                         unreachable!()
                     };
 
@@ -153,6 +159,7 @@ impl World {
                         months,
                         rate,
                         count: *count,
+                        balance_basis: *balance_basis,
                         ends: None,
                     };
 
@@ -276,7 +283,7 @@ impl World {
         let postings = before
             .adjust_accrual(Some(&holding), 0, day, &self.posted, ledger)
             .unwrap();
-        let after_entry = self.entries.len() as u64;
+        let principal_minor = holding.principal().minor;
         let notices = &mut self.time.get_mut(&account).unwrap().notices;
 
         if notice.is_none() {
@@ -289,7 +296,7 @@ impl World {
         } else {
             notices.last_mut().unwrap().cancelled = Some(NoticeCancellation {
                 on: day,
-                after_entry,
+                principal_minor,
             });
         }
 
@@ -354,6 +361,7 @@ impl World {
         };
 
         let paid = |kind, minor| AmountDue {
+            instalment: None,
             due: day,
             kind,
             minor,

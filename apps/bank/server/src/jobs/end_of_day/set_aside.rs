@@ -1,0 +1,213 @@
+//! Sets aside an account whose end-of-day processing fails, so that the day closes, and lets the account catch up later.
+//!
+//! For example, a loan fails on 10 March. The step `loans` skips the loan from that day on, and the loan accepts no repayments. After
+//! each closing, the bank retries 10 March. When the cause is repaired on 13 March, the retry processes 10, 11 and 12 March, one
+//! transaction each. Those days are closed, so the postings keep their value dates and are booked on 13 March.
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::{SliceId, Step};
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use jiff::civil::Date;
+use tokio_postgres::error::SqlState;
+
+use super::steps;
+use crate::catalog::products::{Catalog, ReadCatalog};
+use crate::common::business_day::{self, last_closed, open_day, step_name};
+use crate::common::errors::internal_error;
+use crate::common::rows::{enum_from_text, parse_account_number};
+
+/// With more failing accounts in one unit, the cause is not in their data. The day then stays open until the cause is repaired.
+const ACCOUNTS_MAX: i64 = 1_000;
+
+/// Excludes a concurrent change of the account that has passed `require_caught_up`.
+const LOCK_ACCOUNT: &str = "SELECT FROM accounts WHERE account = $1 FOR NO KEY UPDATE";
+const INSERT: &str = "
+    INSERT INTO set_aside_accounts (account, step, since, next_day, error)
+    SELECT $1::text, $2::text, $3::date, $3::date, left($4::text, 1000) WHERE (SELECT count(*) FROM skipped_accounts) < $5 RETURNING 1";
+const COUNT: &str = "SELECT count(DISTINCT account) AS accounts FROM skipped_accounts";
+/// The oldest day comes first, so that all accounts catch up together, in the order of the days and of their steps.
+const NEXT_RETRY: &str = "
+    SELECT account, step, since, next_day FROM skipped_accounts WHERE retried_on IS NULL OR retried_on < (SELECT day FROM business_day)
+    ORDER BY next_day, step <> 'loans', step = 'dormancy', step, account LIMIT 1";
+/// Makes the step's queries select the account again.
+const ADMIT: &str = "
+    UPDATE set_aside_accounts SET caught_up_on = $4, next_day = next_day + 1
+    WHERE account = $1 AND step = $2 AND next_day = $3 AND caught_up_on IS NULL RETURNING 1";
+const KEEP_ASIDE: &str = "UPDATE set_aside_accounts SET caught_up_on = NULL WHERE account = $1 AND step = $2 AND since = $3";
+const RECORD_FAILURE: &str = "
+    UPDATE set_aside_accounts SET error = left($3, 1000), retried_on = (SELECT day FROM business_day)
+    WHERE account = $1 AND step = $2 AND caught_up_on IS NULL";
+
+/// True if repeating the transaction would fail again, as opposed to a timeout, a lost race or an unavailable database.
+pub(super) fn is_permanent(failure: &Failure) -> bool {
+    match failure {
+        Failure::Internal { .. } | Failure::Rejected(_) => true,
+        // The SDK has repeated the transaction several times, so the duplicate does not come from a race.
+        Failure::Conflict(error) => error.code() == Some(&SqlState::UNIQUE_VIOLATION),
+        _ => false,
+    }
+}
+
+/// Records that the slice's step skips the account from the slice's day on. Fails if too many accounts are set aside.
+pub(super) async fn insert(
+    tx: &Transaction,
+    slice: SliceId,
+    account: AccountNumber,
+    cause: &str,
+) -> Result<(), Failure> {
+    let name = account.to_string();
+    tx.query(LOCK_ACCOUNT, &[&name]).await?;
+
+    let inserted = tx
+        .query(
+            INSERT,
+            &[
+                &name,
+                &step_name(slice.step),
+                &slice.day,
+                &cause,
+                &ACCOUNTS_MAX,
+            ],
+        )
+        .await?;
+    if inserted.is_empty() {
+        return Err(Failure::internal(format!(
+            "{ACCOUNTS_MAX} accounts are set aside, and account {account} fails too: {cause}"
+        )));
+    }
+
+    Ok(())
+}
+
+/// Counts the accounts that are set aside.
+pub(super) async fn count(tx: &Transaction) -> Result<i64, Failure> {
+    Ok(tx.query_one(COUNT, &[]).await?.try_get("accounts")?)
+}
+
+/// Runs the retries that are due: one for each account after each closing, and those that an operator has requested.
+///
+/// Returns false if none is due. Call this only while no day is closing.
+pub(super) async fn retry(unit: &UnitContext) -> Result<bool, Failure> {
+    let mut next = unit.read(&NextRetry).await?;
+    if next.is_none() {
+        return Ok(false);
+    }
+
+    let catalog = unit.read(&ReadCatalog).await?;
+    while let Some(skipped) = next {
+        match unit
+            .write(&CatchUp {
+                skipped,
+                catalog: &catalog,
+            })
+            .await
+        {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(failure) if is_permanent(&failure) => {
+                let cause = internal_error(&failure).to_string();
+                tracing::error!(unit = %unit.unit().name(), account = %skipped.account, day = %skipped.next_day, cause, "an account failed to catch up");
+                unit.write(&RecordFailure {
+                    skipped,
+                    cause: &cause,
+                })
+                .await?;
+            }
+            Err(failure) => return Err(failure),
+        }
+
+        next = unit.read(&NextRetry).await?;
+    }
+
+    Ok(true)
+}
+
+/// An account that a step skips.
+#[derive(Debug, Clone, Copy)]
+struct Skipped {
+    account: AccountNumber,
+    step: Step,
+    since: Date,
+    next_day: Date,
+}
+
+struct NextRetry;
+
+impl TransactionBody for NextRetry {
+    type Output = Option<Skipped>;
+    async fn run(&self, tx: &Transaction) -> Result<Option<Skipped>, Failure> {
+        let Some(row) = tx.query_opt(NEXT_RETRY, &[]).await? else {
+            return Ok(None);
+        };
+
+        Ok(Some(Skipped {
+            account: parse_account_number(row.try_get("account")?)?,
+            step: enum_from_text(row.try_get("step")?)?,
+            since: row.try_get("since")?,
+            next_day: row.try_get("next_day")?,
+        }))
+    }
+}
+
+/// Processes the account's next skipped day.
+struct CatchUp<'a> {
+    skipped: Skipped,
+    catalog: &'a Catalog,
+}
+
+impl TransactionBody for CatchUp<'_> {
+    /// False if a cut-off or another instance came first.
+    type Output = bool;
+
+    async fn run(&self, tx: &Transaction) -> Result<bool, Failure> {
+        let Skipped {
+            account,
+            step,
+            since,
+            next_day,
+        } = self.skipped;
+
+        // Holding the day open excludes a cut-off until this transaction ends.
+        let open = open_day(tx).await?;
+        let is_closing = business_day::read(tx).await?.closing().is_some();
+        let Some(last) = last_closed(tx).await? else {
+            return Ok(false);
+        };
+
+        let name = account.to_string();
+        if is_closing
+            || tx
+                .query(ADMIT, &[&name, &step_name(step), &next_day, &open])
+                .await?
+                .is_empty()
+        {
+            return Ok(false);
+        }
+
+        steps::catch_up(tx, account, (step, next_day), since..=last, self.catalog).await?;
+        if next_day < last {
+            tx.query(KEEP_ASIDE, &[&name, &step_name(step), &since])
+                .await?;
+        }
+
+        Ok(true)
+    }
+}
+
+struct RecordFailure<'a> {
+    skipped: Skipped,
+    cause: &'a str,
+}
+
+impl TransactionBody for RecordFailure<'_> {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let Skipped { account, step, .. } = self.skipped;
+        tx.query(
+            RECORD_FAILURE,
+            &[&account.to_string(), &step_name(step), &self.cause],
+        )
+        .await
+        .map(drop)
+    }
+}
