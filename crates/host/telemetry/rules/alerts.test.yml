@@ -241,6 +241,8 @@ tests:
     input_series:
       - { series: 'dujiang_app_message_backlog_age_seconds{unit="u",dc="a"}', values: "0+60x10" }
       - { series: 'dujiang_app_message_backlog_age_seconds{unit="v",dc="a"}', values: "1x10" }
+      - { series: 'dujiang_control_unit_serving{unit="u",dc="a"}', values: "1x21" }
+      - { series: 'dujiang_control_unit_serving{unit="v",dc="a"}', values: "1x21" }
     alert_rule_test:
       - { eval_time: 1m, alertname: MessageBacklogOld }
       - eval_time: 5m
@@ -250,6 +252,33 @@ tests:
             exp_annotations:
               summary: "Messages from unit u to other units have been waiting for more than a minute"
               runbook_url: docs/runbooks/MessageBacklogOld.md
+
+  - name: a job sets a record aside in one unit, and keeps failing in another
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_app_records_set_aside{unit="u",dc="a"}', values: "0 1x20" }
+      - { series: 'dujiang_app_records_set_aside{unit="v",dc="a"}', values: "0x21" }
+      - { series: 'dujiang_app_job_failing{unit="u",dc="a"}', values: "1x5 0x15" }
+      - { series: 'dujiang_app_job_failing{unit="v",dc="a"}', values: "1x21" }
+      - { series: 'dujiang_control_unit_serving{unit="u",dc="a"}', values: "1x21" }
+      - { series: 'dujiang_control_unit_serving{unit="v",dc="a"}', values: "1x21" }
+      - { series: 'dujiang_app_records_set_aside{unit="invented",dc="a"}', values: "1x21" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: BackgroundJobFailing }
+      - eval_time: 5m
+        alertname: RecordsSetAside
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "A background job of unit u skips records that it cannot process"
+              runbook_url: docs/runbooks/RecordsSetAside.md
+      - eval_time: 20m
+        alertname: BackgroundJobFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: v }
+            exp_annotations:
+              summary: "A background job of unit v has been failing for 15 minutes"
+              runbook_url: docs/runbooks/BackgroundJobFailing.md
 
   - name: the reverse replication of an upgrade stops
     interval: 1m
@@ -297,6 +326,21 @@ tests:
               summary: "The recent commits of unit u cannot be restored from a backup"
               runbook_url: docs/runbooks/RecoveryWindowStale.md
 
+  - name: a gap in the archive is found and repaired
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_backup_damage{unit="u",dc="a"}', values: "1x5 0x5" }
+      - { series: 'dujiang_agent_backup_damage{unit="v",dc="a"}', values: "0x11" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: BackupDamaged
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "A backup or a WAL segment of unit u is damaged or missing"
+              runbook_url: docs/runbooks/BackupDamaged.md
+      - { eval_time: 9m, alertname: BackupDamaged }
+
   - name: the last test restore is nine days old
     interval: 4m
     input_series:
@@ -310,6 +354,29 @@ tests:
             exp_annotations:
               summary: "No test restore of unit u has succeeded in the last eight days"
               runbook_url: docs/runbooks/BackupNotVerified.md
+
+  - name: a changed collation library and a corrupt index
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_database_version_mismatch{unit="u"}', values: "1x5" }
+      - { series: 'dujiang_control_database_version_mismatch{unit="v"}', values: "0x5" }
+      - { series: 'dujiang_control_database_corrupt{unit="u"}', values: "0x5" }
+      - { series: 'dujiang_control_database_corrupt{unit="v"}', values: "1x5" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: VersionMismatch
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "A replica of unit u has another version of a collation or an extension than the data"
+              runbook_url: docs/runbooks/VersionMismatch.md
+      - eval_time: 3m
+        alertname: DatabaseCorrupt
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: v }
+            exp_annotations:
+              summary: "A table or an index of unit v is corrupt"
+              runbook_url: docs/runbooks/DatabaseCorrupt.md
 
   - name: discrepancies after a restore
     interval: 1m

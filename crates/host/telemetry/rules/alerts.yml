@@ -264,13 +264,30 @@ groups:
   - name: backups
     interval: 30s
     rules:
+      # An application chooses the label `unit` of its own metrics, so its alerts need a unit that exists outside dev-test.
+      - record: platform:unit:may_page
+        expr: group by (unit) (last_over_time(dujiang_control_unit_serving[1h]) unless on (unit) last_over_time(dujiang_control_unit_dev_test[1h]))
       - alert: MessageBacklogOld
-        expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60
+        expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60 and on (unit) platform:unit:may_page
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Messages from unit {{ $labels.unit }} to other units have been waiting for more than a minute"
           runbook_url: docs/runbooks/MessageBacklogOld.md
+      - alert: RecordsSetAside
+        expr: max by (unit) (dujiang_app_records_set_aside) > 0 and on (unit) platform:unit:may_page
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A background job of unit {{ $labels.unit }} skips records that it cannot process"
+          runbook_url: docs/runbooks/RecordsSetAside.md
+      - alert: BackgroundJobFailing
+        expr: max by (unit) (dujiang_app_job_failing) == 1 and on (unit) platform:unit:may_page
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "A background job of unit {{ $labels.unit }} has been failing for 15 minutes"
+          runbook_url: docs/runbooks/BackgroundJobFailing.md
       - alert: LogicalReplicationStopped
         expr: min by (unit) (dujiang_control_logical_replication_working) == 0
         for: 5m
@@ -299,6 +316,13 @@ groups:
         annotations:
           summary: "The recent commits of unit {{ $labels.unit }} cannot be restored from a backup"
           runbook_url: docs/runbooks/RecoveryWindowStale.md
+      - alert: BackupDamaged
+        expr: max by (unit) (dujiang_agent_backup_damage) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "A backup or a WAL segment of unit {{ $labels.unit }} is damaged or missing"
+          runbook_url: docs/runbooks/BackupDamaged.md
       - alert: BackupNotVerified
         expr: time() - max by (unit) (dujiang_agent_backup_verified_timestamp_seconds) > 8 * 86400
         for: 12h
@@ -306,6 +330,20 @@ groups:
         annotations:
           summary: "No test restore of unit {{ $labels.unit }} has succeeded in the last eight days"
           runbook_url: docs/runbooks/BackupNotVerified.md
+      - alert: VersionMismatch
+        expr: max by (unit) (dujiang_control_database_version_mismatch) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A replica of unit {{ $labels.unit }} has another version of a collation or an extension than the data"
+          runbook_url: docs/runbooks/VersionMismatch.md
+      - alert: DatabaseCorrupt
+        expr: max by (unit) (dujiang_control_database_corrupt) == 1
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "A table or an index of unit {{ $labels.unit }} is corrupt"
+          runbook_url: docs/runbooks/DatabaseCorrupt.md
       - alert: RestoreUnresolved
         expr: max by (unit) (dujiang_agent_restore_unresolved) > 0
         for: 0s
