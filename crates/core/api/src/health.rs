@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::dependency::DataDependency;
 use crate::{DcId, Epoch};
 
 /// The condition of a replica's files and WAL replay, as observed by its agent.
@@ -39,6 +40,9 @@ pub struct ReplicaHealth {
     pub size_limit_reached: bool,
     /// Why a primary refuses new data, with the remedy: its size limit, or a full disk.
     pub write_restriction: Option<String>,
+    /// The collations, extensions and build options that the data depends on; empty until the agent has inspected the server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<DataDependency>,
 }
 
 /// A rewind, clone or rebuild that is in progress.

@@ -38,6 +38,10 @@ pub const RECONCILED: &str = "Reconciled";
 pub const SPACE_AVAILABLE: &str = "SpaceAvailable";
 /// Likewise, while the unit's logical replication is not known to work.
 pub const LOGICAL_REPLICATION: &str = "LogicalReplication";
+/// The condition that a unit has, as `False`, while a replica has another version of a collation or an extension than the data.
+pub const VERSIONS_MATCH: &str = "VersionsMatch";
+/// The condition that a unit has, as `False`, while the last test restore has found a corrupt table or index.
+pub const DATA_INTACT: &str = "DataIntact";
 
 /// Replication mode of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

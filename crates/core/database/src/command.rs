@@ -69,7 +69,11 @@ pub enum Command {
         /// The argument of the `prepare` hook.
         is_new: bool,
     },
-    /// Records a successful test restore in the repository. Only the primary writes to it.
+    /// Reads every backup and WAL segment of the primary's series, and records in the repository which are damaged or missing.
+    /// Returns a description of each damage.
+    VerifyRepository,
+    /// Does the same as `VerifyRepository`, and then records a successful test restore. Only the primary writes to the
+    /// repository. An agent of version 0.1 verifies nothing, and returns null.
     MarkVerified {
         /// The backup's label.
         backup: String,
@@ -101,6 +105,18 @@ pub enum Command {
     },
     /// Returns the PostgreSQL versions that are installed on the host.
     ListVersions,
+    /// Returns every `DataDependency` of the database, with the version that another installed release would provide.
+    ProbeDependencies {
+        /// The release, such as `18.6`.
+        version: String,
+    },
+    /// Rebuilds the primary's indexes that depend on a mismatched collation. Returns the `ReindexOutcome`.
+    Reindex,
+    /// Runs `pg_amcheck` on the copy of a test restore. Returns the names of the corrupt tables and indexes.
+    CheckIntegrity {
+        /// The copy's name.
+        copy: String,
+    },
     /// Requests the restart of a standby with the unit's current version and settings.
     Restart,
     /// Returns the primary's `SchemaState`.

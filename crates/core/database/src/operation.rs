@@ -110,6 +110,14 @@ params! {
         #[serde(default)]
         pub change: DatabaseChange,
     }
+    /// Rebuilds the indexes that depend on a collation whose library has changed, and then records the library's version.
+    ReindexDatabase = "reindex-database", |params| target(&params.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// A standby with another library. The unit is closed, moved there, reindexed and reopened.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub to: Option<DcId>,
+    }
     /// Replaces a unit's database by one on a later major version of PostgreSQL. Until the upgrade is finalized, the old one
     /// follows it in the unit's shadow.
     UpgradeDatabase = "upgrade-database", |params| target(&params.database), {
@@ -198,6 +206,9 @@ pub struct DatabaseChange {
     /// Parameters to return to their defaults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reset: Vec<String>,
+    /// Allows another version of a collation library. The unit is then closed while its indexes are rebuilt.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reindex: bool,
 }
 
 impl fmt::Display for DatabaseChange {
@@ -213,6 +224,10 @@ impl fmt::Display for DatabaseChange {
         let parts: Vec<_> = upgrade
             .chain(set)
             .chain(self.reset.iter().map(|name| format!("reset {name}")))
+            .chain(
+                self.reindex
+                    .then(|| "close the unit to reindex it if a collation changes".to_owned()),
+            )
             .collect();
 
         f.write_str(&if parts.is_empty() {

@@ -137,6 +137,15 @@ pub struct DatabaseCopy {
     pub primary_epoch: Option<Epoch>,
 }
 
+/// What the repair of mismatched collations has achieved.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReindexOutcome {
+    /// The number of indexes that were rebuilt.
+    pub indexes: u64,
+    /// Up to ten objects that could not be repaired, each with its remedy. The versions were refreshed only if there is none.
+    pub obstacles: Vec<String>,
+}
+
 /// A client's session on a primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseSession {

@@ -80,6 +80,7 @@ impl Replica {
             recent_rebuilds: state.rebuilds.recent().count(),
             quarantine: state.rebuilds.quarantine,
             last_request: state.rebuilds.last_request,
+            dependencies: lock(&self.dependencies).clone(),
             // These change between observations, so the agent adds them when it reports.
             repair: None,
             size_limit_reached: false,

@@ -81,6 +81,15 @@ impl Installation {
         Ok(Self { bin, user })
     }
 
+    /// The installation whose programs are in `bin`. It runs as the same user as this one.
+    #[must_use]
+    pub fn with_binaries(&self, bin: PathBuf) -> Self {
+        Self {
+            bin,
+            user: self.user,
+        }
+    }
+
     /// All installations on the host by version. Of several with one version, this one is preferred.
     pub async fn alternatives(&self) -> BTreeMap<String, Self> {
         let entries = [OPTIONAL, DEBIAN]
@@ -97,10 +106,7 @@ impl Installation {
 
         let mut all = BTreeMap::new();
         for bin in dirs {
-            let installation = Self {
-                bin,
-                user: self.user,
-            };
+            let installation = self.with_binaries(bin);
             if let Ok(version) = installation.version().await {
                 all.insert(version, installation);
             }
@@ -285,6 +291,29 @@ impl Installation {
         progress: &ToolProgress,
     ) -> Result<String, PostgresError> {
         let program = invocation.program.to_owned();
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = self.output(invocation, progress).await?;
+
+        if status.success() {
+            Ok(String::from_utf8_lossy(&stdout).into_owned())
+        } else {
+            Err(PostgresError::Tool {
+                program,
+                excerpt: format!("{status}: {}", excerpt(&without_progress_lines(&stderr))),
+            })
+        }
+    }
+
+    /// Runs a program to completion, whatever its exit status. The output has only the end of the standard error.
+    pub(crate) async fn output(
+        &self,
+        invocation: Invocation<'_>,
+        progress: &ToolProgress,
+    ) -> Result<Output, PostgresError> {
+        let program = invocation.program.to_owned();
         let failed = |source| PostgresError::Run {
             program: program.clone(),
             source,
@@ -336,15 +365,8 @@ impl Installation {
             });
         };
 
-        let Output { status, stdout, .. } = result.map_err(failed)?;
-        if status.success() {
-            Ok(String::from_utf8_lossy(&stdout).into_owned())
-        } else {
-            Err(PostgresError::Tool {
-                program,
-                excerpt: format!("{status}: {}", excerpt(&without_progress_lines(&stderr))),
-            })
-        }
+        let output = result.map_err(failed)?;
+        Ok(Output { stderr, ..output })
     }
 }
 

@@ -3,12 +3,14 @@
 //! [`Replica`] executes the actions that the state machine in `dujiang_unit::agent` chooses; each module adds one group
 //! of them. PostgreSQL always runs under a [`guard`], and [`State`] is what survives a restart of the agent.
 
+mod amcheck;
 pub mod backup;
 mod bootstrap;
 mod catalog;
 mod certificate;
 mod column_versions;
 mod config;
+mod dependencies;
 mod drain;
 mod drift;
 pub mod dump;
@@ -39,6 +41,7 @@ mod rebuild;
 pub mod reconciliation;
 mod recovery_target;
 mod recycled_segments;
+mod reindex;
 mod repair;
 mod replica;
 mod rewind;

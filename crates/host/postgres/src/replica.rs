@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
+use dujiang_api::dependency::DataDependency;
 use dujiang_api::health::Repair;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LossHistory, SyncSet};
@@ -48,6 +49,8 @@ pub struct Replica {
     pub(crate) lease_lost: Mutex<Option<SystemTime>>,
     /// What the last configuration check has found.
     pub(crate) unlogged_tables: Mutex<Vec<String>>,
+    /// What the last inspection of the dependencies has found.
+    pub(crate) dependencies: Mutex<Vec<DataDependency>>,
     /// The progress of the current or last rewind, clone or rebuild.
     pub(crate) repair: Mutex<Repair>,
     /// What the last check of a primary's size has found.
@@ -96,6 +99,7 @@ impl Replica {
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
             unlogged_tables: Mutex::default(),
+            dependencies: Mutex::default(),
             repair: Mutex::default(),
             space: Mutex::default(),
             space_session: tokio::sync::Mutex::new(None),

@@ -95,8 +95,12 @@ impl Maintenance {
                 server.replica().checkpoint().await?;
                 json!(unresolved)
             }
+            Command::VerifyRepository => json!(Box::pin(self.archiver().await?.verify()).await?),
             Command::MarkVerified { backup } => {
-                json!(self.archiver().await?.mark_verified(&backup).await?)
+                let archiver = self.archiver().await?;
+                let damage = Box::pin(archiver.verify()).await?;
+                archiver.mark_verified(&backup).await?;
+                json!(damage)
             }
             Command::OpenCopy { copy } => json!(self.open(&copy).await?.endpoint()),
             Command::DeleteCopy {
@@ -112,6 +116,7 @@ impl Maintenance {
                 self.cancel_jobs(|command| match command {
                     Command::Restore { copy, .. }
                     | Command::OpenCopy { copy }
+                    | Command::CheckIntegrity { copy }
                     | Command::OpenWritableCopy { copy, .. }
                     | Command::PrepareCopy { copy, .. } => *copy == name,
                     Command::Reconcile(request) | Command::CheckCopy(request) => {
@@ -127,6 +132,23 @@ impl Maintenance {
                 json!(self.replica.cancel_session(pid, terminate).await?)
             }
             Command::ListVersions => json!(self.versions().await),
+            Command::ProbeDependencies { version } => {
+                let installation = &self.replica.settings().installation;
+                let candidate = installation.alternatives().await.remove(&version);
+                let candidate = candidate.ok_or_else(|| {
+                    PostgresError::Missing(format!("PostgreSQL {version} is not installed"))
+                })?;
+                json!(Box::pin(self.replica.probe_dependencies(&candidate)).await?)
+            }
+            Command::Reindex => {
+                let outcome = Box::pin(self.replica.reindex_collations()).await?;
+                Box::pin(self.inspect_dependencies()).await;
+                json!(outcome)
+            }
+            Command::CheckIntegrity { copy } => {
+                let server = Box::pin(self.open_writable(&copy)).await?;
+                json!(Box::pin(server.replica().check_integrity()).await?)
+            }
             Command::Restart => {
                 if let Some(version) = self.current_unit()?.version()
                     && !self

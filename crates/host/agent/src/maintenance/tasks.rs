@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dujiang_api::Epoch;
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::dependency::DataDependency;
 use dujiang_api::unit::Phase;
 use dujiang_database::replication::ReplicationReport;
 use dujiang_postgres::DivergenceMonitor;
@@ -21,7 +22,7 @@ use super::state::Maintenance;
 use crate::cache::ResourceCache;
 
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval while discrepancies are open, so that status soon shows their correction.
+/// The interval while discrepancies or mismatched versions are open, so that status soon shows their correction.
 const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while PostgreSQL does not respond.
 const INSPECTION_RETRY: Duration = Duration::from_secs(1);
@@ -90,6 +91,17 @@ impl Maintenance {
         counted.or_else(|| lock(&self.inspection).as_ref()?.unresolved)
     }
 
+    /// Updates the dependencies that the replica reports. Returns true unless all of them are known to match.
+    pub(super) async fn inspect_dependencies(&self) -> bool {
+        match self.replica.inspect_dependencies().await {
+            Ok(dependencies) => dependencies.iter().any(DataDependency::is_mismatched),
+            Err(error) => {
+                tracing::warn!(unit = %self.name(), error = error.chain(), "cannot inspect the database's dependencies");
+                true
+            }
+        }
+    }
+
     async fn inspect_periodically(&self) {
         let mut resources = self.resources.clone();
         self.refresh_copies().await;
@@ -103,7 +115,10 @@ impl Maintenance {
                     Ok(mut report) => {
                         if report.version.is_some() {
                             report.unresolved = self.count_unresolved().await;
-                            pause = if report.awaits_reconciliation || report.unresolved > Some(0) {
+                            let has_mismatch = Box::pin(self.inspect_dependencies()).await;
+                            let is_unresolved =
+                                report.awaits_reconciliation || report.unresolved > Some(0);
+                            pause = if is_unresolved || has_mismatch {
                                 UNRESOLVED_INTERVAL
                             } else {
                                 INSPECTION_INTERVAL

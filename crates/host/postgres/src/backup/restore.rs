@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dujiang_api::Lsn;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::report::DatabaseCopy;
-use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
+use dujiang_database::series::{BackupSet, RecoveryTarget, Series, WalGap};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 use nix::sys::statvfs::statvfs;
@@ -15,7 +16,9 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::copies::{CopyServer, copy_settings, delete_copy, list_copies};
-use super::pgbackrest::{LONG_TIMEOUT, Repository, display};
+use super::pgbackrest::{
+    ENV_PROGRAM, Environment, LONG_TIMEOUT, Repository, display, pgbackrest_program,
+};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::replica::Replica;
@@ -26,6 +29,8 @@ const RESERVE_BYTES: u64 = 256 << 20;
 /// Recovery shares the host's memory with the replica.
 const BUFFERS_MB_MAX: u32 = 512;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A file in the data directory that lists the WAL files which recovery could not fetch, one per line.
+const UNFETCHED_FILE: &str = "dujiang_unfetched";
 
 /// Bounds the memory and the processes that restores take from a host's replicas.
 static RUNNING: Semaphore = Semaphore::const_new(4);
@@ -98,6 +103,7 @@ pub async fn restore(
         let mut server = CopyServer::new(&owner, name).await?;
         let recovery = repository.recover(&server, source, part, backup, target);
         let timeline = Box::pin(recovery).await?;
+        Box::pin(server.adapt_to_host()).await?;
         let record = DatabaseCopy {
             name: name.to_owned(),
             operation: Some(operation.to_owned()),
@@ -156,45 +162,15 @@ impl Repository {
             }
         };
         let args = [&["restore", &set], stop].concat();
-        let priority = Priority::Rebuild;
-        self.run_with(env.clone(), &args, LONG_TIMEOUT, priority)
+        self.run_with(env.clone(), &args, LONG_TIMEOUT, Priority::Rebuild)
             .await?;
 
-        // Single-user mode exits when recovery has ended, and accepts no connection meanwhile.
-        let buffers = format!(
-            "shared_buffers={}MB",
-            self.replica
-                .settings
-                .tuning
-                .shared_buffers_mb
-                .min(BUFFERS_MB_MAX)
-        );
-        let data = display(&staging);
-        let args = [
-            "--single",
-            "-D",
-            &data,
-            "-c",
-            "hot_standby=off",
-            "-c",
-            "log_min_messages=fatal",
-            "-c",
-            &buffers,
-            "postgres",
-        ];
-        let args = args.map(str::to_owned).into();
-        let input = String::new();
-        let marker = &copy.tool_marker();
-        let recovery = Invocation {
-            program: "postgres",
-            args,
-            env,
-            input,
-            timeout: LONG_TIMEOUT,
-            marker,
-            priority,
-        };
-        copy.settings.installation.run(recovery).await?;
+        let replayed = self.replay(copy, &staging, env).await;
+        let unfetched = take_unfetched(&staging, archived.flushed)?;
+        if let Err(error) = replayed {
+            return Err(unfetched.map_or(error, |(segment, _)| gap_error(segment)));
+        }
+
         // pgBackRest's recovery settings would be reported as configuration drift.
         let settings = staging.join("postgresql.auto.conf");
         files::remove_file(&settings).map_err(file_error("remove", &settings))?;
@@ -209,7 +185,14 @@ impl Repository {
             .last()
             .map(|(_, switchpoint)| *switchpoint)
             .unwrap_or_default();
-        // PostgreSQL takes an unreadable segment for the end of the archive.
+
+        // PostgreSQL takes an unreadable segment for the end of the archive. It also reads ahead, so a segment after the target
+        // may have failed without harm.
+        if let Some((segment, start)) = unfetched
+            && (*target == RecoveryTarget::Latest || start < reached)
+        {
+            return Err(gap_error(segment));
+        }
         if *target == RecoveryTarget::Latest && reached.0 + SEGMENT_BYTES <= archived.flushed.0 {
             let end = archived.flushed;
             let detail =
@@ -220,6 +203,76 @@ impl Repository {
         }
         Ok(timeline)
     }
+
+    /// Replays the archive in the restored data directory `staging`, up to the target that pgBackRest has configured there.
+    async fn replay(
+        &self,
+        copy: &Replica,
+        staging: &Path,
+        mut env: Environment,
+    ) -> Result<(), PostgresError> {
+        let tuning = &self.replica.settings.tuning;
+        let buffers = format!(
+            "shared_buffers={}MB",
+            tuning.shared_buffers_mb.min(BUFFERS_MB_MAX)
+        );
+
+        // PostgreSQL does not say which file it could not fetch, so the command notes each failure.
+        env.insert(ENV_PROGRAM, pgbackrest_program());
+        let fetch = format!(
+            "restore_command=\"${ENV_PROGRAM}\" --no-config archive-get %f \"%p\" \
+             || {{ status=$?; echo %f >> {UNFETCHED_FILE}; exit $status; }}"
+        );
+
+        // Single-user mode exits when recovery has ended, and accepts no connection meanwhile.
+        let mut args = vec!["--single".to_owned(), "-D".to_owned(), display(staging)];
+        for setting in [
+            "hot_standby=off",
+            "log_min_messages=fatal",
+            &buffers,
+            &fetch,
+        ] {
+            args.extend(["-c".to_owned(), setting.to_owned()]);
+        }
+        args.push("postgres".to_owned());
+
+        let recovery = Invocation {
+            program: "postgres",
+            args,
+            env,
+            input: String::new(),
+            timeout: LONG_TIMEOUT,
+            marker: &copy.tool_marker(),
+            priority: Priority::Rebuild,
+        };
+        copy.settings.installation.run(recovery).await.map(drop)
+    }
+}
+
+/// Removes [`UNFETCHED_FILE`]. Returns the name and the start of the first segment before `archive_end` that recovery could not fetch.
+fn take_unfetched(
+    staging: &Path,
+    archive_end: Lsn,
+) -> Result<Option<(String, Lsn)>, PostgresError> {
+    let path = staging.join(UNFETCHED_FILE);
+    let names =
+        files::if_exists(std::fs::read_to_string(&path)).map_err(file_error("read", &path))?;
+    files::remove_file(&path).map_err(file_error("remove", &path))?;
+
+    Ok(names.unwrap_or_default().lines().find_map(|name| {
+        let start = wal::segment_start(name)?.flushed;
+        (start < archive_end).then(|| (name.to_owned(), start))
+    }))
+}
+
+fn gap_error(segment: String) -> PostgresError {
+    let gap = WalGap {
+        first_segment: segment.clone(),
+        last_segment: segment,
+    };
+    PostgresError::State(format!(
+        "recovery cannot reach its target: {gap}; see `dujiang db backups` for the restorable periods"
+    ))
 }
 
 /// Fails unless the file system of `dir` has room for `bytes` besides the reserve.

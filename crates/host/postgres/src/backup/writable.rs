@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::hooks::SplitHooks;
 use dujiang_api::migration::Migration;
 use dujiang_api::unit::SyncSet;
@@ -19,8 +20,17 @@ const BUFFERS_MB_MAX: u32 = 256;
 /// Allows for crash recovery after an agent's restart.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const START_POLL: Duration = Duration::from_millis(100);
+/// A third of a copy's lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Only autovacuum or a reader can hold a lock.
 const LOCK_TIMEOUT_MS: u32 = 10_000;
+
+fn no_standbys() -> SyncSet {
+    SyncSet {
+        members: [].into(),
+        required_acks: 0,
+    }
+}
 
 impl CopyServer {
     /// Starts a restored copy for writing, after stopping any server that it has.
@@ -41,16 +51,59 @@ impl CopyServer {
         server.replica.settings.tuning.shared_buffers_mb =
             owner.tuning.shared_buffers_mb.min(BUFFERS_MB_MAX);
 
-        let alone = SyncSet {
-            members: [].into(),
-            required_acks: 0,
-        };
-        let fence = server.replica.fence_sql(Epoch(0), &alone);
-        server.replica.start_standalone(alone).await?;
+        let fence = server.replica.fence_sql(Epoch(0), &no_standbys());
+        server.replica.start_standalone(no_standbys()).await?;
 
         let session = server.wait_for_session().await?;
         session.rows("write the fence", &fence).await?;
         Ok(server)
+    }
+
+    /// Reindexes freshly restored data if this host has another collation library than the data was written with.
+    ///
+    /// A backup with duplicate keys must stay restorable. Its collation remains mismatched, which a unit that runs the copy
+    /// shows as a condition.
+    ///
+    /// # Errors
+    /// If the host lacks an extension that the data needs.
+    pub(super) async fn adapt_to_host(&self) -> Result<(), PostgresError> {
+        let replica = &self.replica;
+        replica.start().await?;
+        replica.wait_for_replay().await?;
+
+        let mut mismatches = replica.inspect_dependencies().await?;
+        mismatches.retain(DataDependency::is_mismatched);
+        if let Some(missing) = mismatches
+            .iter()
+            .find(|dependency| dependency.kind != DependencyKind::Collation)
+        {
+            return Err(PostgresError::Missing(format!(
+                "on this host, {missing}; install the build of PostgreSQL that wrote the backup"
+            )));
+        }
+        if mismatches.is_empty() {
+            return Ok(());
+        }
+
+        self.stop().await?;
+        replica.start_standalone(no_standbys()).await?;
+        self.wait_for_session().await?;
+
+        let renew = async {
+            loop {
+                sleep(RENEWAL_INTERVAL).await;
+                replica.extend_copy_lease().await?;
+            }
+        };
+        let outcome = tokio::select! {
+            outcome = replica.reindex_collations() => outcome,
+            expired = renew => expired,
+        }?;
+        for obstacle in outcome.obstacles {
+            tracing::warn!(unit = %replica.settings.unit, obstacle, "cannot reindex a restored copy completely");
+        }
+
+        self.stop().await
     }
 
     async fn wait_for_session(&self) -> Result<Session, PostgresError> {

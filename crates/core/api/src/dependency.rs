@@ -1,0 +1,89 @@
+//! What a database's files depend on outside themselves: collation libraries, extensions and build options (ADR 0135).
+//!
+//! An index on text is sorted by a collation of ICU or of the C library. With another version of that library, PostgreSQL
+//! searches the index in another order: it misses rows, and a unique index accepts duplicates.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The kind of thing that a database depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DependencyKind {
+    /// A collation of ICU or of the C library.
+    Collation,
+    /// A PostgreSQL extension.
+    Extension,
+    /// The build options that determine the format of PostgreSQL's files.
+    Build,
+}
+
+impl fmt::Display for DependencyKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// One dependency of a database, as one replica sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataDependency {
+    /// The kind of the dependency.
+    pub kind: DependencyKind,
+    /// The name of the collation or extension. The database's own collation is `default`.
+    pub name: String,
+    /// The version with which the data was written.
+    pub recorded: String,
+    /// The version that the replica's server provides.
+    pub provided: String,
+}
+
+impl DataDependency {
+    /// Whether the replica's server does not provide the version with which the data was written.
+    pub fn is_mismatched(&self) -> bool {
+        self.recorded != self.provided
+    }
+
+    /// The dependencies that would stop matching if the server that reports `target` replaced the server that reports
+    /// `primary`. A dependency that is already mismatched on the primary needs its repair anyway, and is left out.
+    ///
+    /// The two servers are compared directly, because a standby may not have replayed the latest recorded version yet.
+    pub fn changes(primary: &[Self], target: &[Self]) -> Vec<Self> {
+        let mut changes = Vec::new();
+        for candidate in target {
+            let current = primary
+                .iter()
+                .find(|other| other.kind == candidate.kind && other.name == candidate.name);
+            let recorded = match current {
+                Some(current) if current.is_mismatched() => continue,
+                Some(current) => &current.recorded,
+                None => &candidate.recorded,
+            };
+
+            if *recorded != candidate.provided {
+                changes.push(Self {
+                    recorded: recorded.clone(),
+                    ..candidate.clone()
+                });
+            }
+        }
+
+        changes
+    }
+}
+
+impl fmt::Display for DataDependency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            kind,
+            name,
+            recorded,
+            provided,
+        } = self;
+        write!(
+            f,
+            "{kind} {name} has version {provided} instead of {recorded}"
+        )
+    }
+}

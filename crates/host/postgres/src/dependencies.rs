@@ -1,0 +1,274 @@
+//! Reads the versions of the collations, extensions and build options that a database depends on (ADR 0135).
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_service::process::Priority;
+use dujiang_service::{files, lock};
+
+use crate::error::{PostgresError, file_error};
+use crate::installation::{Installation, Invocation};
+use crate::replica::Replica;
+use crate::sql::{Session, field, flag, literal};
+
+/// The start of a statement that can read the relations `collations` and `mismatched`.
+pub(crate) const WITH_COLLATIONS: &str = include_str!("collations.sql");
+/// Bounds a report, because an application can create any number of collations. Mismatched ones are reported first.
+const COLLATIONS_MAX: usize = 16;
+/// The version of an extension whose files are not installed.
+const MISSING: &str = "none";
+
+/// SQL expression: the build options on which the format of the files depends. PostgreSQL does not start if they differ.
+const BUILD_OPTIONS: &str = "(SELECT concat_ws('/', database_block_size, blocks_per_segment, wal_block_size,
+    max_identifier_length, max_index_columns, max_toast_chunk_size, max_data_alignment) FROM pg_control_init())";
+/// The two extensions that are left out store no data.
+const EXTENSIONS: &str = "SELECT extname, extversion, default_version FROM pg_extension
+    LEFT JOIN pg_available_extensions ON name = extname WHERE extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY extname";
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A replica has one directory for probes, and each probe runs `initdb`, so a host runs one at a time.
+static PROBING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// A dependency, with what another installation needs to know to tell its own version.
+struct Found {
+    dependency: DataDependency,
+    /// Set for a collation of ICU. All installations on a host share the C library.
+    icu_locale: Option<String>,
+}
+
+impl Replica {
+    /// Reads the database's dependencies, which [`Replica::health`] reports from then on.
+    ///
+    /// A primary also records a mismatched collation in the catalog, as `OLD+NEW`. Its indexes may now have entries in both
+    /// orders, so the mismatch must outlast a return to a replica with the old library.
+    pub async fn inspect_dependencies(&self) -> Result<Vec<DataDependency>, PostgresError> {
+        let session = self.new_session().await?;
+        let found = read(&session).await?;
+        let dependencies: Vec<DataDependency> =
+            found.into_iter().map(|found| found.dependency).collect();
+        lock(&self.dependencies).clone_from(&dependencies);
+
+        if dependencies.iter().any(DataDependency::is_mismatched) {
+            let role = session
+                .row("read the server's role", "SELECT pg_is_in_recovery()")
+                .await?;
+            if !flag(&role, 0) {
+                record_mismatches(&session).await?;
+            }
+        }
+
+        Ok(dependencies)
+    }
+
+    /// The database's dependencies, with the versions that `candidate` would provide. The replica is not changed.
+    ///
+    /// Only a server knows the versions of its collations, so this creates an empty, temporary cluster. That takes seconds.
+    pub async fn probe_dependencies(
+        &self,
+        candidate: &Installation,
+    ) -> Result<Vec<DataDependency>, PostgresError> {
+        let found = read(&self.new_session().await?).await?;
+
+        let _probing = PROBING.lock().await;
+        let dir = self.settings.dir.join("probe");
+        files::remove_dir(&dir).map_err(file_error("remove", &dir))?;
+        let output = self.run_probe(candidate, &dir, &found).await;
+        files::remove_dir(&dir).map_err(file_error("remove", &dir))?;
+
+        let output = output?;
+        let versions: BTreeMap<&str, &str> = output
+            .lines()
+            .filter_map(|line| line.split_once('\t'))
+            .collect();
+
+        let mut dependencies = Vec::new();
+        for (index, found) in found.into_iter().enumerate() {
+            let mut dependency = found.dependency;
+            let version = |key: &str| versions.get(key).copied();
+            dependency.provided = match dependency.kind {
+                DependencyKind::Collation if found.icu_locale.is_none() => dependency.provided,
+                DependencyKind::Collation => version(&format!("probe {index}"))
+                    .unwrap_or(MISSING)
+                    .to_owned(),
+                DependencyKind::Extension => {
+                    provided_extension(&dependency.recorded, version(&dependency.name))
+                }
+                DependencyKind::Build => version("build options").unwrap_or(MISSING).to_owned(),
+            };
+            dependencies.push(dependency);
+        }
+
+        Ok(dependencies)
+    }
+
+    /// Returns one line for each collation, each available extension and the build options: a key, a tab and the version.
+    async fn run_probe(
+        &self,
+        candidate: &Installation,
+        dir: &Path,
+        found: &[Found],
+    ) -> Result<String, PostgresError> {
+        let marker = self.tool_marker();
+        let invocation = |program, args: &[&str], input| Invocation {
+            program,
+            args: args.iter().map(|&arg| arg.to_owned()).collect(),
+            env: BTreeMap::new(),
+            input,
+            timeout: PROBE_TIMEOUT,
+            marker: &marker,
+            priority: Priority::Serving,
+        };
+
+        let data = dir.display().to_string();
+        candidate.create_dir(dir)?;
+        let args = ["-D", &data, "--no-sync", "--encoding=UTF8", "--locale=C"];
+        candidate
+            .run(invocation("initdb", &args, String::new()))
+            .await?;
+
+        let mut sql = String::new();
+        for (index, found) in found.iter().enumerate() {
+            if let Some(locale) = &found.icu_locale {
+                // The application chooses the locale, and in single-user mode an empty line would end the statement.
+                let locale = literal(&locale.replace(char::is_control, ""));
+                let _ = write!(
+                    sql,
+                    "CREATE COLLATION \"probe {index}\" (provider = icu, locale = {locale}); "
+                );
+            }
+        }
+
+        let output = dir.join("versions");
+        let _ = write!(
+            sql,
+            "COPY (SELECT collname::text, collversion FROM pg_collation WHERE collname LIKE 'probe %'
+                UNION ALL SELECT name::text, default_version FROM pg_available_extensions
+                UNION ALL SELECT 'build options', {BUILD_OPTIONS}) TO {};\n\n",
+            literal(&output.display().to_string())
+        );
+        let args = [
+            "--single",
+            "-j",
+            "-D",
+            &data,
+            "-c",
+            "exit_on_error=on",
+            "postgres",
+        ];
+        candidate.run(invocation("postgres", &args, sql)).await?;
+
+        fs::read_to_string(&output).map_err(file_error("read", &output))
+    }
+}
+
+/// The last entry is always the build options, so an empty list in a report means that the server was not inspected.
+async fn read(session: &Session) -> Result<Vec<Found>, PostgresError> {
+    let mut found = Vec::new();
+    let mut add =
+        |kind, name: Option<String>, (recorded, provided): (String, String), icu_locale| {
+            let dependency = DataDependency {
+                kind,
+                name: name.unwrap_or_default(),
+                recorded,
+                provided,
+            };
+            found.push(Found {
+                dependency,
+                icu_locale,
+            });
+        };
+
+    // An application can record any text as the version of its own collation.
+    let collations = format!(
+        "{WITH_COLLATIONS} SELECT name, left(recorded, 64), provided, CASE WHEN provider = 'i' THEN icu_locale END
+         FROM collations ORDER BY recorded = provided, oid LIMIT {COLLATIONS_MAX}"
+    );
+    for row in session.rows("list the collations", &collations).await? {
+        let versions = field(&row, 1).zip(field(&row, 2)).unwrap_or_default();
+        add(
+            DependencyKind::Collation,
+            field(&row, 0),
+            versions,
+            field(&row, 3),
+        );
+    }
+
+    for row in session.rows("list the extensions", EXTENSIONS).await? {
+        let recorded: String = field(&row, 1).unwrap_or_default();
+        let provided = provided_extension(&recorded, row.get(2));
+        add(
+            DependencyKind::Extension,
+            field(&row, 0),
+            (recorded, provided),
+            None,
+        );
+    }
+
+    let row = session
+        .row("read the build options", &format!("SELECT {BUILD_OPTIONS}"))
+        .await?;
+    let options: String = field(&row, 0).unwrap_or_default();
+    add(
+        DependencyKind::Build,
+        Some("options".to_owned()),
+        (options.clone(), options),
+        None,
+    );
+
+    Ok(found)
+}
+
+/// Appends the library's version to the recorded version of each mismatched collation, once.
+pub(crate) async fn record_mismatches(session: &Session) -> Result<(), PostgresError> {
+    // The comparison with `recorded` skips a row that a concurrent repair has just refreshed.
+    let sql = format!(
+        "{WITH_COLLATIONS} UPDATE pg_database SET datcollversion = recorded || '+' || provided FROM collations
+         WHERE datname = current_database() AND collations.oid = 100
+            AND datcollversion = recorded AND recorded <> provided AND recorded NOT LIKE '%+%';
+         {WITH_COLLATIONS} UPDATE pg_collation SET collversion = recorded || '+' || provided FROM collations
+         WHERE collations.oid = pg_collation.oid
+            AND collversion = recorded AND recorded <> provided AND recorded NOT LIKE '%+%'"
+    );
+    session
+        .rows("record the mismatched collations", &sql)
+        .await
+        .map(drop)
+}
+
+/// The version of an extension that a server provides to data of the version `recorded`.
+///
+/// `installed` is the version of the extension's files. Their library also serves every earlier version, such as 1.9 if 1.10
+/// is installed.
+fn provided_extension(recorded: &str, installed: Option<&str>) -> String {
+    let numbers = |version: &str| -> Option<Vec<u32>> {
+        version.split('.').map(|part| part.parse().ok()).collect()
+    };
+    let installed = installed.unwrap_or(MISSING);
+
+    match (numbers(recorded), numbers(installed)) {
+        (Some(needed), Some(available)) if available >= needed => recorded.to_owned(),
+        _ => installed.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_extension_serves_earlier_data() {
+        for (installed, provided) in [
+            (Some("1.9"), "1.9"),
+            (Some("1.10"), "1.9"),
+            (Some("1.8"), "1.8"),
+            (Some("dev"), "dev"),
+            (None, "none"),
+        ] {
+            assert_eq!(provided_extension("1.9", installed), provided);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Repairs a database after its collation library has changed (ADR 0135).
+//!
+//! The steps are those of the PostgreSQL manual, "ALTER COLLATION", section "Notes": rebuild what depends on the collation, and
+//! then refresh the recorded version. The version stays mismatched until every object is in order.
+
+use std::time::Duration;
+
+use dujiang_database::report::ReindexOutcome;
+use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
+
+use crate::dependencies::{WITH_COLLATIONS, record_mismatches};
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::{NO_EXCLUSION, Session, field, literal};
+
+/// For one index or partition.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Other sessions queue behind a statement that waits for a lock. Autovacuum gives way after `deadlock_timeout`.
+const LOCK_SETTINGS: &str = "SET lock_timeout = '200ms'; SET deadlock_timeout = '100ms'";
+const LOCK_ATTEMPTS: u32 = 60;
+const LOCK_RETRY: Duration = Duration::from_secs(1);
+/// Keeps the outcome within an operation's record.
+const OBSTACLES_MAX: usize = 10;
+
+/// Each index that may depend on a mismatched collation, and a query for its duplicate keys.
+///
+/// The catalog names the collation of a text column only. An expression, a predicate, `jsonb`, and the types that consist of
+/// other types can compare text too, so their indexes are always included.
+const INDEXES: &str = "
+    SELECT indexrelid::regclass, left(format('SELECT %1$s, count(*) FROM %2$s%3$s GROUP BY %1$s HAVING count(*) > 1',
+        (SELECT string_agg(pg_get_indexdef(indexrelid, key, true), ', ' ORDER BY key) FROM generate_series(1, indnkeyatts) AS key),
+        indrelid::regclass, ' WHERE ' || pg_get_expr(indpred, indrelid)), 500)
+    FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+    WHERE EXISTS (TABLE mismatched) AND relkind = 'i' AND relpersistence <> 't' AND indisvalid
+        AND relnamespace NOT IN ('pg_catalog'::regnamespace, 'pg_toast'::regnamespace)
+        AND (indcollation::oid[] && ARRAY(TABLE mismatched) OR indexprs IS NOT NULL OR indpred IS NOT NULL
+            OR EXISTS (SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+                WHERE attrelid = indrelid AND attnum = ANY (indkey::int2[])
+                    AND (typtype IN ('c', 'd', 'm', 'r') OR typcategory = 'A' OR atttypid = 'jsonb'::regtype)))
+    ORDER BY indexrelid";
+
+/// Each partition whose bounds are compared by a mismatched collation, and the condition that its rows must meet.
+const PARTITIONS: &str = "
+    SELECT DISTINCT relid, pg_get_partition_constraintdef(relid)
+    FROM pg_partitioned_table, pg_partition_tree(partrelid) JOIN pg_class ON pg_class.oid = relid
+    WHERE partstrat = 'r' AND partcollation::oid[] && ARRAY(TABLE mismatched) AND relkind = 'r' AND relpersistence <> 't'";
+
+/// Also covers the collations that nothing uses yet, and the databases without application data, about which PostgreSQL would
+/// warn as well.
+const REFRESH: &str = "
+    UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
+    WHERE datcollversion <> pg_database_collation_actual_version(oid);
+    UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)
+    WHERE oid <> 100 AND collversion <> pg_collation_actual_version(oid)";
+
+impl Replica {
+    /// Rebuilds the indexes that depend on a mismatched collation, and then records the library's version. It needs a
+    /// writable server, and can be repeated. A table cannot be used while one of its indexes is being rebuilt.
+    ///
+    /// An object that cannot be repaired, such as a unique index with duplicate keys, becomes an obstacle in the outcome.
+    /// The other indexes are still rebuilt, but the collation stays mismatched.
+    pub async fn reindex_collations(&self) -> Result<ReindexOutcome, PostgresError> {
+        // One session does everything, so all steps use the same library.
+        let session = self.new_session().await?;
+        record_mismatches(&session).await?;
+
+        let mut outcome = ReindexOutcome {
+            indexes: 0,
+            obstacles: misplaced_rows(&session).await?,
+        };
+
+        session.rows("configure the session", LOCK_SETTINGS).await?;
+        let list = format!("{WITH_COLLATIONS} {INDEXES}");
+        for row in session.rows("list the indexes to rebuild", &list).await? {
+            let index: String = field(&row, 0).unwrap_or_default();
+            let duplicates: String = field(&row, 1).unwrap_or_default();
+            match rebuild(&session, &index).await {
+                Ok(()) => outcome.indexes += 1,
+                // The index was dropped meanwhile.
+                Err(error) if is_dropped(&session, &index, &error).await? => {}
+                Err(error) => outcome.obstacles.push(explain(&index, &duplicates, error)?),
+            }
+        }
+
+        outcome.obstacles.truncate(OBSTACLES_MAX);
+        if outcome.obstacles.is_empty() {
+            session
+                .rows("refresh the collation versions", REFRESH)
+                .await?;
+        }
+
+        Ok(outcome)
+    }
+}
+
+/// PostgreSQL runs the expressions of an index as the table's owner, so the application's code gains no privilege here.
+async fn rebuild(session: &Session, index: &str) -> Result<(), PostgresError> {
+    let sql = format!("REINDEX INDEX {index}");
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let result = session
+            .execute_within(SCAN_TIMEOUT, "rebuild an index", &sql)
+            .await;
+        let is_locked = result
+            .as_ref()
+            .is_err_and(|error| error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE));
+        if !is_locked || attempts == LOCK_ATTEMPTS {
+            return result;
+        }
+
+        sleep(LOCK_RETRY).await;
+    }
+}
+
+/// The code alone does not tell, because an index expression can fail with the same code.
+async fn is_dropped(
+    session: &Session,
+    index: &str,
+    error: &PostgresError,
+) -> Result<bool, PostgresError> {
+    if error.sqlstate() != Some(&SqlState::UNDEFINED_TABLE) {
+        return Ok(false);
+    }
+
+    let query = format!("SELECT WHERE to_regclass({}) IS NULL", literal(index));
+    session.exists("look up an index", &query).await
+}
+
+/// Describes why an index was not rebuilt, or returns `error` if the server is at fault.
+///
+/// PostgreSQL's message quotes rows, and operations are shown to users who may not read the data. So only the code is used.
+fn explain(index: &str, duplicates: &str, error: PostgresError) -> Result<String, PostgresError> {
+    match error.sqlstate() {
+        Some(&SqlState::UNIQUE_VIOLATION) => Ok(format!(
+            "the unique index {index} has duplicate keys; list them with `SET enable_indexscan = off; SET enable_bitmapscan = off; {duplicates}`"
+        )),
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => Ok(format!(
+            "a long transaction keeps the index {index} locked; `dujiang db sessions` shows it"
+        )),
+        // Class 57 is a shutdown or a cancellation.
+        Some(code) if !code.code().starts_with("57") => Ok(format!(
+            "the index {index} cannot be rebuilt (SQLSTATE {}); run REINDEX on it to see the cause",
+            code.code()
+        )),
+        _ => Err(error),
+    }
+}
+
+/// One obstacle for each range partition with a row that belongs in another partition under the new order.
+async fn misplaced_rows(session: &Session) -> Result<Vec<String>, PostgresError> {
+    // The planner would otherwise take the partition's bounds as proof that there is no such row.
+    session.rows("configure the session", NO_EXCLUSION).await?;
+
+    let mut obstacles = Vec::new();
+    let list = format!("{WITH_COLLATIONS} {PARTITIONS}");
+    for row in session.rows("list the partitions", &list).await? {
+        // A default partition without siblings has no condition.
+        let (Some(partition), Some(condition)) = (row.get(0), row.get(1)) else {
+            continue;
+        };
+
+        let query = format!("SELECT 1 FROM ONLY {partition} WHERE NOT ({condition}) LIMIT 1");
+        let misplaced = session
+            .application_rows(SCAN_TIMEOUT, "check a partition", 1, &query)
+            .await?;
+        if !misplaced.is_empty() {
+            obstacles.push(format!(
+                "the partition {partition} has rows that now belong in another partition; delete them there, and insert them into the parent table"
+            ));
+        }
+    }
+
+    Ok(obstacles)
+}
