@@ -9,7 +9,7 @@ use dujiang_database::command::{
 use dujiang_database::import::ImportCommand;
 use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
-use dujiang_database::report::{BackupStatus, DatabaseReport};
+use dujiang_database::report::{BackupStatus, DatabaseReport, ReindexOutcome};
 use dujiang_database::series::Series;
 use dujiang_tasks::TaskError;
 use serde_json::{Value, json};
@@ -135,9 +135,14 @@ impl Replica<'_> {
                 );
             }
             Command::ListVersions => return Ok(json!(VERSIONS)),
+            Command::ProbeDependencies { version } => {
+                return Ok(json!(self.world.dependencies(version)));
+            }
+            Command::Reindex => return Ok(json!(self.reindex()?)),
             Command::InspectSchema => return Ok(json!(self.database().schema)),
             Command::Restore { .. }
             | Command::OpenCopy { .. }
+            | Command::CheckIntegrity { .. }
             | Command::OpenWritableCopy { .. }
             | Command::PrepareCopy { .. }
             | Command::Reconcile(_)
@@ -157,6 +162,10 @@ impl Replica<'_> {
                 )?;
                 return self.transfer(step.clone());
             }
+            Command::VerifyRepository => {
+                self.backup_status()?;
+                return Ok(json!(self.database().read_series().damage()));
+            }
             Command::MarkVerified { backup } => {
                 self.backup_status()?;
                 let now = self.world.now();
@@ -166,6 +175,7 @@ impl Replica<'_> {
                     .iter_mut()
                     .find(|candidate| candidate.label == *backup);
                 found.ok_or("the backup does not exist")?.verified_at = Some(now);
+                return self.execute(&Command::VerifyRepository);
             }
             Command::DeleteCopy {
                 copy,
@@ -194,6 +204,21 @@ impl Replica<'_> {
         Ok(Value::Null)
     }
 
+    fn reindex(&mut self) -> Result<ReindexOutcome, TaskError> {
+        require(self.is_primary(), "the replica is not the primary")?;
+
+        let mut outcome = ReindexOutcome::default();
+        if self.world.has_duplicates {
+            let obstacle = "the unique index payee_pkey has duplicate keys";
+            outcome.obstacles.push(obstacle.to_owned());
+        } else if let Some(collation) = self.world.dependencies_on(self.id, self.host).pop() {
+            self.world.indexed_with = collation.provided;
+            outcome.indexes = 1;
+        }
+
+        Ok(outcome)
+    }
+
     fn execute_on_copy(&mut self, command: &Command) -> Result<Value, TaskError> {
         match command {
             Command::Restore {
@@ -217,6 +242,10 @@ impl Replica<'_> {
                 return Ok(json!(restored));
             }
             Command::OpenCopy { copy } => return Ok(json!(self.open(copy)?)),
+            Command::CheckIntegrity { copy } => {
+                self.open(copy)?;
+                return Ok(json!(self.world.corrupt_relations));
+            }
             Command::OpenWritableCopy { copy, .. } => {
                 let address = self.open(copy)?.address;
                 let applied = self.world.restored(self.id, copy)?.schema.applied.clone();

@@ -271,7 +271,8 @@ impl HostState {
                     .is_some_and(|host| !world.down.contains(host))
             };
             let primary_epoch = memory.primary_epochs.entry(id.clone()).or_default();
-            let report = replica_report(unit, &self.options.dc, primary_epoch, &is_alive);
+            let mut report = replica_report(unit, &self.options.dc, primary_epoch, &is_alive);
+            report.health.dependencies = world.dependencies_on(id, &self.options.name);
 
             if let ReplicaState::Primary { epoch, .. } = report.state {
                 renew.insert(id.clone(), epoch);

@@ -6,6 +6,7 @@ use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
+use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::ownership::principal_id;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
@@ -84,6 +85,14 @@ pub struct WorldState {
     pub is_disk_full: bool,
     /// Whether the repository accepts no backup and no WAL.
     pub is_repository_full: bool,
+    /// The version of ICU that each release of PostgreSQL is built with. While it is empty, no database uses ICU.
+    pub icu_versions: BTreeMap<String, String>,
+    /// The version of ICU by which the indexes of all databases are sorted.
+    pub indexed_with: String,
+    /// Whether a unique index has duplicate keys, so that it cannot be rebuilt.
+    pub has_duplicates: bool,
+    /// What `pg_amcheck` finds in every database.
+    pub corrupt_relations: Vec<String>,
     /// The databases of which only the backups remain.
     pub(crate) retired: Vec<Database>,
     clock: Clock,
@@ -135,6 +144,24 @@ impl WorldState {
             schema: database.schema.clone(),
             major_version: database.major_version,
         });
+    }
+
+    /// The dependencies of a database on a server of this release.
+    pub(crate) fn dependencies(&self, release: &str) -> Vec<DataDependency> {
+        let collation = self.icu_versions.get(release).map(|icu| DataDependency {
+            kind: DependencyKind::Collation,
+            name: "default".to_owned(),
+            recorded: self.indexed_with.clone(),
+            provided: icu.clone(),
+        });
+        collation.into_iter().collect()
+    }
+
+    /// The dependencies of a unit's replica on a host.
+    pub(crate) fn dependencies_on(&self, id: &UnitId, host: &HostId) -> Vec<DataDependency> {
+        let database = self.databases.get(id);
+        let release = database.and_then(|database| database.versions.get(host));
+        release.map_or_else(Vec::new, |release| self.dependencies(release))
     }
 
     pub(crate) fn check_disk(&self) -> Result<(), TaskError> {

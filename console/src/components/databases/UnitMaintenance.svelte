@@ -43,6 +43,7 @@
       {#if link?.is_upgrade}{@render action('roll-back-upgrade')}{@render action('finalize-upgrade')}{:else}{@render action('split-unit')}{/if}
       {#if imported?.stage === 'switched'}{@render action('roll-back-import', 'databases.transfer')}{/if}
       {#if imported && imported.stage !== 'copying'}{@render action('finalize-import', 'databases.transfer')}{/if}
+      {#if unit.status.conditions?.some(({ type }) => type === 'VersionsMatch')}{@render action('reindex-database')}{/if}
       {@render action('rotate-credentials')}
     </div>
   {/snippet}

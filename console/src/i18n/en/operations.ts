@@ -39,6 +39,7 @@ export const messages = {
     drain: 'Drain',
     undrain: 'Undrain',
     'cordon-host': 'Cordon',
+    'issue-token': 'Issue access token to',
     'certify-operator': 'Issue operator certificate to',
     'drain-host': 'Drain host',
     'rotate-keys': 'Rotate',
@@ -76,6 +77,7 @@ export const messages = {
     'split-unit': 'Split unit',
     migrate: 'Migrate schema',
     'reconcile-unit': 'Reconcile after a promotion',
+    'reindex-database': 'Reindex',
     'rotate-credentials': 'Rotate passwords',
     'grant-write-access': 'Grant write access',
     fleet: 'Fleet operation',
@@ -130,6 +132,7 @@ export const messages = {
       'The host obtains no more certificates or keys until it joins again with a new token.',
       'Its current certificates work until they expire, or platform-ca is rotated.',
     ],
+    'reindex-database': ['The indexes that depend on a changed collation are rebuilt on the primary. A table cannot be used while one of its indexes is being rebuilt.'],
     'rotate-credentials': [
       'The application gets a new database password. Open sessions continue.',
     ],
@@ -162,7 +165,7 @@ export const messages = {
       'The old files are quarantined, and the standby restarts from the copy.',
     ],
     backup: ['The primary is backed up while it serves. Backups beyond the retention are then deleted.'],
-    'verify-backup': ['The newest backup and all later WAL are restored into a temporary copy, on which the application’s check runs.'],
+    'verify-backup': ['The newest backup and all later WAL are restored into a temporary copy, on which pg_amcheck and the application’s check run.'],
     restore: ['A new read-only copy is restored beside a standby. The unit is not affected.'],
     'restore-application': [
       'Another user approves. The application serves while its backups are restored.',

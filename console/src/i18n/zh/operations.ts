@@ -39,6 +39,7 @@ export const messages = {
     drain: '摘除流量',
     undrain: '恢复流量',
     'cordon-host': '停止调度',
+    'issue-token': '签发访问令牌',
     'certify-operator': '签发运维证书',
     'drain-host': '排空',
     'rotate-keys': '轮换',
@@ -76,6 +77,7 @@ export const messages = {
     'split-unit': '拆分单元',
     migrate: '迁移表结构',
     'reconcile-unit': '强制升主后对账',
+    'reindex-database': '重建索引',
     'rotate-credentials': '轮换密码',
     'grant-write-access': '授予写权限',
     fleet: '批量操作',
@@ -130,6 +132,7 @@ export const messages = {
       '该主机在使用新令牌重新加入之前，无法再获取证书和密钥。',
       '其现有证书在到期或轮换 platform-ca 之前仍然有效。',
     ],
+    'reindex-database': ['在主库上重建依赖于已变更排序规则的索引。重建某个索引期间，其所在的表不可使用。'],
     'rotate-credentials': [
       '应用将获得新的数据库密码，已有会话不受影响。',
     ],
@@ -159,7 +162,7 @@ export const messages = {
       '隔离旧文件，备库使用新数据重新启动。',
     ],
     backup: ['在主库继续服务的同时进行备份，随后删除超出保留数量的备份。'],
-    'verify-backup': ['将最新备份及其后的全部 WAL 恢复到临时副本库，并在其上执行应用的校验。'],
+    'verify-backup': ['将最新备份及其后的全部 WAL 恢复到临时副本库，并在其上执行 pg_amcheck 和应用的校验。'],
     restore: ['在备库所在主机上恢复出一个新的只读副本库，单元不受影响。'],
     'restore-application': [
       '由另一名用户批准。恢复备份期间，应用继续服务。',

@@ -27,7 +27,7 @@ use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
-use crate::{conditions, import_adoption, lineage, reconciliation};
+use crate::{conditions, dependencies, import_adoption, lineage, reconciliation};
 
 pub(crate) const NAME: &str = "database-catalog";
 /// Scheduled backups raise no event.
@@ -87,6 +87,7 @@ impl Controller for Catalog {
         fence_senders(cluster, id).await?;
         let is_reconciling = reconciliation::track(cluster, id).await?;
         show_write_restrictions(cluster, id).await?;
+        dependencies::track(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
         Ok(if is_reconciling {

@@ -8,6 +8,7 @@ mod agents;
 mod applied;
 mod catalog;
 mod conditions;
+mod dependencies;
 mod dump_relay;
 mod expiry;
 mod final_backup;
@@ -67,6 +68,9 @@ pub fn register(extensions: &mut Extensions) {
     });
     extensions.controller(Settings::new("logical-replication"), |_| {
         replication::ReplicationMonitor::default()
+    });
+    extensions.controller(Settings::new("integrity-metrics"), |_| {
+        dependencies::IntegrityMetrics
     });
     extensions.controller(Settings::new("final-backups"), |_| {
         final_backup::FinalBackups

@@ -14,6 +14,7 @@ mod import_steps;
 mod migrate;
 mod reconcile;
 mod recovery;
+mod reindex;
 mod restore;
 mod restore_application;
 mod restore_checks;
@@ -40,6 +41,7 @@ pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows)
     workflows.register::<import_rollback::RollBackImportWorkflow>();
     workflows.register::<migrate::MigrateWorkflow>();
     workflows.register::<reconcile::ReconcileWorkflow>();
+    workflows.register::<reindex::ReindexWorkflow>();
     workflows.register::<rotate::RotateWorkflow>();
     workflows.register::<transfer::TransferWorkflow<RollBackUpgrade>>();
     workflows.register::<transfer::TransferWorkflow<SplitUnit>>();

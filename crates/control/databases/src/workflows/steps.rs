@@ -12,8 +12,8 @@ use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{FinalizeImport, ImportDatabase, ImportDump, RollBackImport};
 use dujiang_database::operation::{
-    FinalizeUpgrade, MigrateDatabase, RestoreApplication, RollBackUpgrade, SplitUnit,
-    UpdateDatabase, UpgradeDatabase,
+    FinalizeUpgrade, MigrateDatabase, ReindexDatabase, RestoreApplication, RollBackUpgrade,
+    SplitUnit, UpdateDatabase, UpgradeDatabase,
 };
 use dujiang_hosts::tasks;
 use dujiang_workflow::Progress;
@@ -39,6 +39,7 @@ pub(super) const EXCLUSIVE: &[&str] = &[
     ImportDatabase::TYPE,
     ImportDump::TYPE,
     MigrateDatabase::TYPE,
+    ReindexDatabase::TYPE,
     RestoreApplication::TYPE,
     RollBackImport::TYPE,
     RollBackUpgrade::TYPE,
@@ -50,6 +51,13 @@ pub(super) const EXCLUSIVE: &[&str] = &[
 /// The approval that a change of a serving database needs. It follows the policy for moves.
 pub(super) fn change_approval(app: &App) -> Option<Duration> {
     app.cache().settings().approve_moves.then_some(APPROVAL_TTL)
+}
+
+/// Whether hosts may still run the previous version of the platform, which cannot decode a newer command.
+pub(super) fn is_platform_upgrading(app: &App) -> bool {
+    let cache = app.cache();
+    let version = cache.platform_version.as_ref();
+    version.is_some_and(|version| version.target.is_some())
 }
 
 /// Fails if the unit replicates with another, or with the source of an import.

@@ -2,8 +2,12 @@
 //!
 //! Only standbys are restarted, one at a time. The primary first becomes one through a planned move, and moves back
 //! afterwards. Each attempt derives the next action from the agents' reports, so a failover merely changes the order.
+//!
+//! A release with another collation library is refused, unless the change allows a reindex. The first move is then part of a
+//! `reindex-database` operation (ADR 0135).
 
 use dujiang_access::Action;
+use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
@@ -15,15 +19,18 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, chi
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::Command;
-use dujiang_database::operation::{DatabaseChange, UpdateDatabase};
+use dujiang_database::operation::{DatabaseChange, ReindexDatabase, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
 use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::{Progress, Step};
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::reindex::closed_move_rejection;
 use super::steps::{CALL_INTERVAL, EXCLUSIVE, change_approval, check_exclusive, stored, wait};
 use crate::agents::{self, rejected};
+use crate::dependencies::reported;
 
 /// Two moves are needed. More mean that they keep failing.
 const MOVES_MAX: usize = 6;
@@ -42,6 +49,9 @@ struct UpdateProgress {
     home: DcId,
     /// The moves that the update has started.
     moves: Vec<String>,
+    /// The id of the `reindex-database` operation that the update has started, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reindex: Option<String>,
 }
 
 /// The next action of a rolling restart.
@@ -49,6 +59,7 @@ enum RollingAction {
     Wait(String),
     Restart(DcId),
     Move(DcId),
+    MoveAndReindex(DcId),
     Finish,
 }
 
@@ -112,10 +123,11 @@ impl Workflow for UpdateWorkflow {
                 ctx.txn.save(&unit)?;
                 operation.status.result = Some(json!(UpdateProgress {
                     home: unit.status.home,
-                    moves: Vec::new()
+                    moves: Vec::new(),
+                    reindex: None
                 }));
             }
-            UpdateStep::Restart => return restart(ctx, database, operation).await,
+            UpdateStep::Restart => return restart(ctx, database, change, operation).await,
         }
         Ok(Progress::Done)
     }
@@ -175,7 +187,56 @@ pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -
         return Err(rejected(no_standby(unit)));
     }
 
-    check_installed(app, unit, version).await
+    check_installed(app, unit, version).await?;
+    Box::pin(check_dependencies(app, unit, version, change.reindex)).await
+}
+
+/// Fails if a host's build of `version` would change a dependency of the data. `may_reindex` allows another collation.
+async fn check_dependencies(
+    app: &App,
+    unit: &Unit,
+    version: &str,
+    may_reindex: bool,
+) -> ApiResult<()> {
+    let primary = reported(&ObservedState::of(app, unit), &unit.status.home).to_vec();
+
+    // A probe takes seconds. Other build options alone need none: the first standby would refuse to start with them.
+    if primary
+        .iter()
+        .all(|dependency| dependency.kind == DependencyKind::Build)
+    {
+        return Ok(());
+    }
+
+    // A standby that is down cannot be asked, and the update may be its remedy. It is compared before any move to it.
+    let mut running = agents::view(app, unit).replicas;
+    running.retain(|_, report| report.version.is_some());
+    let mut probes = Vec::new();
+    for dc in running.keys() {
+        let command = Command::ProbeDependencies {
+            version: version.to_owned(),
+        };
+        let probe = agents::call::<Vec<DataDependency>>(app, unit, dc, command);
+        probes.push(Box::pin(probe));
+    }
+
+    let name = unit.name();
+    for (dc, provided) in running.keys().zip(join_all(probes).await) {
+        for change in DataDependency::changes(&primary, &provided?) {
+            if change.kind != DependencyKind::Collation {
+                return Err(rejected(format!(
+                    "with PostgreSQL {version} in {dc}, {change}; install a build that matches the data of {name}"
+                )));
+            }
+            if !may_reindex {
+                return Err(rejected(format!(
+                    "with PostgreSQL {version} in {dc}, {change}, so the indexes of {name} would miss rows; install a build with the same library, or add --reindex, which closes the unit while its indexes are rebuilt"
+                )));
+            }
+        }
+    }
+
+    Ok(())
 }
 
 /// Fails unless the hosts of all replicas have a release of PostgreSQL.
@@ -201,16 +262,22 @@ fn no_standby(unit: &Unit) -> String {
     )
 }
 
-async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+async fn restart(
+    ctx: &mut Context,
+    id: &UnitId,
+    change: &DatabaseChange,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let mut progress: UpdateProgress = stored(operation)?;
     let app = &ctx.app;
-    if !ctx.active_on(id).is_empty() {
+    if !ctx.active_on(id).is_empty() || is_reindexing(app, &progress).await? {
         return Ok(Progress::Waiting);
     }
 
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
     let view = agents::view(app, &unit);
-    match next_action(app, &unit, &view, &progress.home)? {
+    let may_reindex = change.reindex && progress.reindex.is_none();
+    match next_action(app, &unit, &view, &progress.home, may_reindex)? {
         RollingAction::Wait(reason) => Ok(wait(operation, reason, ctx.app.now())),
         RollingAction::Restart(dc) => {
             let reason = format!(
@@ -245,6 +312,20 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
 
             Ok(Progress::Waiting)
         }
+        RollingAction::MoveAndReindex(to) => {
+            let reason = format!("{id} is closed, moves to {to}, and is reindexed");
+            let spec = OperationSpec::new(&ReindexDatabase {
+                database: id.clone(),
+                to: Some(to),
+            });
+            let child = child_operation(operation, spec, &reason, ctx.app.now());
+            ctx.txn.save(&child)?;
+            progress.reindex = Some(child.id().to_owned());
+            operation.status.result = Some(json!(progress));
+            operation.status.log("moving", reason, ctx.app.now());
+
+            Ok(Progress::Waiting)
+        }
         RollingAction::Finish => {
             let version = view.replicas[&view.home]
                 .version
@@ -257,11 +338,29 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
     }
 }
 
+/// Whether the update's `reindex-database` operation is still running. Fails if that operation has failed.
+async fn is_reindexing(app: &App, progress: &UpdateProgress) -> ApiResult<bool> {
+    let Some(id) = &progress.reindex else {
+        return Ok(false);
+    };
+
+    let child = app.require::<OperationSpec>(id).await?;
+    if child.status.state.is_unsuccessful() {
+        return Err(rejected(format!(
+            "the reindex has not succeeded; see `dujiang operation watch {}`",
+            child.name()
+        )));
+    }
+
+    Ok(!child.status.state.is_finished())
+}
+
 fn next_action(
     app: &App,
     unit: &Unit,
     view: &DatabaseView,
     original_home: &DcId,
+    may_reindex: bool,
 ) -> ApiResult<RollingAction> {
     let observed = ObservedState::of(app, unit);
     let home = &unit.status.home;
@@ -326,15 +425,48 @@ fn next_action(
         }
     }
 
-    let first = standbys.first().ok_or_else(|| rejected(no_standby(unit)))?;
-    match standbys
+    choose_move(&observed, unit, &standbys, may_reindex)
+}
+
+/// The move to the first of `standbys` that can take over.
+fn choose_move(
+    observed: &ObservedState,
+    unit: &Unit,
+    standbys: &[&DcId],
+    may_reindex: bool,
+) -> ApiResult<RollingAction> {
+    let first = *standbys.first().ok_or_else(|| rejected(no_standby(unit)))?;
+    let primary = reported(observed, &unit.status.home);
+
+    // The rules for a move reject only what is known, and a restarted standby reports its libraries a moment later.
+    let is_uninspected = |dc: &&DcId| reported(observed, dc).is_empty();
+    if !primary.is_empty() && standbys.iter().any(is_uninspected) {
+        let reason = "every replica must report its settings".to_owned();
+        return Ok(RollingAction::Wait(reason));
+    }
+
+    let state = observed.view(unit, None);
+    if let Some(&to) = standbys
         .iter()
         .find(|to| move_rejection(&state, to).is_none())
     {
-        Some(&to) => Ok(RollingAction::Move(to.clone())),
-        None => wait(format!(
+        return Ok(RollingAction::Move(to.clone()));
+    }
+
+    let is_changed =
+        |dc: &&DcId| !DataDependency::changes(primary, reported(observed, dc)).is_empty();
+    let rejection = move_rejection(&state, first);
+    if !standbys.iter().all(is_changed) {
+        return Ok(RollingAction::Wait(format!(
             "a move to {first} fails the rule {}",
-            join(move_rejection(&state, first).map(|rejection| rejection.rule))
-        )),
+            join(rejection.map(|rejection| rejection.rule))
+        )));
+    }
+
+    // Waiting does not change a library, but a standby that has just restarted may still have to rejoin the sync set.
+    match (closed_move_rejection(observed, unit, first), may_reindex) {
+        (None, true) => Ok(RollingAction::MoveAndReindex(first.clone())),
+        (None, false) => Err(rejected(join(rejection))),
+        (Some(obstacle), _) => Ok(RollingAction::Wait(obstacle.to_string())),
     }
 }

@@ -1,10 +1,12 @@
-//! The `verify-backup` workflow: a test restore, which runs the steps of a restore up to the application's check.
+//! The `verify-backup` workflow: a test restore, which runs the steps of a restore up to the application's check, and
+//! `pg_amcheck` on the restored copy.
 
 use std::collections::BTreeMap;
 
 use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::scope::name_of;
 use dujiang_api::unit::Unit;
 use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
@@ -18,7 +20,7 @@ use dujiang_database::reconciliation::Purpose;
 use dujiang_database::report::VERIFICATION_COPY;
 use dujiang_workflow::{Progress, Step};
 
-use super::recovery::{Attempt, Job, Request, delete_copies, owners, undo_restore};
+use super::recovery::{Attempt, Job, Request, decode, delete_copies, owners, undo_restore};
 use super::steps::{COPY_TIMEOUT_S, check_exclusive, require_repository};
 use crate::agents::{self, rejected};
 use crate::lineage;
@@ -35,11 +37,12 @@ pub(super) enum VerifyStep {
     Plan,
     Restore,
     Open,
+    CheckIntegrity,
     Prepare,
     Reconcile,
     Check,
     Discard,
-    /// Marks the backups as verified in the repository.
+    /// Verifies all backups and the whole archive, and marks the restored backups as verified in the repository.
     Record,
 }
 
@@ -53,6 +56,7 @@ impl Workflow for VerifyWorkflow {
         Step::new(VerifyStep::Plan, "plan").timeout_s(3600),
         Step::new(VerifyStep::Restore, "restore").timeout_s(COPY_TIMEOUT_S),
         Step::new(VerifyStep::Open, "open").timeout_s(3600),
+        Step::new(VerifyStep::CheckIntegrity, "check-integrity").timeout_s(COPY_TIMEOUT_S),
         Step::new(VerifyStep::Prepare, "prepare").timeout_s(COPY_TIMEOUT_S),
         Step::new(VerifyStep::Reconcile, "reconcile").timeout_s(COPY_TIMEOUT_S),
         Step::new(VerifyStep::Check, "check").timeout_s(COPY_TIMEOUT_S),
@@ -97,6 +101,7 @@ impl Workflow for VerifyWorkflow {
         let progress = match step {
             VerifyStep::Plan | VerifyStep::Restore => Box::pin(attempt.restore()).await,
             VerifyStep::Open => Box::pin(attempt.open()).await,
+            VerifyStep::CheckIntegrity => Box::pin(attempt.check_integrity()).await,
             VerifyStep::Prepare => Box::pin(attempt.prepare(true)).await,
             VerifyStep::Reconcile => Box::pin(attempt.reconcile()).await,
             VerifyStep::Check => Box::pin(attempt.check()).await,
@@ -197,6 +202,27 @@ async fn mark_verified(attempt: &mut Attempt<'_>) -> ApiResult<Progress> {
         jobs.push(Job::on_primary(id, &attempt.unit(id)?, command)?);
     }
 
-    let outcomes = attempt.run_jobs(&jobs).await?;
-    Ok(outcomes.map_or(Progress::Waiting, |_| Progress::Done))
+    let Some(outcomes) = attempt.run_jobs(&jobs).await? else {
+        return Ok(Progress::Waiting);
+    };
+
+    let mut findings = Vec::new();
+    for (id, outcome) in attempt.recovery.units.keys().zip(outcomes) {
+        let damage: Option<Vec<String>> = decode(outcome)?;
+        let name = name_of(id.as_str());
+        findings.extend(
+            damage
+                .iter()
+                .flatten()
+                .map(|cause| format!("{name}: {cause}")),
+        );
+    }
+    if findings.is_empty() {
+        return Ok(Progress::Done);
+    }
+
+    Err(rejected(format!(
+        "the test restore has succeeded, but the repository is damaged: {}; follow the runbook BackupDamaged",
+        findings.join("; ")
+    )))
 }

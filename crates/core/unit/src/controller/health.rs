@@ -1,6 +1,7 @@
 //! The effect of damage and replay lag on moves, elections and rebuild requests.
 
 use dujiang_api::DcId;
+use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::health::{RebuildRequest, ReplayMode};
 use dujiang_api::report::{DataState, ReplicaReport};
 use dujiang_api::unit::Phase;
@@ -23,6 +24,10 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
         return Some(format!("the replica in {to} accepts no new connection"));
     }
 
+    if let Some(reason) = changed_dependency(view, to, &health.dependencies) {
+        return Some(reason);
+    }
+
     let replay = health.replay?;
     let lags = replay.lag_bytes > view.timing.join_lag_bytes_max
         || replay.lag_ms > view.timing.seal_ms_max / 2;
@@ -36,6 +41,34 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
     Some(format!(
         "WAL replay in {to} is {state} ({} bytes, {} ms); {remedy}",
         replay.lag_bytes, replay.lag_ms
+    ))
+}
+
+/// Why the data would be wrong under the libraries of the standby in `to` (ADR 0135). Elections never ask this.
+fn changed_dependency(view: &View, to: &DcId, target: &[DataDependency]) -> Option<String> {
+    let status = &view.unit.status;
+    let home = view.fresh(&status.home);
+    let primary = home.map_or(&[][..], |report| &report.health.dependencies);
+    let changes = DataDependency::changes(primary, target);
+
+    if let Some(change) = changes
+        .iter()
+        .find(|change| change.kind != DependencyKind::Collation)
+    {
+        return Some(format!(
+            "in {to}, {change}; install the same build of PostgreSQL there"
+        ));
+    }
+
+    // Nothing uses the indexes of a closed unit, so they can be rebuilt after the move.
+    if status.closed.is_some() {
+        return None;
+    }
+
+    let change = changes.first()?;
+    Some(format!(
+        "in {to}, {change}, so indexes would miss rows; install the same library there, or run `dujiang db reindex {} --to {to}`",
+        view.unit.name()
     ))
 }
 

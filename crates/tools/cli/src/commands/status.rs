@@ -10,11 +10,11 @@ use dujiang_api::isolation::{DiskEnforcement, Isolation};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
-use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::unit::{
-    FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED, RESTORED,
-    SPACE_AVAILABLE, WAVES_MATCH,
+    DATA_INTACT, FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RECONCILED,
+    RESTORED, SPACE_AVAILABLE, VERSIONS_MATCH, WAVES_MATCH,
 };
+use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::verdict::{Health, Part};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
@@ -77,13 +77,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             return output::json(&status);
         }
 
-        let clear_screen = if args.watch && io::stdout().is_terminal() {
-            "\x1b[H\x1b[2J"
-        } else {
-            ""
-        };
         let tables = render(&status, args.output == StatusFormat::Wide, paint);
-        output::bytes([clear_screen, &tables].concat().as_bytes())
+        if args.watch && io::stdout().is_terminal() {
+            output::bytes(b"\x1b[H\x1b[2J")?;
+        }
+        output::text(&tables)
     };
 
     context.block_on(async {
@@ -418,8 +416,8 @@ fn notes(status: &Status) -> Vec<Cell> {
                     Tone::Bad,
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
-                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RECONCILED | RESTORED
-                | SPACE_AVAILABLE | WAVES_MATCH => {
+                DATA_INTACT | FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION
+                | RECONCILED | RESTORED | SPACE_AVAILABLE | VERSIONS_MATCH | WAVES_MATCH => {
                     add(Tone::Bad, format!("{unit}: {reason}"));
                 }
                 _ => {}

@@ -8,6 +8,7 @@ use dujiang_api::controller::ControllerView;
 use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
 use dujiang_api::keys::{KeyList, RotationReason};
 use dujiang_api::status::{HostView, Status, UnitView};
+use dujiang_api::unit::{DATA_INTACT, VERSIONS_MATCH};
 use dujiang_api::validation::join;
 use dujiang_api::{ConditionStatus, HostId};
 
@@ -171,6 +172,8 @@ fn check_units(status: &Status) -> Vec<Finding> {
         ));
     }
 
+    findings.extend(check_integrity(status));
+
     // Developers break their applications every day, which says nothing about the platform.
     if !down_in_dev_test.is_empty() {
         let names = join(down_in_dev_test);
@@ -184,6 +187,36 @@ fn check_units(status: &Status) -> Vec<Finding> {
         let count = status.units.len();
         findings.push(UNITS.passed(format!("all {count} serve and are fully replicated")));
     }
+    findings
+}
+
+/// The units that serve, but whose queries may return wrong results.
+fn check_integrity(status: &Status) -> Vec<Finding> {
+    let units_with = |kind: &str| {
+        let affected = status.units.values().filter(|view| {
+            let conditions = &view.unit.status.conditions;
+            conditions.iter().any(|condition| condition.kind == kind)
+        });
+        join(affected.map(|view| view.unit.path()))
+    };
+
+    let mut findings = Vec::new();
+    let mismatched = units_with(VERSIONS_MATCH);
+    if !mismatched.is_empty() {
+        findings.push(UNITS.failed(
+            format!("a replica has another version of a collation or an extension: {mismatched}"),
+            "follow the runbook VersionMismatch",
+        ));
+    }
+
+    let corrupt = units_with(DATA_INTACT);
+    if !corrupt.is_empty() {
+        findings.push(UNITS.failed(
+            format!("a table or an index is corrupt: {corrupt}"),
+            "follow the runbook DatabaseCorrupt",
+        ));
+    }
+
     findings
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, cases};
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::UNIT;
-use crate::server::{TestServer, application};
+use crate::server::{TestServer, application, client};
 
 const COPY: &str = "yesterday";
 const NEXT_MAJOR: &str = VERSIONS[2];
@@ -36,6 +36,8 @@ cases! { setup:
     migrate => "migrate",
     #[ignore = "extended: a fault at every step"]
     reconcile_unit => "reconcile-unit",
+    #[ignore = "extended: a fault at every step"]
+    reindex_database => "reindex-database",
     restore => "restore",
     #[ignore = "extended: a fault at every step"]
     restore_application => "restore-application",
@@ -269,6 +271,11 @@ impl Case for DatabaseCase {
                 self.database(|database| database.copies.clear());
                 json!({"database": UNIT, "copy": COPY})
             }
+            "reindex-database" => {
+                self.hosts.until_replicated(&self.server).await;
+                let is_in_a = self.unit().status.home.as_str() == "a";
+                json!({"database": UNIT, "to": if is_in_a { "b" } else { "a" }})
+            }
             "update-database" => {
                 let running = self.database(|database| database.versions.values().next().cloned());
                 let other = usize::from(running.unwrap() == VERSIONS[0]);
@@ -361,4 +368,59 @@ impl Case for DatabaseCase {
             assert!(self.hosts.assignment("a").await.tasks.is_empty());
         }
     }
+}
+
+impl DatabaseCase {
+    /// Runs an operation that must fail. Returns its status as text.
+    async fn failure(&self, kind: &str, params: Value) -> String {
+        let request = json!({"type": kind, "params": params});
+        let started: Operation = client(&self.server, "operator/tester")
+            .post("/v1/operations", &request)
+            .await
+            .unwrap();
+        self.hosts
+            .until(&self.server, kind, &|cache| {
+                let operation = cache.get::<OperationSpec>(started.id()).unwrap();
+                operation.status.state.is_finished()
+            })
+            .await;
+
+        let cache = self.server.app().cache();
+        let status = &cache.get::<OperationSpec>(started.id()).unwrap().status;
+        assert!(status.state.is_unsuccessful(), "{status:?}");
+        format!("{status:?}")
+    }
+
+    fn repository_verifications(&self) -> usize {
+        let executed = self.hosts.world.state().executed.clone();
+        let is_verification = |work: &Work| matches!(work, Work::Database { command, .. } if *command == Command::VerifyRepository);
+        executed
+            .iter()
+            .filter(|(_, work)| is_verification(work))
+            .count()
+    }
+}
+
+#[tokio::test]
+async fn damage_fails_a_test_restore_and_a_failed_restore_verifies_the_repository() {
+    let case = setup("verify-backup").await;
+    let unit = json!({"database": UNIT});
+    case.hosts.run(&case.server, "backup", unit.clone()).await;
+    case.database(|database| database.backups[0].has_damaged_files = true);
+
+    let status = case.failure("verify-backup", unit.clone()).await;
+    assert!(status.contains("backup 0F has damaged"), "{status}");
+    assert!(case.database(|database| database.backups[1].verified_at.is_some()));
+    assert_eq!(
+        case.repository_verifications(),
+        0,
+        "its last step has verified"
+    );
+
+    case.hosts.world.state().is_disk_full = true;
+    let restore = json!({"database": UNIT, "copy": COPY});
+    case.failure("restore", restore).await;
+    assert_eq!(case.repository_verifications(), 1);
+    case.failure("verify-backup", unit).await;
+    assert_eq!(case.repository_verifications(), 2);
 }

@@ -4,11 +4,12 @@ mod attempt;
 mod closing;
 mod copies;
 mod fencing;
+mod integrity;
 mod planning;
 mod state;
 mod switching;
 
-pub(super) use attempt::{Attempt, Job};
+pub(super) use attempt::{Attempt, Job, decode};
 pub(super) use closing::undo_close;
 pub(super) use copies::{delete_copies, undo_restore};
 pub(super) use fencing::{check_former_hosts, unconfirmed_gateways};

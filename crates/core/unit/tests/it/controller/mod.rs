@@ -1,5 +1,6 @@
 //! The harness for tests of the controller's state machine.
 
+mod dependencies;
 mod durability;
 mod elections;
 mod flapping;

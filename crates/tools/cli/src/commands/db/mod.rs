@@ -10,10 +10,10 @@ mod restore;
 mod selection;
 mod upgrade;
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::{DcId, UnitId};
 use dujiang_database::operation::{
-    CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess,
+    CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess, ReindexDatabase,
 };
 use dujiang_install::Failure;
 
@@ -76,7 +76,7 @@ enum Command {
     /// List the backups in a unit's repository
     #[command(after_help = "Example:\n  dujiang db backups unit-1")]
     Backups(UnitArgs),
-    /// Restore the newest backup into a temporary copy, and run the application's check on it
+    /// Restore the newest backup into a temporary copy, and run `pg_amcheck` and the application's check on it
     ///
     /// If the application reconciles its units, all of them are restored, reconciled and checked together.
     #[command(after_help = "Example:\n  dujiang db verify unit-1")]
@@ -112,6 +112,21 @@ enum Command {
     /// Restart the replicas that have pending settings or an updated package, standbys first
     #[command(after_help = "Example:\n  dujiang db restart --all")]
     Restart(Selection),
+    /// Rebuild the indexes that depend on a collation whose library has changed
+    ///
+    /// A table cannot be used while one of its indexes is being rebuilt.
+    #[command(
+        after_help = "Examples:\n  dujiang db reindex unit-1\n  dujiang db reindex unit-1 --to b"
+    )]
+    Reindex {
+        /// The unit
+        unit: UnitId,
+        /// Close the unit and move it to this data center first, whose host has another library
+        #[arg(long, value_name = "DC")]
+        to: Option<DcId>,
+        #[command(flatten)]
+        options: StartOptions,
+    },
     Import(import::Args),
     Export(dump::ExportArgs),
     Upgrade(upgrade::Args),
@@ -187,9 +202,17 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 version: None,
                 set: set.iter().cloned().collect(),
                 reset: reset.clone(),
+                reindex: false,
             },
         ),
         Command::Restart(selection) => update(selection, DatabaseChange::default()),
+        Command::Reindex { unit, to, options } => {
+            let params = ReindexDatabase {
+                database: unit.clone(),
+                to: to.clone(),
+            };
+            operations::start(&OperationSpec::new(&params), options, context)
+        }
         Command::Import(args) => import::run(args, context),
         Command::Export(args) => dump::export(args, context),
         Command::Upgrade(args) => upgrade::run(args, context),

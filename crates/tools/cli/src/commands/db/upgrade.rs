@@ -27,6 +27,9 @@ pub(super) struct Args {
     /// The release, which must be installed on the hosts
     #[arg(long, value_name = "VERSION", required = true)]
     to: Option<String>,
+    /// Allow a minor release with another collation library; the unit is closed while its indexes are rebuilt
+    #[arg(long, requires = "unit")]
+    reindex: bool,
     #[command(flatten)]
     selection: Selection,
 }
@@ -61,7 +64,12 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .values()
         .find_map(|report| report.version.as_deref())
         .unwrap_or(&version);
-    let spec = FleetJob::upgrade(running, &version).for_unit(unit);
 
-    operations::start(&spec, &selection.options, context)
+    // A major upgrade builds all indexes anew in any case.
+    let mut job = FleetJob::upgrade(running, &version);
+    if let FleetJob::Update(change) = &mut job {
+        change.reindex = args.reindex;
+    }
+
+    operations::start(&job.for_unit(unit), &selection.options, context)
 }

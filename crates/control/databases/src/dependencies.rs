@@ -1,0 +1,106 @@
+//! Maintains the condition `VersionsMatch` from the dependencies that replicas report, and exports the conditions that say
+//! whether a unit's data can be trusted (ADR 0135).
+
+use std::time::Duration;
+
+use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
+use dujiang_api::{DcId, Kind as _};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_cluster::unit_state::ObservedState;
+
+use crate::{conditions, lineage};
+
+/// One export serves all changes of units within this time.
+const EXPORT_DELAY: Duration = Duration::from_secs(5);
+
+/// What the replica in `dc` has last reported. Empty if that is unknown.
+pub(crate) fn reported<'a>(observed: &'a ObservedState, dc: &DcId) -> &'a [DataDependency] {
+    observed
+        .fresh_report(dc)
+        .map_or(&[], |report| &report.health.dependencies)
+}
+
+/// Sets or removes the condition on an application's units. A primary whose dependencies are unknown changes nothing.
+pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<()> {
+    for unit in lineage::units(&cluster.cache(), application) {
+        // A workflow or a failover is writing the records of the other units.
+        if unit.status.phase != Phase::Serving {
+            continue;
+        }
+
+        let reason = {
+            let observed = ObservedState::of(cluster, &unit);
+            if reported(&observed, &unit.status.home).is_empty() {
+                continue;
+            }
+            mismatch(&unit, &observed)
+        };
+        conditions::set_fault(cluster, &unit, VERSIONS_MATCH, reason.as_deref()).await?;
+    }
+
+    Ok(())
+}
+
+/// The most urgent mismatch: the primary's, or else the first standby's.
+fn mismatch(unit: &Unit, observed: &ObservedState) -> Option<String> {
+    let home = &unit.status.home;
+    let primary = reported(observed, home);
+    if let Some(dependency) = primary.iter().find(|entry| entry.is_mismatched()) {
+        return Some(if dependency.kind == DependencyKind::Collation {
+            format!(
+                "indexes may miss rows and accept duplicate keys, because on the primary in {home}, {dependency}; run `dujiang db reindex {}`",
+                unit.name()
+            )
+        } else {
+            format!("on the primary in {home}, {dependency}; follow the runbook VersionMismatch")
+        });
+    }
+
+    unit.spec.replicas.iter().find_map(|dc| {
+        let changes = DataDependency::changes(primary, reported(observed, dc));
+        let change = changes.first()?;
+        Some(format!(
+            "a failover to {dc} would need a repair, because on that standby, {change}; follow the runbook VersionMismatch"
+        ))
+    })
+}
+
+/// Exports the conditions `VersionsMatch` and `DataIntact` for their alerts.
+pub(crate) struct IntegrityMetrics;
+
+impl Controller for IntegrityMetrics {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[UnitSpec::PLURAL]) {
+            queue.add_after(SINGLETON, EXPORT_DELAY);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let samples = |condition: &str| -> Vec<_> {
+            cache
+                .list::<UnitSpec>()
+                .map(|unit| {
+                    let has_fault = conditions::fault(unit, condition).is_some();
+                    (vec![("unit", unit.id().to_owned())], f64::from(has_fault))
+                })
+                .collect()
+        };
+
+        cluster.metrics.set_gauge(
+            "database_version_mismatch",
+            "1 if a replica has another version of a collation or an extension than the unit's data",
+            samples(VERSIONS_MATCH),
+        );
+        cluster.metrics.set_gauge(
+            "database_corrupt",
+            "1 if the last test restore of a unit has found a corrupt table or index",
+            samples(DATA_INTACT),
+        );
+
+        Ok(Action::Done)
+    }
+}

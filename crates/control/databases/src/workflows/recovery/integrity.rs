@@ -1,0 +1,81 @@
+//! The step of a test restore that runs `pg_amcheck` on each copy, and maintains the condition `DataIntact` (ADR 0135).
+//!
+//! A copy has the pages of the primary's last backup with all later WAL, so it has the primary's corruption too.
+
+use dujiang_api::unit::{DATA_INTACT, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_database::command::Command;
+use dujiang_workflow::Progress;
+
+use super::attempt::{Attempt, Job, decode};
+use super::state::BATCH;
+use crate::agents::rejected;
+use crate::conditions;
+use crate::workflows::steps::{CALL_INTERVAL, is_platform_upgrading};
+
+impl Attempt<'_> {
+    /// Checks the tables and indexes of all copies. Fails if one is corrupt, once the unit's condition says so.
+    pub(crate) async fn check_integrity(&mut self) -> ApiResult<Progress> {
+        if is_platform_upgrading(&self.ctx.app) {
+            let reason = "tables and indexes were not checked, because the platform's upgrade is not finalized";
+            self.log("warning", reason.to_owned());
+            return Ok(Progress::Done);
+        }
+
+        let mut jobs = Vec::new();
+        for (id, restored) in &self.recovery.units {
+            let copy = self.recovery.copy.clone();
+            jobs.push(Job::on_copy(id, restored, Command::CheckIntegrity { copy }));
+        }
+        let Some(outcomes) = self.run_jobs(&jobs).await? else {
+            return Ok(Progress::Waiting);
+        };
+
+        let mut failure = None;
+        let mut changed = Vec::new();
+        for (job, outcome) in jobs.iter().zip(outcomes) {
+            let corrupt: Vec<String> = decode(outcome)?;
+            let reason = (!corrupt.is_empty()).then(|| {
+                format!(
+                    "pg_amcheck has found corruption in {}; follow the runbook DatabaseCorrupt",
+                    join(&corrupt)
+                )
+            });
+
+            let app = &self.ctx.app;
+            let mut unit = app.require::<UnitSpec>(job.unit.as_str()).await?;
+            if let Some(reason) = &reason {
+                failure = Some(format!("{}: {reason}", unit.name()));
+            }
+            if conditions::fault(&unit, DATA_INTACT) != reason.as_deref() {
+                conditions::replace_fault(&mut unit, DATA_INTACT, reason.as_deref(), app.now());
+                changed.push(unit);
+            }
+        }
+
+        // A step that fails writes nothing, so the conditions are committed by an attempt of their own.
+        changed.truncate(BATCH);
+        if !changed.is_empty() {
+            for unit in &changed {
+                self.ctx.txn.save(unit)?;
+            }
+
+            // A waiting step commits only together with a change of its operation.
+            let names = join(changed.iter().map(Unit::name));
+            self.log(
+                "checked",
+                format!("the condition DataIntact of {names} has changed"),
+            );
+            self.ctx.retry_after = Some(CALL_INTERVAL);
+            return Ok(Progress::Waiting);
+        }
+
+        if let Some(reason) = failure {
+            return Err(rejected(reason));
+        }
+
+        self.log("checked", "pg_amcheck has found no corruption".to_owned());
+        Ok(Progress::Done)
+    }
+}

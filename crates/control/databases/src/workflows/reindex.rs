@@ -1,0 +1,271 @@
+//! The `reindex-database` workflow: rebuilds the indexes of a unit whose collation library has changed (ADR 0135).
+//!
+//! Without `to`, it repairs the current primary while the unit serves, for example after a failover to an upgraded host.
+//! With `to`, it changes the library on purpose: it closes the unit, moves it, reindexes and reopens. The application then
+//! never uses an index that is sorted in the old order.
+
+use dujiang_access::Action;
+use dujiang_api::operation::{Move, Operation, OperationSpec};
+use dujiang_api::unit::{Closure, Phase, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, OperationId, UnitId, tolerant};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_apiserver::state::App;
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::operation::ReindexDatabase;
+use dujiang_database::report::ReindexOutcome;
+use dujiang_unit::controller::{closure, move_rejection};
+use dujiang_unit::safety::RuleViolation;
+use dujiang_workflow::{Progress, Step};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::import_steps::check_open;
+use super::steps::{
+    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked,
+    is_platform_upgrading, retry_on_primary, stored, wait,
+};
+use crate::agents::{self, Poll, rejected};
+
+/// More moves mean that they keep failing, while the unit is closed.
+const MOVES_MAX: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReindexStep {
+    Close,
+    Seal,
+    Move,
+    Reindex,
+    Reopen,
+}
+
+/// The result of an operation that closes its unit.
+#[derive(Debug, Serialize, Deserialize)]
+struct ReindexProgress {
+    /// The operation's name, by which an undo recognizes the closure.
+    operation: OperationId,
+    /// The moves that the operation has started.
+    moves: Vec<String>,
+}
+
+pub(super) struct ReindexWorkflow;
+
+impl Workflow for ReindexWorkflow {
+    type Params = ReindexDatabase;
+    type Step = ReindexStep;
+
+    const STEPS: &'static [Step<ReindexStep>] = &[
+        Step::new(ReindexStep::Close, "close").timeout_s(60),
+        Step::new(ReindexStep::Seal, "seal").timeout_s(120),
+        Step::new(ReindexStep::Move, "move").timeout_s(300),
+        Step::new(ReindexStep::Reindex, "reindex").timeout_s(COPY_TIMEOUT_S),
+        Step::new(ReindexStep::Reopen, "reopen").timeout_s(3600),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        ReindexDatabase { database, to }: &ReindexDatabase,
+    ) -> ApiResult<Admission> {
+        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
+        if is_platform_upgrading(&ctx.app) {
+            return Err(rejected(
+                "hosts of the previous version cannot reindex; run `dujiang platform finalize` first",
+            ));
+        }
+
+        let summary = match to {
+            None => format!("reindex {database}"),
+            Some(to) => {
+                check_move(&ctx.app, &unit, to)?;
+                format!("close {database}, move it to {to}, and reindex it")
+            }
+        };
+        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        ReindexDatabase { database, to }: &ReindexDatabase,
+        step: ReindexStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        match (step, to) {
+            (ReindexStep::Reindex, _) => reindex(&ctx.app, database, operation).await,
+            (_, None) => Ok(Progress::Done),
+            (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation).await,
+            (ReindexStep::Seal, Some(_)) => {
+                retry_on_primary(&ctx.app, operation, database, TransferCommand::Close).await
+            }
+            (ReindexStep::Move, Some(to)) => move_to(ctx, database, to, operation).await,
+            (ReindexStep::Reopen, Some(_)) => {
+                let progress: ReindexProgress = stored(operation)?;
+                reopen(ctx, database, &progress.operation).await?;
+                Ok(Progress::Done)
+            }
+        }
+    }
+
+    /// A unit that has moved stays where it is, and has the condition `VersionsMatch` until it is reindexed.
+    async fn undo(ctx: &mut Context, params: &ReindexDatabase, step: ReindexStep) -> ApiResult<()> {
+        let result = ctx.operation_result.as_ref();
+        let progress: Option<ReindexProgress> =
+            result.and_then(|result| tolerant::from_value(result).ok());
+
+        match (step, progress) {
+            (ReindexStep::Close, Some(progress)) => {
+                reopen(ctx, &params.database, &progress.operation).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Fails unless the unit could move to `to` once it is closed, so that it is not closed in vain.
+fn check_move(app: &App, unit: &Unit, to: &DcId) -> ApiResult<()> {
+    check_open(unit)?;
+    check_unlinked(unit)?;
+
+    match closed_move_rejection(&ObservedState::of(app, unit), unit, to) {
+        Some(rejection) => Err(rejected(rejection)),
+        None => Ok(()),
+    }
+}
+
+/// The rule that would reject a move to `to` even if the unit were closed, when another collation library is no obstacle.
+pub(super) fn closed_move_rejection(
+    observed: &ObservedState,
+    unit: &Unit,
+    to: &DcId,
+) -> Option<RuleViolation> {
+    let mut closed = unit.clone();
+    closed.status.closed = Some(Closure {
+        reason: String::new(),
+        operation: None,
+        since: unit.status.since,
+    });
+
+    move_rejection(&observed.view(&closed, None), to)
+}
+
+fn is_closed_by(unit: &Unit, operation: &OperationId) -> bool {
+    let closure = unit.status.closed.as_ref();
+    closure.is_some_and(|closure| closure.operation.as_ref() == Some(operation))
+}
+
+async fn close(
+    ctx: &mut Context,
+    id: &UnitId,
+    to: &DcId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let name = OperationId::new(operation.name()).map_err(ApiError::internal)?;
+    let mut unit = ctx.lock_unit(id).await?;
+
+    if !is_closed_by(&unit, &name) {
+        check_move(&ctx.app, &unit, to)?;
+        let closed = Closure {
+            reason: format!("it is being reindexed; see `dujiang operation watch {name}`"),
+            operation: Some(name.clone()),
+            since: ctx.app.now(),
+        };
+        closure::close(&mut unit.status, closed);
+        ctx.txn.save(&unit)?;
+    }
+
+    operation.status.result = Some(json!(ReindexProgress {
+        operation: name,
+        moves: Vec::new()
+    }));
+    Ok(Progress::Done)
+}
+
+async fn reopen(ctx: &mut Context, id: &UnitId, operation: &OperationId) -> ApiResult<()> {
+    let mut unit = ctx.lock_unit(id).await?;
+    if is_closed_by(&unit, operation) {
+        closure::reopen(&mut unit.status);
+        ctx.txn.save(&unit)?;
+    }
+
+    Ok(())
+}
+
+async fn move_to(
+    ctx: &mut Context,
+    id: &UnitId,
+    to: &DcId,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let mut progress: ReindexProgress = stored(operation)?;
+    let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
+    let now = ctx.app.now();
+    if !ctx.active_on(id).is_empty() || unit.status.phase != Phase::Serving {
+        return Ok(Progress::Waiting);
+    }
+    if unit.status.home == *to {
+        return Ok(Progress::Done);
+    }
+
+    if progress.moves.len() >= MOVES_MAX {
+        return Err(rejected(format!(
+            "the moves keep failing; see {}",
+            join(progress.moves)
+        )));
+    }
+
+    let observed = ObservedState::of(&ctx.app, &unit);
+    if let Some(rejection) = move_rejection(&observed.view(&unit, None), to) {
+        return Ok(wait(operation, rejection.to_string(), now));
+    }
+
+    let reason = format!("{id} moves to {to}");
+    let spec = OperationSpec::new(&Move {
+        unit: id.clone(),
+        to: to.clone(),
+    });
+    let child = child_operation(operation, spec, &reason, now);
+    ctx.txn.save(&child)?;
+    progress.moves.push(child.name().to_owned());
+    operation.status.result = Some(json!(progress));
+    operation.status.log("moving", reason, now);
+
+    Ok(Progress::Waiting)
+}
+
+/// After a move or a failover, the repair starts over on the new primary, which may have yet another library.
+async fn reindex(app: &App, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    if unit.status.phase != Phase::Serving {
+        return Ok(wait(operation, format!("{id} is not serving"), app.now()));
+    }
+
+    let label = format!("epoch {}", unit.status.epoch);
+    let primary = (&unit, &unit.status.home);
+    let outcome: ReindexOutcome =
+        match agents::poll(app, operation, &label, primary, Command::Reindex).await? {
+            Poll::Done(outcome) => outcome,
+            Poll::Running => return Ok(Progress::Waiting),
+            Poll::Unreachable(cause) => return Ok(wait(operation, cause, app.now())),
+        };
+
+    if !outcome.obstacles.is_empty() {
+        return Err(rejected(format!(
+            "{}; correct that as the runbook VersionMismatch describes, and run `dujiang db reindex {}` again",
+            outcome.obstacles.join("; "),
+            unit.name()
+        )));
+    }
+
+    let reason = format!(
+        "indexes rebuilt: {}; all collation versions match the primary's libraries",
+        outcome.indexes
+    );
+    operation.status.log("reindexed", reason, app.now());
+    Ok(Progress::Done)
+}
