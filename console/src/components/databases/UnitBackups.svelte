@@ -44,6 +44,9 @@
   <ErrorMessage problem={databases.problem} />
   {#if status}
     {#if status.error}<p><StatusLabel tone="critical">{serverText(status.error)}</StatusLabel></p>{/if}
+    {#each status.series?.gaps ?? [] as gap (gap)}
+      <p><StatusLabel tone="critical">{text.gap(gap.first_segment, gap.last_segment)}</StatusLabel></p>
+    {/each}
     <RecoveryTimeline {status} />
     <Table label={text.title} columns={[text.label, t().fields.type, text.finished, { numeric: text.size }, { numeric: text.stored }, text.verified]} items={[...(status.series?.backups ?? [])].reverse()}>
       {#snippet row(backup)}
@@ -52,7 +55,13 @@
         <td>{formatTime(backup.finished_at)}</td>
         <td class="number">{formatBytes(backup.bytes)}</td>
         <td class="number">{formatBytes(backup.stored_bytes)}</td>
-        <td>{backup.verified_at ? formatTime(backup.verified_at) : '–'}</td>
+        <td>
+          {#if backup.has_damaged_files || backup.has_checksum_errors}
+            <StatusLabel tone="critical">{text.damaged}</StatusLabel>
+          {:else}
+            {backup.verified_at ? formatTime(backup.verified_at) : '–'}
+          {/if}
+        </td>
       {/snippet}
     </Table>
   {:else if view}

@@ -38,6 +38,8 @@ export const messages = {
     types: { full: 'Full', differential: 'Differential' },
     timeline: 'Recovery timeline',
     window: (from: string, until: string) => `Restorable from ${from} to ${until}.`,
+    gap: (first: string, last: string) => (first === last ? `The WAL segment ${first} is damaged or missing.` : `The WAL segments ${first} to ${last} are damaged or missing.`),
+    damaged: 'Damaged',
     noWindow: 'No time is restorable yet.',
     now: 'Now',
     target: 'Recover to (empty for the end of the archive)',

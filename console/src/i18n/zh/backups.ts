@@ -38,6 +38,8 @@ export const messages = {
     types: { full: '全量', differential: '差异' },
     timeline: '恢复时间线',
     window: (from: string, until: string) => `可恢复时段：${from} 至 ${until}。`,
+    gap: (first: string, last: string) => (first === last ? `WAL 段 ${first} 已损坏或缺失。` : `WAL 段 ${first} 至 ${last} 已损坏或缺失。`),
+    damaged: '已损坏',
     noWindow: '尚无可恢复的时间点。',
     now: '现在',
     target: '恢复至（留空表示归档末尾）',

@@ -24,6 +24,27 @@ fn writer(app: &App, source: &BackupSource) -> Option<Unit> {
         .then(|| unit.clone())
 }
 
+/// Makes the primary that writes `source` verify its repository, because a restore from `source` has failed. Damage that the
+/// restore has met then shows in the recovery window. A long verification continues after this function has returned.
+pub(crate) async fn request_verification(app: &App, source: &BackupSource) {
+    // During a platform upgrade, the primary's agent may not know the command.
+    let is_upgrading = app
+        .cache()
+        .platform_version
+        .as_ref()
+        .is_some_and(|version| version.target.is_some());
+    let Some(unit) = writer(app, source) else {
+        return;
+    };
+    if is_upgrading || unit.status.phase != Phase::Serving {
+        return;
+    }
+
+    // If this request fails, the next test restore verifies the repository.
+    let home = &unit.status.home;
+    let _ = agents::try_call::<Vec<String>>(app, &unit, home, Command::VerifyRepository).await;
+}
+
 fn covers(status: &BackupStatus, time: Timestamp) -> bool {
     let mut windows = status.windows.iter();
     windows.any(|window| (window.from..=window.until).contains(&time))
@@ -58,9 +79,11 @@ async fn archive(
     }
 
     let cause = error.map(|error| format!("; WAL cannot be archived: {error}"));
+    let mut details = vec![describe_windows(&status.windows)];
+    details.extend(status.series.iter().flat_map(Series::damage));
     Err(rejected(format!(
         "{target} cannot be reached; {}{}",
-        describe_windows(&status.windows),
+        details.join("; "),
         cause.unwrap_or_default()
     )))
 }

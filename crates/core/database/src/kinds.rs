@@ -197,6 +197,7 @@ impl Kind for BackupSpec {
         ("Finished", "/status/finished_at"),
         ("Verified", "/status/verified_at"),
         ("Damaged", "/status/has_checksum_errors"),
+        ("Unreadable", "/status/has_damaged_files"),
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const RELATED: &'static [&'static str] = &[DatabaseSpec::PLURAL];

@@ -18,6 +18,11 @@ pub enum RecoveryError {
     Repository { reported: String },
     #[error("no backup can be restored to {target}; see `dujiang db backups`")]
     Unreachable { target: RecoveryTarget },
+    #[error("no backup can be restored to {target}; {damage}; see `dujiang db backups`")]
+    Damaged {
+        target: RecoveryTarget,
+        damage: String,
+    },
 }
 
 /// The type of a backup.
@@ -51,11 +56,45 @@ pub struct BackupSet {
     pub stored_bytes: u64,
     /// Whether pages with invalid checksums were copied.
     pub has_checksum_errors: bool,
+    /// Whether a verification of the repository has found one of its files damaged or missing.
+    #[serde(default)]
+    pub has_damaged_files: bool,
     /// When a test restore of it last succeeded.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub verified_at: Option<Timestamp>,
     /// The number of gaps in the WAL archive after it. Recovery cannot cross a gap.
     pub later_gaps: usize,
+}
+
+impl BackupSet {
+    /// Whether the backup has neither damaged pages nor damaged files, so that a restore may choose it.
+    pub fn is_intact(&self) -> bool {
+        !self.has_checksum_errors && !self.has_damaged_files
+    }
+}
+
+/// Consecutive WAL segments that are damaged or missing in the archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WalGap {
+    /// The file name of the first segment in the gap.
+    pub first_segment: String,
+    /// The file name of the last segment in the gap.
+    pub last_segment: String,
+}
+
+impl fmt::Display for WalGap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let first = &self.first_segment;
+        let last = &self.last_segment;
+        if first == last {
+            write!(f, "the WAL segment {first} is damaged or missing")
+        } else {
+            write!(
+                f,
+                "the WAL segments {first} to {last} are damaged or missing"
+            )
+        }
+    }
 }
 
 /// The backups and WAL of one database history. Creating a unit or activating a copy starts a new series.
@@ -69,6 +108,9 @@ pub struct Series {
     pub backups: Vec<BackupSet>,
     /// The end of the last archived segment.
     pub archived: Option<Position>,
+    /// The known gaps in the WAL archive since the oldest backup, oldest first.
+    #[serde(default)]
+    pub gaps: Vec<WalGap>,
     /// Why the series cannot be read.
     pub error: Option<String>,
 }
@@ -130,11 +172,23 @@ pub fn describe_windows(windows: &[RecoveryWindow]) -> String {
 }
 
 impl Series {
+    /// Describes each known gap in the archive, and each backup with damaged files. Empty if no damage is known.
+    pub fn damage(&self) -> Vec<String> {
+        let gaps = self.gaps.iter().map(WalGap::to_string);
+        let backups = self
+            .backups
+            .iter()
+            .filter(|backup| backup.has_damaged_files)
+            .map(|backup| format!("backup {} has damaged or missing files", backup.label));
+
+        gaps.chain(backups).collect()
+    }
+
     /// The restorable periods, oldest first. `archived_until` is the time of the last archived commit, which only the
     /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
     pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
         let window = |run: &[BackupSet]| {
-            let first = run.iter().find(|backup| !backup.has_checksum_errors)?;
+            let first = run.iter().find(|backup| backup.is_intact())?;
             let last = run.last()?;
             let until = archived_until
                 .filter(|_| last.later_gaps == 0)
@@ -150,8 +204,8 @@ impl Series {
             .collect()
     }
 
-    /// The backup from which recovery reaches `target` soonest, assuming that the archive extends that far. One with
-    /// damaged pages is used only if it is named.
+    /// The backup from which recovery reaches `target` soonest, assuming that the archive extends that far. A damaged
+    /// backup is used only if the target names it.
     ///
     /// # Errors
     /// Explains why no backup qualifies.
@@ -166,7 +220,7 @@ impl Series {
             .backups
             .iter()
             .rev()
-            .filter(|backup| !backup.has_checksum_errors);
+            .filter(|backup| backup.is_intact());
         let backup = match target {
             RecoveryTarget::Latest => intact.next().filter(|backup| backup.later_gaps == 0),
             RecoveryTarget::Backup(label) => {
@@ -181,8 +235,14 @@ impl Series {
             }
         };
 
-        backup.ok_or_else(|| RecoveryError::Unreachable {
-            target: target.clone(),
+        backup.ok_or_else(|| {
+            let target = target.clone();
+            let damage = self.damage().join("; ");
+            if damage.is_empty() {
+                RecoveryError::Unreachable { target }
+            } else {
+                RecoveryError::Damaged { target, damage }
+            }
         })
     }
 
@@ -191,7 +251,18 @@ impl Series {
         let is_recent = |backup: &BackupSet, hours: u16| {
             now.duration_since(backup.started_at) < SignedDuration::from_hours(hours.into())
         };
-        let usable = || self.backups.iter().filter(|backup| backup.later_gaps == 0);
+
+        // pgBackRest bases a differential backup on the newest full backup, even if that backup is damaged.
+        let newest_full = self
+            .backups
+            .iter()
+            .rfind(|backup| backup.kind == BackupType::Full);
+        if newest_full.is_some_and(|backup| backup.has_damaged_files) {
+            return Some(BackupType::Full);
+        }
+
+        let is_usable = |backup: &&BackupSet| backup.later_gaps == 0 && !backup.has_damaged_files;
+        let usable = || self.backups.iter().filter(is_usable);
         if !usable()
             .any(|backup| backup.kind == BackupType::Full && is_recent(backup, schedule.full_hours))
         {
@@ -221,6 +292,7 @@ mod tests {
             bytes: 0,
             stored_bytes: 0,
             has_checksum_errors: false,
+            has_damaged_files: false,
             verified_at: None,
             later_gaps,
         };
@@ -295,6 +367,29 @@ mod tests {
 
         series.backups.remove(0);
         assert_eq!(series.windows(Some(at(20))), []);
+    }
+
+    #[test]
+    fn damaged_files_shorten_the_window_and_call_for_a_full_backup() {
+        let mut series = series(&[(0, 0), (10, 0), (20, 0)]);
+        series.backups[0].has_damaged_files = true;
+        series.backups[2].has_damaged_files = true;
+
+        let window = RecoveryWindow {
+            from: at(11),
+            until: at(22),
+        };
+        assert_eq!(series.windows(Some(at(22))), [window]);
+        let base = series.base_backup(&RecoveryTarget::Latest).unwrap();
+        assert_eq!(base.label, "10");
+        assert_eq!(
+            series.due(&BackupSchedule::default(), at(22)),
+            Some(BackupType::Full)
+        );
+
+        let refusal = series.base_backup(&RecoveryTarget::Time(at(5)));
+        let refusal = refusal.unwrap_err().to_string();
+        assert!(refusal.contains("backup 0 has damaged"), "{refusal}");
     }
 
     #[test]

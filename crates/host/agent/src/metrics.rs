@@ -114,6 +114,25 @@ fn unresolved(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> MetricFamily {
     family
 }
 
+fn repository_damage(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> MetricFamily {
+    let mut family = MetricFamily::gauge(
+        "dujiang_agent_backup_damage",
+        "Known gaps in the WAL archive, plus backups with damaged or missing files",
+    );
+    for (unit, handle) in handles {
+        let maintenance = handle.maintenance();
+        let series = maintenance.and_then(|maintenance| maintenance.report()?.backups?.series);
+        if let Some(series) = series {
+            family.add(
+                vec![("unit", unit.to_string())],
+                series.damage().len() as f64,
+            );
+        }
+    }
+
+    family
+}
+
 /// The size and the size limit of each primary's database that has a limit.
 fn database_sizes(handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> [MetricFamily; 2] {
     let mut used = MetricFamily::gauge(
@@ -243,7 +262,7 @@ impl Metrics {
         gauges
             .into_iter()
             .chain(backups)
-            .chain([unresolved(handles)])
+            .chain([unresolved(handles), repository_damage(handles)])
             .chain(database_sizes(handles))
             .chain([failing, lag, lease_lost, drift, drift_at, sent, failed])
             .collect()

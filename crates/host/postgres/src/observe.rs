@@ -258,6 +258,7 @@ pub(crate) async fn standbys(
 /// Fields from `pg_controldata`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ControlData {
+    pub(crate) system_identifier: u64,
     state: String,
     pub(crate) checkpoint: Position,
     /// Where replay from that checkpoint begins.
@@ -275,6 +276,7 @@ impl ControlData {
             Some(line.trim())
         };
         Some(Self {
+            system_identifier: value("Database system identifier")?.parse().ok()?,
             state: value("Database cluster state")?.to_owned(),
             checkpoint: Position {
                 timeline: value("Latest checkpoint's TimeLineID")?.parse().ok()?,
@@ -295,7 +297,8 @@ impl ControlData {
         self.checkpoint.timeline.max(self.min_recovery_timeline)
     }
 
-    fn sealed(&self) -> Option<Position> {
+    /// The shutdown checkpoint, if the data is that of a primary which has shut down cleanly.
+    pub(crate) fn sealed(&self) -> Option<Position> {
         (self.state == "shut down").then_some(self.checkpoint)
     }
 }
@@ -308,7 +311,8 @@ mod tests {
     fn parses_control_data() {
         let text = |state: &str| {
             format!(
-                "Database cluster state:               {state}\nLatest checkpoint location:           0/3000028\n\
+                "Database system identifier:           7589000000000000001\n\
+                 Database cluster state:               {state}\nLatest checkpoint location:           0/3000028\n\
                  Latest checkpoint's TimeLineID:       2\nLatest checkpoint's PrevTimeLineID:   1\n\
                  Latest checkpoint's REDO location:    0/2000028\n\
                  Min recovery ending loc's timeline:   3\n"

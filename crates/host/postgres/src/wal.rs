@@ -236,6 +236,11 @@ impl History {
         ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
+    /// The name of the file that holds all of the segment with this number.
+    pub(crate) fn segment_name(&self, number: u64) -> String {
+        file_name(self.timeline_of_segment(number), number)
+    }
+
     /// The switchpoint of an ancestor; `None` for other timelines.
     pub fn switchpoint(&self, timeline: u32) -> Option<Lsn> {
         self.ancestors

@@ -154,6 +154,11 @@ impl Workflow for RestoreWorkflow {
     async fn undo(ctx: &mut Context, params: &RestoreDatabase, step: RestoreStep) -> ApiResult<()> {
         if step == RestoreStep::Restore {
             delete_everywhere(&ctx.app, &params.database, &params.copy, true).await?;
+
+            let plan = ctx.operation_result.clone().map(serde_json::from_value);
+            if let Some(Ok(RestorePlan { source, .. })) = plan {
+                Box::pin(sources::request_verification(&ctx.app, &source)).await;
+            }
         }
         Ok(())
     }

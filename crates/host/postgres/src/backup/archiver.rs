@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use dujiang_api::validation::join;
 use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
-use dujiang_database::series::{BackupSet, BackupType, Series};
+use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
 use dujiang_service::lock;
 use jiff::Timestamp;
 use tokio::sync::Notify;
@@ -19,6 +20,7 @@ use tokio::sync::Notify;
 use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
 use super::stanzas::{parse_stanza_name, stanza_name};
+use super::verification::Findings;
 use crate::error::{PostgresError, file_error};
 use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::Replica;
@@ -47,6 +49,8 @@ pub struct Archiver {
     backup: tokio::sync::Mutex<()>,
     /// Held by every command that rewrites pgBackRest's list of backups.
     catalog: tokio::sync::Mutex<()>,
+    /// Held during a verification. It has the start of the last verification that was completed.
+    verification: tokio::sync::Mutex<Option<Instant>>,
     progress: Mutex<ArchiveProgress>,
     key_changed: Notify,
 }
@@ -94,6 +98,7 @@ impl Archiver {
             cursor: tokio::sync::Mutex::default(),
             backup: tokio::sync::Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
+            verification: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
             key_changed: Notify::new(),
         }
@@ -321,6 +326,130 @@ impl Archiver {
         self.archive(true).await.map(drop)
     }
 
+    /// Reads every backup and WAL segment of the series, and records in the repository which are damaged or missing. Archiving
+    /// and backups continue meanwhile. Returns [`Series::damage`], and a description of each backup that it has found deleted.
+    ///
+    /// # Errors
+    /// If a part of the repository could not be read. The missing segments that were found until then are recorded.
+    pub async fn verify(&self) -> Result<Vec<String>, PostgresError> {
+        let requested_at = Instant::now();
+        let mut last_start = self.verification.lock().await;
+
+        // One verification serves all requests that were waiting when it started.
+        let mut damage = Vec::new();
+        if *last_start < Some(requested_at) {
+            let started_at = Instant::now();
+            let newest = self.archive(true).await?;
+            let parts = self.repository.parts(parse_stanza_name(&newest).0).await?;
+            for part in &parts.0 {
+                let stanza = &part.series.name;
+                damage.extend(Box::pin(self.report_deleted_backups(stanza)).await?);
+                Box::pin(self.verify_stanza(stanza)).await?;
+            }
+            *last_start = Some(started_at);
+        }
+
+        damage.extend(self.status().series.unwrap_or_default().damage());
+        Ok(damage)
+    }
+
+    /// Removes a stanza's deleted backups from the recovery window, and describes them. A backup that is no longer listed cannot
+    /// have an annotation, so the description becomes the status's error until the next backup.
+    async fn report_deleted_backups(&self, stanza: &str) -> Result<Option<String>, PostgresError> {
+        let newest = self.archive(false).await?;
+        let catalog = self.catalog.lock().await;
+        let deleted = self.repository.unlist_deleted_backups(stanza).await?;
+        drop(catalog);
+        if deleted.labels.is_empty() {
+            return Ok(None);
+        }
+
+        // Only a new backup rewrites a list that has no backup left.
+        if deleted.are_listed && stanza == newest {
+            Box::pin(self.back_up(BackupType::Full)).await?;
+        }
+        self.archive(true).await?;
+
+        let description = format!(
+            "these backups have been deleted from the repository: {}",
+            join(&deleted.labels)
+        );
+        lock(&self.progress).backup_error = Some(description.clone());
+        Ok(Some(description))
+    }
+
+    async fn verify_stanza(&self, stanza: &str) -> Result<(), PostgresError> {
+        let Some(mut findings) = self.repository.find_missing_segments(stanza).await? else {
+            return Ok(());
+        };
+
+        // Reading all files can take hours, so the missing segments are recorded first.
+        self.record_findings(&findings).await?;
+        let outcome = self.repository.find_damaged_files(&mut findings).await;
+        self.record_findings(&findings).await?;
+        outcome
+    }
+
+    async fn record_findings(&self, findings: &Findings) -> Result<(), PostgresError> {
+        // This fails if the replica has stopped being the primary, and so the only writer of the repository.
+        self.archive(false).await?;
+
+        let catalog = self.catalog.lock().await;
+        let has_changed = self.repository.record(findings).await?;
+        drop(catalog);
+
+        if has_changed {
+            self.archive(true).await?;
+        }
+        Ok(())
+    }
+
+    /// Archives the remaining WAL of a primary that has shut down, including its incomplete last segment. Nothing else may be
+    /// archiving for this replica. Does nothing if the database has never been archived.
+    ///
+    /// The incomplete segment can keep its name, because a stopped primary serves again only on a new timeline.
+    ///
+    /// # Errors
+    /// If the shutdown was not clean, the repository fails, or no backup can be restored to the last commit afterwards.
+    pub async fn archive_after_shutdown(&self) -> Result<(), PostgresError> {
+        let repository = &self.repository;
+        let control = repository.replica.control_data().await?;
+        let name = repository.own_series(control.system_identifier.cast_signed())?;
+        let parts = repository.parts(&name).await?;
+        if parts.0.is_empty() {
+            return Ok(());
+        }
+
+        // Every commit precedes the shutdown checkpoint.
+        let checkpoint = control.sealed().ok_or_else(|| {
+            PostgresError::State("the database did not shut down cleanly as a primary".to_owned())
+        })?;
+        let end = checkpoint.flushed.0 / SEGMENT_BYTES + 1;
+        let pg_wal = repository.replica.pg_wal();
+        let history =
+            wal::read_history(&pg_wal, checkpoint.timeline).map_err(file_error("read", &pg_wal))?;
+
+        for part in parts.0 {
+            let mut destination = self
+                .open_stanza(part.series.name, checkpoint, &history)
+                .await?;
+            while destination.next < end {
+                Box::pin(self.push_next(&mut destination, &history, end)).await?;
+            }
+            if part.supersedes_earlier {
+                break;
+            }
+        }
+
+        let series = repository.series(&name).await?;
+        match series.base_backup(&RecoveryTarget::Latest) {
+            Err(error) if !series.backups.is_empty() => {
+                Err(PostgresError::State(error.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Records that a test restore of a backup has just succeeded.
     pub async fn mark_verified(&self, label: &str) -> Result<(), PostgresError> {
         let newest = self.archive(false).await?;
@@ -473,10 +602,7 @@ impl Archiver {
         let file = pg_wal.join(wal::file_name(timeline, destination.next));
         if !file.try_exists().map_err(file_error("find", &file))? {
             // A rewind may need the later segments, although no restore can cross the gap.
-            let exists = |number: &u64| {
-                let name = wal::file_name(history.timeline_of_segment(*number), *number);
-                pg_wal.join(name).exists()
-            };
+            let exists = |number: &u64| pg_wal.join(history.segment_name(*number)).exists();
             let resume = (destination.next + 1..current)
                 .find(exists)
                 .unwrap_or(current);

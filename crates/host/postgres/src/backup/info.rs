@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use dujiang_api::{Lsn, Position};
-use dujiang_database::series::{BackupSet, BackupType, Series, later_gaps};
+use dujiang_database::series::{BackupSet, BackupType, Series, WalGap, later_gaps};
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -17,6 +17,8 @@ pub(super) const VERIFIED: &str = "verified";
 pub(super) const SUPERSEDES: &str = "supersedes";
 /// Prefix of the annotation `gap-START=END`, which records WAL that is missing from the archive, in bytes.
 pub(super) const GAP: &str = "gap-";
+/// Marks a backup of which a verification has found a file damaged or missing.
+pub(super) const DAMAGED: &str = "damaged";
 
 const STATUS_NO_STANZA: u32 = 1;
 const STATUS_ERROR: u32 = 99;
@@ -150,17 +152,48 @@ impl Stanza {
         Some(&self.backup.last()?.label)
     }
 
-    /// Keeps the backups that lie on `history`, which must be that of the archive's end, and whose own WAL is archived.
-    pub(super) fn to_series(&self, history: &History) -> Series {
-        let gap = |(key, end): (&String, &String)| {
+    /// The labels of all backups, oldest first.
+    pub(super) fn labels(&self) -> impl Iterator<Item = &str> {
+        self.backup.iter().map(|backup| backup.label.as_str())
+    }
+
+    /// Whether the backup with this label has the annotation [`DAMAGED`].
+    pub(super) fn is_marked_damaged(&self, label: &str) -> bool {
+        self.backup
+            .iter()
+            .any(|backup| backup.label == label && backup.annotation.contains_key(DAMAGED))
+    }
+
+    /// The numbers of the segments that restores need: from the start of the oldest backup to the end of the archive.
+    /// `None` if the stanza has no backup or no WAL.
+    pub(super) fn needed_segments(&self) -> Option<Range<u64>> {
+        let start = self.backup.iter().map(|backup| backup.lsn.start).min()?;
+        let end = self.archived()?.flushed;
+        Some(start.0 / wal::SEGMENT_BYTES..end.0 / wal::SEGMENT_BYTES)
+    }
+
+    /// Each recorded gap, with the label of the backup that has its annotation.
+    pub(super) fn gaps(&self) -> Vec<(&str, Range<Lsn>)> {
+        let parse = |(key, end): (&String, &String)| {
             Some(Lsn(key.strip_prefix(GAP)?.parse().ok()?)..Lsn(end.parse().ok()?))
         };
-        let gaps: Vec<Range<Lsn>> = self
-            .backup
-            .iter()
-            .flat_map(|backup| &backup.annotation)
-            .filter_map(gap)
-            .collect();
+
+        let mut gaps = Vec::new();
+        for backup in &self.backup {
+            let recorded = backup.annotation.iter().filter_map(parse);
+            gaps.extend(recorded.map(|gap| (backup.label.as_str(), gap)));
+        }
+        gaps
+    }
+
+    /// Keeps the backups that lie on `history`, which must be that of the archive's end, and whose own WAL is archived.
+    pub(super) fn to_series(&self, history: &History) -> Series {
+        // The annotation of a gap can outlive all backups that the gap affects.
+        let oldest = self.backup.iter().map(|backup| backup.lsn.start).min();
+        let mut gaps: Vec<Range<Lsn>> = self.gaps().into_iter().map(|(_, gap)| gap).collect();
+        gaps.retain(|gap| Some(gap.end) > oldest);
+        gaps.sort_by_key(|gap| (gap.start, gap.end));
+        gaps.dedup();
 
         let convert = |info: &BackupInfo| {
             let first = wal::segment_start(self.archive.last()?.min.as_ref()?)?;
@@ -193,6 +226,7 @@ impl Stanza {
                 bytes: info.info.size,
                 stored_bytes: info.info.repository.delta,
                 has_checksum_errors: info.error,
+                has_damaged_files: info.annotation.contains_key(DAMAGED),
                 verified_at: info
                     .annotation
                     .get(VERIFIED)
@@ -210,8 +244,18 @@ impl Stanza {
                 .unwrap_or_default(),
             backups: self.backup.iter().filter_map(convert).collect(),
             archived: self.archived(),
+            gaps: gaps.iter().map(|gap| name_gap(gap, history)).collect(),
             error: None,
         }
+    }
+}
+
+/// Names the segments that hold a range of WAL on `history`.
+pub(super) fn name_gap(gap: &Range<Lsn>, history: &History) -> WalGap {
+    let name = |byte: u64| history.segment_name(byte / wal::SEGMENT_BYTES);
+    WalGap {
+        first_segment: name(gap.start.0),
+        last_segment: name(gap.end.0.saturating_sub(1)),
     }
 }
 

@@ -11,6 +11,8 @@ mod info;
 mod pgbackrest;
 mod restore;
 mod stanzas;
+mod verification;
+mod verify_output;
 mod wal_reader;
 mod writable;
 

@@ -28,7 +28,7 @@ use crate::settings::ROLE_REPLICATION;
 use crate::wal::History;
 
 /// Overrides the program's path. PostgreSQL 17 and later need a newer release than that of Debian 12.
-const ENV_PROGRAM: &str = "DUJIANG_PGBACKREST";
+pub(super) const ENV_PROGRAM: &str = "DUJIANG_PGBACKREST";
 const PROGRAM: &str = "/usr/bin/pgbackrest";
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For commands that transfer at most one WAL segment.
@@ -309,7 +309,7 @@ impl Repository {
             .ok_or_else(|| PostgresError::State(format!("{name} is invalid")))
     }
 
-    /// Sets an annotation of a backup. Fails while a backup is running.
+    /// Sets an annotation of a backup, or removes the annotation if its value is empty. Fails while a backup is running.
     pub(super) async fn annotate(
         &self,
         stanza: &str,

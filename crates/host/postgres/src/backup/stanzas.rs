@@ -7,6 +7,9 @@ use dujiang_api::Lsn;
 use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_database::series::{BackupSet, BackupType, Series};
 
+use super::info::name_gap;
+use crate::wal::History;
+
 const VERSION_SEPARATOR: &str = "-k";
 
 pub(super) fn stanza_name(series: &str, secret_version: u32) -> String {
@@ -39,7 +42,7 @@ pub(super) struct SeriesPart {
 impl SeriesPart {
     fn intact_full_backups(&self) -> usize {
         let is_counted =
-            |backup: &&BackupSet| backup.kind == BackupType::Full && !backup.has_checksum_errors;
+            |backup: &&BackupSet| backup.kind == BackupType::Full && backup.is_intact();
         self.series.backups.iter().filter(is_counted).count()
     }
 }
@@ -70,6 +73,16 @@ impl SeriesParts {
             });
 
             merged.backups.splice(..0, backups);
+            if ends_early && let Some((end, next)) = series.archived.zip(continued_at) {
+                let history = History {
+                    timeline: end.timeline,
+                    ancestors: Vec::new(),
+                };
+                merged
+                    .gaps
+                    .insert(0, name_gap(&(end.flushed..next), &history));
+            }
+            merged.gaps.splice(..0, series.gaps.iter().cloned());
             merged.archived = merged.archived.or(series.archived);
             merged.major_version.clone_from(&series.major_version);
             continued_at = starts_at.or(continued_at);
@@ -156,6 +169,7 @@ mod tests {
         let series = SeriesParts(vec![part(2, &[30], 50), part(1, &[10], 20)]).merge("7-0");
         assert!(series.base_backup(&RecoveryTarget::Time(at(25))).is_err());
         assert!(series.base_backup(&RecoveryTarget::Latest).is_ok());
+        assert_eq!(series.gaps.len(), 1);
     }
 
     #[test]

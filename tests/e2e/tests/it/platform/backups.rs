@@ -197,7 +197,12 @@ async fn reports_damage_outage_and_gap() {
         let error = failure(&cluster, "db restore unit-1").await;
         assert!(error.contains(expected), "{}: {error}", file.display());
 
+        // The failed restore has recorded the damage. A verification after the repair removes that record.
+        let listing = db(&cluster, "backups unit-1").await;
+        assert!(listing.contains("damaged or missing"), "{listing}");
         fs::write(file, intact).unwrap();
+        db(&cluster, "backup unit-1 --full").await;
+        db(&cluster, "verify unit-1").await;
     }
     assert!(find_files(&cluster.data().join("dc"), "copy.json").is_empty());
 
@@ -253,7 +258,8 @@ async fn reports_damage_outage_and_gap() {
         json_of(&cluster, "db backup unit-1").await["status"]["result"]["type"],
         "full"
     );
-    db(&cluster, "verify unit-1").await;
+    let error = failure(&cluster, "db verify unit-1").await;
+    assert!(error.contains(&segments[1]), "{error}");
 }
 
 /// Starts `SeaweedFS`, and returns it with a repository in it.

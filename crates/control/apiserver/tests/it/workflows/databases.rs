@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, cases};
 use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::UNIT;
-use crate::server::{TestServer, application, client};
+use crate::server::{TestServer, application};
 
 const COPY: &str = "yesterday";
 const NEXT_MAJOR: &str = VERSIONS[2];
@@ -374,7 +374,7 @@ impl DatabaseCase {
     /// Runs an operation that must fail. Returns its status as text.
     async fn failure(&self, kind: &str, params: Value) -> String {
         let request = json!({"type": kind, "params": params});
-        let started: Operation = client(&self.server, "operator/tester")
+        let started: Operation = fake_hosts::client(&self.server, "operator/tester")
             .post("/v1/operations", &request)
             .await
             .unwrap();

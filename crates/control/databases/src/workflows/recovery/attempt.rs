@@ -80,7 +80,7 @@ impl Job {
 /// The results of a step's jobs, in their order. An optional job that has failed has none.
 pub(crate) type Outcomes = Vec<Option<Value>>;
 
-pub(super) fn decode<T: DeserializeOwned>(outcome: Option<Value>) -> ApiResult<T> {
+pub(crate) fn decode<T: DeserializeOwned>(outcome: Option<Value>) -> ApiResult<T> {
     serde_json::from_value(outcome.unwrap_or_default()).map_err(ApiError::internal)
 }
 

@@ -25,7 +25,7 @@ use super::attempt::{Attempt, Job, decode};
 use super::state::Recovery;
 use crate::agents::{self, rejected};
 use crate::applied::{self, Checksums};
-use crate::lineage;
+use crate::{lineage, sources};
 
 impl Attempt<'_> {
     /// Restores the copies.
@@ -311,6 +311,7 @@ impl Attempt<'_> {
 
     /// Deletes the copies of a test restore.
     pub(crate) async fn discard(&mut self) -> Progress {
+        self.recovery.has_passed = true;
         delete_copies(
             &self.ctx.app,
             &locations(&self.recovery),
@@ -352,10 +353,19 @@ pub(super) async fn delete_archived(app: &App, recovery: &Recovery) {
     delete_copies(app, &replicas, &recovery.archived_copy()).await;
 }
 
-/// Deletes all copies of a recovery that is being undone.
+/// Deletes all copies of a recovery that is being undone, and looks for damage in the backups that were not restored.
 pub(crate) async fn undo_restore(ctx: &mut Context) {
     if let Some(recovery) = Recovery::of_undo(ctx) {
         delete_copies(&ctx.app, &locations(&recovery), &recovery.copy).await;
         delete_archived(&ctx.app, &recovery).await;
+
+        // A test restore verifies the repository even if the application's check has failed.
+        let is_failed_test = recovery.purpose == Purpose::Test && !recovery.has_passed;
+        let verifications = recovery
+            .units
+            .values()
+            .filter(|restored| is_failed_test || restored.copy.is_none())
+            .map(|restored| Box::pin(sources::request_verification(&ctx.app, &restored.source)));
+        join_all(verifications).await;
     }
 }

@@ -118,6 +118,7 @@ impl Request {
             blocked_since: None,
             closed_at: None,
             switched_at: None,
+            has_passed: false,
         };
 
         let target = recovery.target();

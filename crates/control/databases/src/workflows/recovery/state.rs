@@ -40,6 +40,9 @@ pub(crate) struct Recovery {
     pub(crate) closed_at: Option<Timestamp>,
     /// The same for all units, so that no time in the lineage mixes replaced and restored databases.
     pub(crate) switched_at: Option<Timestamp>,
+    /// Whether a test restore has passed all checks on its copies. Its last step then verifies the repositories.
+    #[serde(default)]
+    pub(crate) has_passed: bool,
 }
 
 /// One unit's part in a recovery.

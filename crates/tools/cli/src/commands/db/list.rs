@@ -144,6 +144,13 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
         }
     }
 
+    for (unit, view) in &all {
+        let series = view.backups().and_then(|status| status.series.as_ref());
+        for damage in series.map(Series::damage).unwrap_or_default() {
+            output::line(format_args!("{unit}: {damage}"))?;
+        }
+    }
+
     let mut errors = all
         .iter()
         .filter_map(|(unit, view)| Some((unit, view.backups()?.error.as_ref()?)));
@@ -178,10 +185,10 @@ pub(super) fn backups(
             backup.finished_at.to_string().into(),
             format::bytes(backup.bytes).into(),
             format::bytes(backup.stored_bytes).into(),
-            if backup.has_checksum_errors {
-                Cell::new("damaged", Tone::Bad)
-            } else {
+            if backup.is_intact() {
                 or_dash(join(backup.verified_at))
+            } else {
+                Cell::new("damaged", Tone::Bad)
             },
         ]);
     }
@@ -190,6 +197,12 @@ pub(super) fn backups(
     all.iter()
         .filter_map(|series| series.error.as_ref())
         .try_for_each(output::line)?;
+    for series in &all {
+        for damage in series.damage() {
+            output::line(format_args!("{}: {damage}", series.name))?;
+        }
+    }
+
     match view(unit, context)?.backups() {
         Some(BackupStatus {
             series: Some(series),
