@@ -1,15 +1,19 @@
 //! Resources and agent state for unit tests.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, Kind, Object};
 use dujiang_assignment::{Assignment, Section, UnitSummary};
+use dujiang_pki::Keyring;
 use dujiang_pki::testing::TestCa;
+use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -17,7 +21,7 @@ use crate::cache::ResourceCache;
 use crate::options::Options;
 use crate::shared::Shared;
 
-fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
+pub(crate) fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
     let spec: K = serde_json::from_value(spec).unwrap();
     let status = spec.initial_status(Timestamp::UNIX_EPOCH);
     Object::<K>::new(name, spec, status)
@@ -48,6 +52,32 @@ pub(crate) fn unit(
         .collect();
 
     unit
+}
+
+/// The settings of a replica in the unit's home.
+pub(crate) fn replica_settings(dir: &Path, unit: &Unit) -> Settings {
+    Settings {
+        has_sidecars: false,
+        unit: unit.id().parse().unwrap(),
+        dc: unit.spec.home.clone(),
+        member: unit.spec.home.clone(),
+        application: unit.spec.application.clone(),
+        address: ([127, 0, 0, 1], 1).into(),
+        listen: ListenMode::Network,
+        dir: dir.join("replica"),
+        run: dir.join("run"),
+        log: dir.join("log"),
+        identity: TestCa::default().identity("dc/a/agent"),
+        database_identity: dir.join("postgres.pem"),
+        secret: Keyring::new(b"secret".as_slice()),
+        installation: Installation::find().unwrap(),
+        guard: dir.join("guard"),
+        env: BTreeMap::new(),
+        budget: None,
+        tuning: Tuning::of(&unit.spec),
+        parameters: BTreeMap::new(),
+        options: DatabaseOptions::default(),
+    }
 }
 
 /// The host that is named after its data center.

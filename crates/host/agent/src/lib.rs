@@ -56,5 +56,6 @@ pub use error::AgentError;
 pub use etcd_admin::{ConnectEtcd, EtcdAdmin};
 pub use join::{JoinError, join};
 pub use losses::loss_manifests;
+pub use maintenance::UNARCHIVED_WAL_FILE;
 pub use options::{IdentityDir, MemberOptions, Options};
 pub use versions::run_selected_version;

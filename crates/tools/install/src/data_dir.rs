@@ -2,11 +2,13 @@
 //!
 //! Each host has one. So has `dujiang up`, which keeps those of its hosts under `dc/`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use dujiang_agent::UNARCHIVED_WAL_FILE;
 use dujiang_api::DcId;
 use dujiang_pki::KeyStore;
 use dujiang_postgres::{Installation, shared_memory};
@@ -296,6 +298,23 @@ impl DataDir {
         self.join(HOSTS_DIR).join(dc.as_str())
     }
 
+    /// The units whose primaries could not archive their last WAL when they stopped, each with the cause.
+    pub fn unarchived_wal(&self) -> BTreeMap<String, String> {
+        let mut causes = BTreeMap::new();
+        for dir in self.replica_dirs() {
+            let cause = match files::if_exists(fs::read_to_string(dir.join(UNARCHIVED_WAL_FILE))) {
+                Ok(None) => continue,
+                Ok(Some(cause)) => cause,
+                // The replica's directory may be closed to this user.
+                Err(error) => error.to_string(),
+            };
+            let unit = dir.file_name().unwrap_or_default();
+            causes.insert(unit.to_string_lossy().into_owned(), cause);
+        }
+
+        causes
+    }
+
     fn replica_dirs(&self) -> impl Iterator<Item = PathBuf> {
         children(&self.join(HOSTS_DIR))
             .chain([self.path.clone()])
@@ -456,6 +475,20 @@ pub(crate) mod tests {
     fn assert_rejected(path: &Path, expected: &str) {
         let error = DataDir::prepare(path).unwrap_err();
         assert!(error.message().contains(expected), "{error}");
+    }
+
+    #[test]
+    fn lists_the_units_with_unarchived_wal() {
+        let (_dir, path) = scratch();
+        let data = DataDir::prepare(&path).unwrap();
+        let units = data.host_dir(&"a".parse().unwrap()).join("units");
+        for unit in ["archived", "behind"] {
+            fs::create_dir_all(units.join(unit)).unwrap();
+        }
+        fs::write(units.join("behind").join(UNARCHIVED_WAL_FILE), "full").unwrap();
+
+        let expected = [("behind".to_owned(), "full".to_owned())];
+        assert_eq!(data.unarchived_wal(), expected.into());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod commands;
 mod import;
 mod jobs;
+mod last_wal;
 mod move_preparation;
 mod options;
 mod space;
@@ -10,4 +11,5 @@ mod state;
 mod tasks;
 mod transfer;
 
+pub use last_wal::UNARCHIVED_WAL_FILE;
 pub(crate) use state::Maintenance;

@@ -430,18 +430,14 @@ impl ReplicaTask {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::fs::Permissions;
     use std::os::unix::fs::PermissionsExt as _;
     use std::path::Path;
     use std::sync::Arc;
 
     use dujiang_api::Epoch;
-    use dujiang_api::database_options::DatabaseOptions;
     use dujiang_api::unit::{LossHistory, UnverifiedInterval};
-    use dujiang_pki::Keyring;
-    use dujiang_pki::testing::TestCa;
-    use dujiang_postgres::{Installation, ListenMode, Replica, Settings, Tuning};
+    use dujiang_postgres::Replica;
     use tokio::sync::watch;
 
     use super::*;
@@ -451,34 +447,9 @@ mod tests {
     use crate::maintenance::Maintenance;
     use crate::task::state::TaskContext;
 
-    fn settings(dir: &Path, unit: &Unit) -> Settings {
-        Settings {
-            has_sidecars: false,
-            unit: unit.id().parse().unwrap(),
-            dc: unit.spec.home.clone(),
-            member: unit.spec.home.clone(),
-            application: unit.spec.application.clone(),
-            address: ([127, 0, 0, 1], 1).into(),
-            listen: ListenMode::Network,
-            dir: dir.join("replica"),
-            run: dir.join("run"),
-            log: dir.join("log"),
-            identity: TestCa::default().identity("dc/a/agent"),
-            database_identity: dir.join("postgres.pem"),
-            secret: Keyring::new(b"secret".as_slice()),
-            installation: Installation::find().unwrap(),
-            guard: dir.join("guard"),
-            env: BTreeMap::new(),
-            budget: None,
-            tuning: Tuning::of(&unit.spec),
-            parameters: BTreeMap::new(),
-            options: DatabaseOptions::default(),
-        }
-    }
-
     /// Starts a new task with this record, and returns the history that it reports once it may act.
     async fn reported_after_restart(dir: &Path, unit: &Unit) -> Option<LossHistory> {
-        let settings = settings(dir, unit);
+        let settings = fixtures::replica_settings(dir, unit);
         let mut cache = ResourceCache {
             synced: true,
             ..ResourceCache::default()

@@ -108,6 +108,8 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
 
     let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
     handle.set_replica(&replica, &maintenance);
+    maintenance.forget_unarchived_wal();
+    let stopping = context.stopping.clone();
 
     let mut maintaining = Some(tokio::spawn(
         maintenance.clone().run(context.is_disk_full.clone()),
@@ -137,6 +139,12 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
     cancel(&mut watching).await;
     cancel(&mut maintaining).await;
     maintenance.close().await;
+
+    // The stop has been reported by now, so a slow repository delays no failover.
+    let is_host_stopping = *stopping.borrow();
+    if is_host_stopping {
+        maintenance.archive_last_wal().await;
+    }
 }
 
 impl ReplicaTask {

@@ -1,5 +1,6 @@
 //! `dujiang down`: stops the local platform and optionally deletes its data.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use dujiang_install::{DataDir, Failure, supervisor};
@@ -8,11 +9,13 @@ use serde_json::json;
 use crate::context::Context;
 use crate::output::{self, Format};
 use crate::progress::{Progress, confirm};
+use crate::terminal::escape;
 
 /// Stop the local platform gracefully; its data remains
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Also stops the processes that a killed `up` has left running.
+Each primary archives its last WAL. A warning names each unit whose primary could not.
 
 Examples:
   dujiang down
@@ -31,14 +34,24 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let print = |data: &Path, stopped: bool, removed: bool, message: &str| match args.output {
+    let print = |data: &Path,
+                 stopped: bool,
+                 removed: bool,
+                 unarchived: BTreeMap<String, String>,
+                 message: &str| match args.output {
         Format::Json => output::json(
-            &json!({"data": data.to_string_lossy(), "stopped": stopped, "removed": removed}),
+            &json!({"data": data.to_string_lossy(), "stopped": stopped, "removed": removed, "unarchived": unarchived}),
         ),
         Format::Table => output::line(format_args!("{message} {}", data.display())),
     };
     let Some(data) = DataDir::find(context.data())? else {
-        return print(context.data(), false, false, "there is no platform in");
+        return print(
+            context.data(),
+            false,
+            false,
+            BTreeMap::new(),
+            "there is no platform in",
+        );
     };
 
     if args.purge && !args.yes {
@@ -52,6 +65,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     progress.update(supervisor::STOPPING);
 
     let (_lock, stopped) = context.block_on(supervisor::shut_down(&data))?;
+
+    // A repository outside the data directory survives a purge, so the warning matters then too.
+    progress.clear();
+    let unarchived = warn_of_unarchived_wal(&data);
     if args.purge {
         progress.update(format_args!("deleting {}", data.path().display()));
         data.purge()?;
@@ -75,6 +92,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         data.path(),
         stopped,
         args.purge,
+        unarchived,
         &format!("{state}; {outcome}"),
     )
+}
+
+/// Prints a warning for each unit of a stopped platform whose last WAL is not archived. Returns those units with the causes.
+pub(super) fn warn_of_unarchived_wal(data: &DataDir) -> BTreeMap<String, String> {
+    let unarchived = data.unarchived_wal();
+    for (unit, cause) in &unarchived {
+        let cause = escape(cause);
+        eprintln!("warning: the backups of {unit} may lack its last commits: {cause}");
+    }
+
+    unarchived
 }

@@ -84,8 +84,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     drop(terminal);
 
     if !started? {
-        show_running(args, context)?;
-    } else if !args.detach && args.output == Format::Table {
+        return show_running(args, context);
+    }
+    if args.detach {
+        return Ok(());
+    }
+
+    super::down::warn_of_unarchived_wal(&DataDir::open(&options.data)?);
+    if args.output == Format::Table {
         output::line(format_args!(
             "platform stopped; its data remains in {}",
             options.data.display()
@@ -341,6 +347,6 @@ fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
     eprintln!("{}", first_user::PASSWORD_HINT);
     match args.output {
         Format::Json => output::json(&status),
-        Format::Table => output::bytes(status::render(&status, false, Paint::stdout()).as_bytes()),
+        Format::Table => output::text(&status::render(&status, false, Paint::stdout())),
     }
 }
