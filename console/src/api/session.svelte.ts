@@ -72,8 +72,8 @@ class SessionStore {
     this.update(await send<Session>('POST', '/v1/session/oidc', { code, verifier, nonce }));
   }
 
-  async changePassword(old: string, password: string): Promise<void> {
-    this.update(await send<Session>('POST', '/v1/session/password', { old, new: password }));
+  async changePassword(old: string, password: string, code: string): Promise<void> {
+    this.update(await send<Session>('POST', '/v1/session/password', { old, new: password, code }));
   }
 
   async signOut(): Promise<void> {

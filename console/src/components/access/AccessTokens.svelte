@@ -5,7 +5,7 @@
   import { get, send } from '../../api/http';
   import { Mutation } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Secret from '../ui/Secret.svelte';
@@ -20,7 +20,7 @@
   const daysMax = $derived(user === session.user ? DAYS_MAX.user : DAYS_MAX.service);
   let tokens = $state.raw<AccessToken[]>([]);
   let form = $state({ label: '', days: 30 });
-  let secret = $state('');
+  let created = $state.raw<AccessTokenResponse>();
 
   const load = async () => {
     tokens = (await get<AccessTokenList>(path)).items;
@@ -38,7 +38,7 @@
     event.preventDefault();
     await mutation.run(async () => {
       const body = { label: form.label, ttl_s: form.days * DAY_S };
-      secret = (await send<AccessTokenResponse>('POST', path, body)).secret;
+      created = await send<AccessTokenResponse>('POST', path, body);
       await load();
     });
   }
@@ -46,7 +46,10 @@
 
 <h3>{t().tokens.title}</h3>
 <p class="muted">{t().tokens.description}</p>
-{#if secret}<Secret title={t().tokens.created} texts={[secret]} note={t().tokens.note} />{/if}
+{#if created}
+  <Secret title={t().tokens.created} texts={[created.secret]} note={t().tokens.note} />
+  {#if created.pending_approval}<p><a href="/operations">{t().approval.required}</a></p>{/if}
+{/if}
 <ul class="item-list more">
   {#each tokens as token (token.id)}
     <li>
@@ -56,6 +59,7 @@
           {token.used_at > token.created_at ? t().tokens.used(formatTime(token.used_at)) : t().tokens.unused} ·
           {t().tokens.expires(formatTime(token.expires_at))}
         </p>
+        {#if token.refusal}<p class="small">{serverText(token.refusal)}</p>{/if}
       </div>
       <button type="button" disabled={mutation.busy} onclick={() => revoke(token.id)}>
         {t().tokens.revoke} <span class="sr-only">{token.label || token.id}</span>

@@ -11,12 +11,13 @@
   let old = $state('');
   let password = $state('');
   let confirmation = $state('');
+  let code = $state('');
   const mismatch = $derived(confirmation !== '' && password !== confirmation);
 
   async function submit(event: SubmitEvent) {
     event.preventDefault();
     if (password !== confirmation) return;
-    if (await mutation.run(() => session.changePassword(current || old, password))) ondone?.();
+    if (await mutation.run(() => session.changePassword(current || old, password, code))) ondone?.();
   }
 </script>
 
@@ -38,6 +39,12 @@
     <input type="password" name="confirm" autocomplete="new-password" required aria-invalid={mismatch} bind:value={confirmation} />
   </label>
   {#if mismatch}<p class="small">{t().password.mismatch}</p>{/if}
+  {#if session.current?.second_factor}
+    <label>
+      {t().signIn.code}
+      <input name="code" autocomplete="one-time-code" autocapitalize="none" spellcheck="false" required bind:value={code} />
+    </label>
+  {/if}
   <ErrorMessage problem={mutation.problem} />
   <div><button class="primary" disabled={mutation.busy || mismatch}>{t().password.set}</button></div>
 </form>

@@ -26,6 +26,8 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Peer {
     /// The peer's SPIFFE ID.
     pub name: SpiffeId,
+    /// When the peer's certificate was issued, rounded down to a second.
+    pub issued_at: SystemTime,
     /// Expiry of the peer's certificate.
     pub not_after: SystemTime,
     /// When the certificate is due for renewal: halfway through its lifetime.
@@ -56,6 +58,7 @@ impl Peer {
 
         Ok(Self {
             name,
+            issued_at: crate::ca::issued_at(not_before),
             not_after,
             key,
             issuer,

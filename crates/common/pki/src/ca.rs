@@ -216,20 +216,28 @@ impl CertificateAuthority {
         lifetime: Duration,
     ) -> Result<Bundle, Error> {
         let key = KeyPair::generate()?;
-        let certificate = self.certify(&key, name, addresses, &[], lifetime)?;
+        let certificate = self.certify(&key, name, addresses, &[], lifetime, None)?;
         let bundle = Bundle::new(certificate, self.certificate.clone(), key.serialize_pem());
 
-        Ok(bundle.with_revocation_list(self.revocation_list(name, &[])?))
+        Ok(bundle.with_revocation_list(self.revocation_list(name, &[], &[])?))
     }
 
-    /// The PEM revocation list that the holder of `name` needs, given the removed hosts. Empty unless it is a database.
-    pub fn revocation_list(&self, name: &SpiffeId, removed: &[HostId]) -> Result<String, Error> {
+    /// The PEM revocation list that the holder of `name` needs. It is empty unless the holder is a database.
+    ///
+    /// The list has the certificates of the `removed` hosts, and the `serial_numbers` of [revocable](Self::sign_revocable)
+    /// certificates.
+    pub fn revocation_list(
+        &self,
+        name: &SpiffeId,
+        removed: &[HostId],
+        serial_numbers: &[u64],
+    ) -> Result<String, Error> {
         if name.role() != Role::Postgres {
             return Ok(String::new());
         }
 
         // An expired list would reject every client, and so would a missing list of the client's CA.
-        let content = revocation::list_of(removed, validity(CA_LIFETIME));
+        let content = revocation::list_of(removed, serial_numbers, validity(CA_LIFETIME));
         let mut lists = String::new();
         for version in &self.versions {
             lists.push_str(&content.signed_by(&version.issuer)?.pem()?);
@@ -262,7 +270,21 @@ impl CertificateAuthority {
         lifetime: Duration,
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
-        self.certify(&request.public_key, name, addresses, &[], lifetime)
+        self.certify(&request.public_key, name, addresses, &[], lifetime, None)
+    }
+
+    /// Like [`Self::sign_for`], for a user's database certificate. A [revocation list](Self::revocation_list) can name its
+    /// `serial_number`, which comes from [`serial_number_of`](crate::serial_number_of).
+    pub fn sign_revocable(
+        &self,
+        request: &str,
+        name: &SpiffeId,
+        lifetime: Duration,
+        serial_number: u64,
+    ) -> Result<String, Error> {
+        let request = CertificateSigningRequestParams::from_pem(request)?;
+        let key = &request.public_key;
+        self.certify(key, name, &[], &[], lifetime, Some(serial_number))
     }
 
     /// Like [`Self::sign`], for a server that clients also reach by DNS names.
@@ -275,7 +297,14 @@ impl CertificateAuthority {
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
         let lifetime = Duration::from_secs(self.policy.lifetime_s);
-        self.certify(&request.public_key, name, addresses, dns_names, lifetime)
+        self.certify(
+            &request.public_key,
+            name,
+            addresses,
+            dns_names,
+            lifetime,
+            None,
+        )
     }
 
     fn certify(
@@ -285,6 +314,7 @@ impl CertificateAuthority {
         addresses: &[IpAddr],
         dns_names: &[String],
         lifetime: Duration,
+        serial_number: Option<u64>,
     ) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -314,10 +344,11 @@ impl CertificateAuthority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        params.serial_number = name
+        let of_host = name
             .host()
             .filter(|_| matches!(name.role(), Role::Postgres | Role::Application))
-            .map(revocation::serial_number);
+            .map(|host| revocation::serial_number_of(host.as_str()));
+        params.serial_number = serial_number.or(of_host).map(Into::into);
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(lifetime);
 
@@ -342,9 +373,14 @@ fn validity(lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
     )
 }
 
+/// When a certificate was issued, given the backdated start of its validity.
+pub(crate) fn issued_at(not_before: SystemTime) -> SystemTime {
+    not_before + BACKDATED
+}
+
 /// The midpoint of a certificate's lifetime, ignoring the backdating.
 pub(crate) fn renew_at(not_before: SystemTime, not_after: SystemTime) -> SystemTime {
-    let issued = not_before + BACKDATED;
+    let issued = issued_at(not_before);
     let lifetime = not_after.duration_since(issued).unwrap_or_default();
     not_after - lifetime / 2
 }

@@ -67,7 +67,7 @@ pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
 pub use release_key::ReleaseKey;
 pub use reload::CertificateReloader;
-pub use revocation::revoked_serial_numbers;
+pub use revocation::{revoked_serial_numbers, serial_number_of};
 pub use root_keys::{KeyMaterial, RootKeys};
 pub use sealing::{SealingKey, seal};
 pub use spiffe::{

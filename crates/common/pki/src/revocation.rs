@@ -2,26 +2,33 @@
 //!
 //! The platform's own processes reject a removed host by the name in its certificate. PostgreSQL can reject only by serial
 //! number, so the certificates of a host's databases and applications share one, which is derived from the host's name.
+//! The database certificates of one user share a serial number in the same way.
 
 use dujiang_api::HostId;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use ring::digest::{SHA256, digest};
 use time::OffsetDateTime;
 
-/// The serial number of those certificates: 62 bits of the SHA-256 of the host's name.
-pub(crate) fn serial_number(host: &HostId) -> SerialNumber {
-    let mut bytes = digest(&SHA256, host.as_str().as_bytes()).as_ref()[..8].to_vec();
+/// A serial number that is derived from `owner`, such as a host's name: 62 bits of its SHA-256.
+pub fn serial_number_of(owner: &str) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&digest(&SHA256, owner.as_bytes()).as_ref()[..8]);
     bytes[0] = bytes[0] & 0x3f | 0x40;
-    bytes.into()
+    u64::from_be_bytes(bytes)
 }
 
-/// The content of a list that revokes those certificates of `hosts`.
+/// The content of a list that revokes the certificates of `hosts`, and the certificates with `serial_numbers`.
 pub(crate) fn list_of(
     hosts: &[HostId],
+    serial_numbers: &[u64],
     (this_update, next_update): (OffsetDateTime, OffsetDateTime),
 ) -> CertificateRevocationListParams {
-    let entry = |host| RevokedCertParams {
-        serial_number: serial_number(host),
+    let revoked = hosts
+        .iter()
+        .map(|host| serial_number_of(host.as_str()))
+        .chain(serial_numbers.iter().copied());
+    let entry = |serial_number: u64| RevokedCertParams {
+        serial_number: SerialNumber::from(serial_number),
         revocation_time: this_update,
         reason_code: None,
         invalidity_date: None,
@@ -29,10 +36,10 @@ pub(crate) fn list_of(
     CertificateRevocationListParams {
         this_update,
         next_update,
-        // Hosts are never reinstated, so their number only grows.
-        crl_number: (hosts.len() as u64 + 1).into(),
+        // The number must grow from one list to the next.
+        crl_number: this_update.unix_timestamp().unsigned_abs().into(),
         issuing_distribution_point: None,
-        revoked_certs: hosts.iter().map(entry).collect(),
+        revoked_certs: revoked.map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     }
 }

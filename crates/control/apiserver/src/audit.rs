@@ -3,7 +3,7 @@
 //! Handlers do not write entries. Within an [`AuditContext`], the store adds the entry to each transaction,
 //! so a change and its entry commit together or not at all.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
-use dujiang_access::quota::{AuditQuota, quota_key};
+use dujiang_access::quota::{AuditQuotas, Charge, Urgency};
 use dujiang_api::{Code, Scope};
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_service::lock;
@@ -52,8 +52,7 @@ pub(crate) struct AuditLog {
     denials: std::sync::Mutex<VecDeque<AuditEvent>>,
     /// Lets one batch of denials at a time wait for `append_lock`, so that a flood delays a change by one commit.
     denial_lock: Mutex<()>,
-    /// Audit quota by user.
-    quotas: std::sync::Mutex<BTreeMap<String, AuditQuota>>,
+    quotas: std::sync::Mutex<AuditQuotas>,
 }
 
 impl AuditLog {
@@ -67,22 +66,22 @@ impl AuditLog {
         }
     }
 
-    fn quotas(&self) -> MutexGuard<'_, BTreeMap<String, AuditQuota>> {
+    fn quotas(&self) -> MutexGuard<'_, AuditQuotas> {
         lock(&self.quotas)
     }
 
     /// Reserves quota for a change. Certificate holders are exempt, because they apply changes in bulk.
-    pub(crate) fn reserve(&self, event: &AuditEvent) -> ApiResult<()> {
+    pub(crate) fn reserve(
+        &self,
+        event: &AuditEvent,
+        urgency: Urgency,
+    ) -> ApiResult<Option<Charge>> {
         if event.via == AuthMethod::Certificate {
-            return Ok(());
+            return Ok(None);
         }
 
-        let acquired = self
-            .quotas()
-            .entry(quota_key(event).to_owned())
-            .or_default()
-            .try_acquire(event.at);
-        acquired.map_err(|wait| {
+        let acquired = self.quotas().try_acquire(event, urgency);
+        acquired.map(Some).map_err(|wait| {
             let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
             ApiError::retry_after(
                 seconds,
@@ -93,35 +92,21 @@ impl AuditLog {
     }
 
     /// Returns the quota of a request that changed nothing.
-    pub(crate) fn refund(&self, event: &AuditEvent) {
-        if event.via != AuthMethod::Certificate {
-            self.quotas()
-                .entry(quota_key(event).to_owned())
-                .or_default()
-                .refund();
+    pub(crate) fn refund(&self, event: &AuditEvent, charge: Option<Charge>) {
+        if let Some(charge) = charge {
+            self.quotas().refund(&event.user, charge);
         }
     }
 
     /// Returns whether a denial gets its own entry. Otherwise [`Self::flush_summaries`] reports it.
     pub(crate) fn record_denial(&self, event: &AuditEvent) -> bool {
-        self.quotas()
-            .entry(quota_key(event).to_owned())
-            .or_default()
-            .record_denial(event)
+        self.quotas().record_denial(event)
     }
 
     /// Writes one summary entry per user whose denials exceeded the quota. Summaries pending at shutdown
     /// remain only in the server log.
     pub(crate) async fn flush_summaries(&self, now: Timestamp) -> Result<()> {
-        let due: Vec<AuditEvent> = {
-            let mut quotas = self.quotas();
-            let due = quotas
-                .values_mut()
-                .filter_map(|quota| quota.take_summary(now))
-                .collect();
-            quotas.retain(|_, quota| !quota.is_idle(now));
-            due
-        };
+        let due = self.quotas().take_summaries(now);
         for event in due {
             // An empty transaction cannot conflict.
             let _ = self.write(Txn::new(), event).await?;
@@ -431,27 +416,15 @@ mod tests {
             );
         }
 
-        assert!(
-            audit_log
-                .reserve(&AuditEvent {
-                    user: "wang".to_owned(),
-                    ..event.clone()
-                })
-                .is_ok()
-        );
-        assert!(
-            audit_log
-                .reserve(&event)
-                .is_err_and(|error| error.0.retry_after.is_some())
-        );
-        assert!(
-            audit_log
-                .reserve(&AuditEvent {
-                    via: AuthMethod::Certificate,
-                    ..event
-                })
-                .is_ok()
-        );
+        let reserve = |event: &AuditEvent| audit_log.reserve(event, Urgency::Routine);
+        assert_eq!((0..1_000).filter(|_| reserve(&event).is_ok()).count(), 500);
+        assert!(reserve(&event).is_err_and(|error| error.0.retry_after.is_some()));
+
+        let with_certificate = AuditEvent {
+            via: AuthMethod::Certificate,
+            ..event
+        };
+        assert!(reserve(&with_certificate).is_ok());
     }
 
     #[test]

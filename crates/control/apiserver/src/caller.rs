@@ -8,12 +8,15 @@ use axum::extract::FromRequestParts;
 use axum::http::header;
 use axum::http::request::Parts;
 use dujiang_access::audit::AuthMethod;
+use dujiang_access::person::AccessEnded;
 use dujiang_access::{Action, Grant, Role};
+use dujiang_api::operation::Operation;
 use dujiang_api::{Code, Scope};
 use dujiang_pki::{self as pki, Peer, SpiffeId};
 use dujiang_service::http::ClientAddr;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
+use crate::authn::persons;
 use crate::authn::sessions::{self, ActiveSession};
 use crate::error::{ApiError, ApiResult};
 use crate::proxy;
@@ -50,6 +53,47 @@ pub struct Caller {
     pub(crate) session: Option<ActiveSession>,
     /// Set for a platform process.
     pub(crate) machine: Option<SpiffeId>,
+    /// Set for an operator certificate.
+    certificate: Option<Validity>,
+    /// Why a genuine credential is no longer accepted. The denial comes after authentication, so that it is audited.
+    refusal: Option<String>,
+}
+
+/// The period for which an operator certificate was issued.
+#[derive(Debug, Clone, Copy)]
+struct Validity {
+    issued_at: Timestamp,
+    lifetime: SignedDuration,
+}
+
+impl Validity {
+    fn of(peer: &Peer) -> ApiResult<Self> {
+        let issued_at = Timestamp::try_from(peer.issued_at).map_err(ApiError::internal)?;
+        let not_after = Timestamp::try_from(peer.not_after).map_err(ApiError::internal)?;
+        Ok(Self {
+            issued_at,
+            lifetime: not_after.duration_since(issued_at),
+        })
+    }
+
+    /// The roles that the certificate of `name` has now, or why it has none.
+    fn roles(self, app: &App, name: &str) -> ApiResult<Result<BTreeSet<Grant>, AccessEnded>> {
+        let person = persons::cached(&app.cache(), name)?;
+        Ok(person.certificate_roles(self.issued_at, self.lifetime))
+    }
+}
+
+/// Explains why an operator certificate is refused, and how to get one that works.
+pub(crate) fn certificate_refusal(ended: &AccessEnded) -> String {
+    match ended {
+        AccessEnded::Disabled(_) => ended.to_string(),
+        AccessEnded::NoAccount(name) => format!(
+            "a certificate for more than one day needs an account that is older than the certificate; run `dujiang user create {name}` if there is none, and then `dujiang operator create {name}`"
+        ),
+        _ => format!(
+            "the operator certificate is refused: {ended}; an administrator, operator or approver gets a new one with `dujiang operator create`"
+        ),
+    }
 }
 
 impl Caller {
@@ -70,28 +114,12 @@ impl Caller {
             .ok_or_else(no_session)?
             .0;
         let token = sessions::token_of(&parts.headers);
-        let peer = parts.extensions.get::<Peer>().map(|peer| &peer.name);
+        let peer = parts.extensions.get::<Peer>();
         let is_forwarded =
-            peer.is_some_and(|id| id.role() == pki::Role::Control) && token.is_some();
+            peer.is_some_and(|peer| peer.name.role() == pki::Role::Control) && token.is_some();
 
-        if let Some(id) = peer.filter(|_| !is_forwarded) {
-            let (name, grants, machine) =
-                match id.subject().filter(|_| id.role() == pki::Role::Operator) {
-                    Some(name) => (
-                        name.to_owned(),
-                        Role::CERTIFICATE_ROLES.map(Grant::from).into(),
-                        None,
-                    ),
-                    None => (id.to_string(), BTreeSet::new(), Some(id.clone())),
-                };
-            return Ok(Some(Self {
-                name,
-                grants,
-                via: AuthMethod::Certificate,
-                from,
-                session: None,
-                machine,
-            }));
+        if !is_forwarded && let Some(peer) = peer {
+            return Self::of_certificate(app, peer, from).map(Some);
         }
 
         if matches!(action, Action::SessionsCreate | Action::HealthRead) {
@@ -103,6 +131,7 @@ impl Caller {
         let active =
             sessions::find(app.audit_log.store(), token, interactive, Timestamp::now()).await?;
         let active = active.ok_or_else(no_session)?;
+        let refusal = active.refusal(app.audit_log.store()).await?;
         let forwarded_for = parts.headers.get(proxy::FROM).filter(|_| is_forwarded);
         Ok(Some(Self {
             name: active.name.clone(),
@@ -117,7 +146,33 @@ impl Caller {
                 .unwrap_or(from),
             session: Some(active),
             machine: None,
+            certificate: None,
+            refusal,
         }))
+    }
+
+    /// The holder of a client certificate: an operator, or a platform process.
+    fn of_certificate(app: &App, peer: &Peer, from: IpAddr) -> ApiResult<Self> {
+        let id = &peer.name;
+        let mut caller = Self {
+            via: AuthMethod::Certificate,
+            from,
+            ..Self::requester(&id.to_string())
+        };
+        let (pki::Role::Operator, Some(name)) = (id.role(), id.subject()) else {
+            caller.machine = Some(id.clone());
+            return Ok(caller);
+        };
+
+        let validity = Validity::of(peer)?;
+        name.clone_into(&mut caller.name);
+        caller.certificate = Some(validity);
+        match validity.roles(app, name)? {
+            Ok(grants) => caller.grants = grants,
+            Err(ended) => caller.refusal = Some(certificate_refusal(&ended)),
+        }
+
+        Ok(caller)
     }
 
     /// Enforces the account state, the request rate limit and the CSRF token.
@@ -127,6 +182,10 @@ impl Caller {
         parts: &Parts,
         action: Action,
     ) -> ApiResult<()> {
+        if let Some(refusal) = &self.refusal {
+            return Err(ApiError::new(Code::Forbidden, refusal.clone()));
+        }
+
         let Some(active) = &self.session else {
             let cache = app.cache();
             let host = self.machine.as_ref().and_then(SpiffeId::host);
@@ -134,13 +193,6 @@ impl Caller {
                 return Err(ApiError::new(
                     Code::Forbidden,
                     format!("{host} was removed from the platform"),
-                ));
-            }
-
-            if cache.disabled_users.contains(&self.name) {
-                return Err(ApiError::new(
-                    Code::Forbidden,
-                    format!("{} is disabled", self.name),
                 ));
             }
 
@@ -182,26 +234,32 @@ impl Caller {
         Ok(())
     }
 
-    /// Resolves when the session ends, its user's roles change, or a certificate's user is disabled. Streams and
-    /// terminals are authorized only once, when they open.
+    /// Resolves when the credential ends or its roles change. Streams and terminals are authorized only once, when they open.
     pub async fn access_ended(self, app: App) {
         loop {
             tokio::time::sleep(ACCESS_CHECK_INTERVAL).await;
-            let has_ended = if let Some(opened) = &self.session {
-                let lookup =
-                    sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now());
-                lookup.await.is_ok_and(|current| {
-                    current
-                        .is_none_or(|current| current.user.value.roles != opened.user.value.roles)
-                })
-            } else {
-                app.cache().disabled_users.contains(&self.name)
-            };
-
-            if has_ended {
+            // An outage of the store does not end a stream.
+            if self.has_lost_access(&app).await.unwrap_or(false) {
                 return;
             }
         }
+    }
+
+    /// Whether the credential has ended since the authentication, or its roles have changed.
+    pub(crate) async fn has_lost_access(&self, app: &App) -> ApiResult<bool> {
+        if let Some(validity) = self.certificate {
+            return Ok(validity.roles(app, &self.name)?.as_ref() != Ok(&self.grants));
+        }
+        let Some(opened) = &self.session else {
+            return Ok(false);
+        };
+
+        let store = app.audit_log.store();
+        let Some(current) = sessions::lookup(store, &opened.token, Timestamp::now()).await? else {
+            return Ok(true);
+        };
+        Ok(current.user.value.roles != opened.user.value.roles
+            || current.refusal(store).await?.is_some())
     }
 
     /// The requester of an approved write. It has no roles, because the request was authorized when it was made.
@@ -215,7 +273,30 @@ impl Caller {
             from,
             session: None,
             machine: None,
+            certificate: None,
+            refusal: None,
         }
+    }
+
+    /// The person who acts: the creator of a service account's token, and otherwise the user.
+    pub fn person(&self) -> &str {
+        let scope = self
+            .session
+            .as_ref()
+            .and_then(|active| active.session.scope.as_ref());
+        match scope {
+            Some(scope) if self.is_service_account() => &scope.created_by,
+            _ => &self.name,
+        }
+    }
+
+    /// Whether the caller requested an operation, and has lost no access since. A later account with the requester's name
+    /// does not inherit what the operation permits.
+    pub fn is_requester_of(&self, app: &App, operation: &Operation) -> bool {
+        let requested_at = persons::requested_at(operation);
+        operation.spec.requested_by == self.name
+            && persons::cached(&app.cache(), &self.name)
+                .is_ok_and(|person| person.check_request(requested_at).is_ok())
     }
 
     /// Whether the caller administers the platform.
@@ -246,6 +327,12 @@ impl Caller {
     pub fn has_certificate(&self) -> bool {
         self.via == AuthMethod::Certificate
     }
+}
+
+/// Whether a user name is that of a service account, and so does not say which person acted.
+pub async fn names_service_account(app: &App, name: &str) -> ApiResult<bool> {
+    let person = persons::read(&**app.store(), name).await?;
+    Ok(person.has(|account| account.is_service))
 }
 
 /// Extracts the caller's user name, and denies platform processes.

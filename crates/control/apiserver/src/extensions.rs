@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use crate::admission::DynAdmissionStep;
 use crate::archive::{ArchiveState, Collection};
-use crate::authn::{factors, sessions, users};
+use crate::authn::{factors, persons, sessions, users};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::keys::{self, KeyConsumer};
@@ -127,6 +127,7 @@ fn declare_records(extensions: &mut Extensions) {
         .record::<serde_json::Value>(REVOKED_HOSTS)
         .record::<host_keys::RevokedHostKey>(REVOKED_HOST_KEYS)
         .record::<keys::SealedKeys>(ROOT_KEYS_KEY)
+        .record::<persons::DeletedUser>(persons::DELETED_PREFIX)
         .record::<sessions::Session>(sessions::PREFIX)
         .record::<users::User>(users::PREFIX);
 }

@@ -8,7 +8,9 @@ use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use dujiang_access::api::UserRequest;
 use dujiang_access::audit::{AuditEvent, STARTED, redact};
+use dujiang_access::quota::Urgency;
 use dujiang_access::{Action, AuditLevel};
 use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_store::Txn;
@@ -186,7 +188,7 @@ async fn handle(
 
     scopes::remove_parameter(request.uri_mut())?;
     let response = run_audited(&app, action, event, request, next).await?;
-    if caller.session.is_none() || !is_stream(&response) {
+    if caller.machine.is_some() || !is_stream(&response) {
         return Ok(response);
     }
 
@@ -253,15 +255,19 @@ async fn run_audited(
         return Ok(next.run(request).await);
     }
 
-    if let Err(error) = app.audit_log.reserve(&event) {
-        audit_denial(app, event, &error.0.code).await;
-        return Err(error);
-    }
+    let (urgency, request) = urgency_of(action, request).await?;
+    let charge = match app.audit_log.reserve(&event, urgency) {
+        Ok(charge) => charge,
+        Err(error) => {
+            audit_denial(app, event, &error.0.code).await;
+            return Err(error);
+        }
+    };
 
     if action.audit_level() == AuditLevel::Change {
         let (response, committed) = AuditContext::scope(event.clone(), next.run(request)).await;
         if !committed {
-            app.audit_log.refund(&event);
+            app.audit_log.refund(&event, charge);
             if let Some(ProblemCode(code)) = response.extensions().get() {
                 audit_denial(app, event, code).await;
             }
@@ -303,6 +309,25 @@ async fn run_audited(
     }
 
     Ok(response)
+}
+
+/// Whether a change must succeed even after an attacker has exhausted the audit quota. Returns the request, whose body it
+/// may have read.
+async fn urgency_of(action: Action, request: Request) -> ApiResult<(Urgency, Request)> {
+    match action {
+        // `dujiang login` creates a token, and the victim of a theft revokes one.
+        Action::AccessTokensWrite => Ok((Urgency::Urgent, request)),
+        Action::UsersWrite | Action::MembersWrite if request.method() == Method::PUT => {
+            let (parts, body) = request.into_parts();
+            let body = body::read(body).await?;
+            let urgency = match serde_json::from_slice::<UserRequest>(&body) {
+                Ok(change) if change.disabled => Urgency::Urgent,
+                _ => Urgency::Routine,
+            };
+            Ok((urgency, Request::from_parts(parts, body.into())))
+        }
+        _ => Ok((Urgency::Routine, request)),
+    }
 }
 
 /// Audits a failed request on a best-effort basis.

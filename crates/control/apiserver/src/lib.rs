@@ -15,6 +15,7 @@ pub mod body;
 pub mod caller;
 mod console;
 mod console_listener;
+pub mod database_certificates;
 pub mod deletion;
 pub mod error;
 mod extensions;

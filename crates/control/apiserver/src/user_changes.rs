@@ -10,11 +10,10 @@ use dujiang_api::validation::join;
 use dujiang_api::{Code, Revision};
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::Txn;
-use jiff::Timestamp;
 use uuid::Uuid;
 
 use crate::authn::users;
-use crate::authn::{factors, passwords};
+use crate::authn::{factors, passwords, persons};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
@@ -51,20 +50,14 @@ pub(crate) async fn plan(
         return plan_revocation(app, name, change, share).await;
     };
 
-    let roles: BTreeSet<Grant> = roles
-        .iter()
-        .map(|role| role.parse::<Grant>())
-        .collect::<Result<_, _>>()
-        .map_err(|error| ApiError::invalid(error.to_string()))?;
-    member::check_grants(name, &roles)
-        .map_err(|error| ApiError::invalid(format!("roles: {error}")))?;
-
+    let roles = parse_roles(name, roles)?;
     let new_roles = format!(
         "{}{}",
         join(&roles),
         if *disabled { ", disabled" } else { "" }
     );
 
+    let now = app.now();
     let old = users::get(&**app.store(), name).await?;
     if old.as_ref().map(|old| access_of(&old.value)) != *was {
         return Err(conflict_error(app, name).await?);
@@ -88,11 +81,16 @@ pub(crate) async fn plan(
         } else {
             user.generation
         };
+        // Enabling counts too, so that nothing that was issued to a disabled user starts to work.
+        let is_revoked = *disabled || user.disabled;
+        let is_demoted = user.roles.iter().any(|role| !role.is_implied_by(&roles));
         let user = users::User {
             display: display.clone(),
             roles,
             disabled: *disabled,
             generation,
+            revoked_at: is_revoked.then_some(now).or(user.revoked_at),
+            demoted_at: is_demoted.then_some(now).or(user.demoted_at),
             ..user
         };
 
@@ -116,7 +114,9 @@ pub(crate) async fn plan(
         activated: false,
         subject: None,
         generation: Uuid::new_v4(),
-        created_at: Timestamp::now(),
+        created_at: now,
+        revoked_at: None,
+        demoted_at: None,
     };
 
     let summary = format!(
@@ -128,6 +128,19 @@ pub(crate) async fn plan(
         password,
         summary,
     })
+}
+
+/// Parses the roles of a change, and checks that the user may hold them.
+fn parse_roles(name: &str, roles: &BTreeSet<String>) -> ApiResult<BTreeSet<Grant>> {
+    let roles: BTreeSet<Grant> = roles
+        .iter()
+        .map(|role| role.parse::<Grant>())
+        .collect::<Result<_, _>>()
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
+    member::check_grants(name, &roles)
+        .map_err(|error| ApiError::invalid(format!("roles: {error}")))?;
+
+    Ok(roles)
 }
 
 /// Plans the deletion of a user, or else a reset of the credentials.
@@ -149,7 +162,7 @@ async fn plan_revocation(
             .delete(key)
             .delete(factors::key(name));
         return Ok(Planned {
-            txn,
+            txn: persons::record_deletion(&**app.store(), txn, name, app.now()).await?,
             password: None,
             summary,
         });
@@ -165,6 +178,7 @@ async fn plan_revocation(
         activated,
         subject: None,
         generation: Uuid::new_v4(),
+        revoked_at: Some(app.now()),
         ..user
     };
 

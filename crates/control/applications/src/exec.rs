@@ -243,7 +243,7 @@ async fn own_command(
         })
         .ok_or_else(|| ApiError::not_found("Operation", id))?;
 
-    if operation.spec.requested_by != caller.name {
+    if !caller.is_requester_of(app, &operation) {
         return Err(ApiError::new(
             Code::Forbidden,
             "only the user who requested a command can attach to it",

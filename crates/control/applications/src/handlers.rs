@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use dujiang_access::Action;
 use dujiang_api::bindings::{Bindings, LocalBindings};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
@@ -12,6 +12,8 @@ use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::{AppId, Code};
 use dujiang_apiserver::App;
 use dujiang_apiserver::body::Json;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::database_certificates;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
@@ -32,6 +34,7 @@ pub(crate) fn routes(all: &mut Routes) {
     request_body = DatabaseCredentialsRequest, responses((status = 200, body = LocalBindings)))]
 async fn bind(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<LocalBindings>> {
@@ -68,7 +71,14 @@ async fn bind(
     let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application)
         .on(id)
         .with_uid(&stored.metadata.uid);
-    let certificate = ca.sign_for(&body.request, &identity, &[], CERTIFICATE_LIFETIME);
+    let certificate = database_certificates::issue(
+        &app,
+        &caller,
+        &body.request,
+        &identity,
+        CERTIFICATE_LIFETIME,
+    )
+    .await?;
 
     let secrets = app
         .resources
@@ -78,8 +88,7 @@ async fn bind(
         .unwrap_or_default();
     Ok(axum::Json(LocalBindings {
         certificate: Certificate {
-            certificate: certificate
-                .map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+            certificate,
             ca_certificate: ca.certificate().to_owned(),
             revocation_list: String::new(),
         },

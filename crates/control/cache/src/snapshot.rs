@@ -41,6 +41,10 @@ pub const ROOT_KEYS_KEY: &str = "root-keys";
 pub const TASKS_PREFIX: &str = "tasks/";
 /// Key prefix of users.
 pub const USERS_PREFIX: &str = "users/";
+/// Key prefix of the records of deleted users.
+pub const DELETED_USERS_PREFIX: &str = "deleted-users/";
+/// Key prefix of the records of the database certificates that users hold.
+pub const DATABASE_CERTIFICATES_PREFIX: &str = "database-certificates/";
 /// Key of the list of built-in standards that have been stored.
 pub const SEEDED_STANDARDS_KEY: &str = "standards-seeded";
 /// Key prefix of the migrations that each unit has applied.
@@ -50,6 +54,8 @@ pub(crate) const BARRIER_KEY: &str = "control/barrier";
 /// Key prefixes of the cached records that are not resources.
 const RECORD_PREFIXES: &[&str] = &[
     APPLIED_MIGRATIONS_PREFIX,
+    DATABASE_CERTIFICATES_PREFIX,
+    DELETED_USERS_PREFIX,
     PLATFORM_VERSION_KEY,
     RESTORE_KEY,
     REVOKED_HOSTS,
@@ -108,8 +114,6 @@ pub struct ResourceCache {
     pub platform_version: Option<PlatformVersion>,
     /// The last restore of the store.
     pub restored: Option<Restored>,
-    /// Names of disabled users.
-    pub disabled_users: BTreeSet<String>,
     /// The revision of [`BARRIER_KEY`].
     pub(crate) barrier: Revision,
     by_key: SharedMap<String, Arc<Record>>,
@@ -460,16 +464,9 @@ impl ResourceCache {
                     self.operations.remove(&id);
                 }
             }
-            Some((_, name)) if key.starts_with(USERS_PREFIX) => {
-                if entry
-                    .map(parse::<User>)
-                    .transpose()?
-                    .is_some_and(|user| user.disabled)
-                {
-                    self.disabled_users.insert(name.to_owned());
-                } else {
-                    self.disabled_users.remove(name);
-                }
+            Some(_) if key.starts_with(USERS_PREFIX) => {
+                // Only to report a corrupt record as unreadable.
+                entry.map(parse::<serde::de::IgnoredAny>).transpose()?;
             }
             None if key == PLATFORM_VERSION_KEY => {
                 self.platform_version = entry.map(parse).transpose()?;
@@ -488,12 +485,6 @@ impl ResourceCache {
 struct ExternalSystem {
     address: IpAddr,
     backend: Option<BackendSpec>,
-}
-
-/// The part of a user's record that authentication needs.
-#[derive(Deserialize)]
-struct User {
-    disabled: bool,
 }
 
 fn parse<T: DeserializeOwned>(entry: &Entry) -> serde_json::Result<T> {

@@ -69,7 +69,7 @@ async fn open(app: &App, caller: &Caller, unit: String, id: String, end: HostEnd
         .filter(|operation| operation.spec.kind == kind && operation.spec.target.name == unit)
         .ok_or_else(|| ApiError::not_found("Operation", &id))?;
 
-    if operation.spec.requested_by != caller.name {
+    if !caller.is_requester_of(app, operation) {
         let detail = format!("only the requester of {id} can transfer its dump");
         return Err(ApiError::new(Code::Forbidden, detail));
     }

@@ -13,6 +13,7 @@ use dujiang_api::protocol::Secret;
 use dujiang_api::unit::UnitSpec;
 use dujiang_apiserver::body;
 use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::database_certificates;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
@@ -148,13 +149,15 @@ async fn issue_write_credentials(
     let unit = app.require::<UnitSpec>(&name).await?;
     let ca = app.trust.ca();
     let lifetime = write_access::remaining(&app, &caller, &name).await?;
-    let certificate = ca.sign_for(&body.request, &SpiffeId::dba(ca.platform()), &[], lifetime);
+    let dba = SpiffeId::dba(ca.platform());
+    let certificate =
+        database_certificates::issue(&app, &caller, &body.request, &dba, lifetime).await?;
     let id = UnitId::new(name).map_err(ApiError::internal)?;
     let role = credential_name(DBA_DATABASE_ROLE, unit.status.password_generation);
     let password = Secret(app.trust.keys.current().keyring().password(&id, &role));
 
     Ok(Json(DatabaseCredentials {
-        certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+        certificate,
         ca_certificate: ca.certificate().to_owned(),
         passwords: [(id, password)].into(),
     }))

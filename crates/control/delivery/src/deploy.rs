@@ -45,7 +45,8 @@ pub(crate) async fn start(
         environment,
         app.now(),
     );
-    run.spec.requested_by.clone_from(&caller.name);
+    // The release names the requester as its uploader, who must be a person for the two-person rule.
+    caller.person().clone_into(&mut run.spec.requested_by);
 
     let store = artifacts::store(app);
     store.keep_source(&staging, run.id())?;

@@ -115,7 +115,7 @@ async fn upload_release(
         &name,
         staging,
         ReleaseOrigin::UnverifiedUpload,
-        &caller.name,
+        caller.person(),
         caller.has_certificate(),
     )
     .await?;

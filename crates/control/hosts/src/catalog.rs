@@ -99,6 +99,9 @@ impl Catalog {
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
+            revoked_certificates: dujiang_apiserver::database_certificates::revocation_checksum(
+                cache,
+            ),
             store_generation: cache
                 .restored
                 .as_ref()

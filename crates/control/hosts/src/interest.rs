@@ -18,8 +18,11 @@ use dujiang_api::publication::ApiSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, HostId, Kind as _, UnitId};
+use dujiang_apiserver::database_certificates::revocation_checksum;
 use dujiang_assignment::UnitSummary;
-use dujiang_cache::{Change, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX};
+use dujiang_cache::{
+    Change, DATABASE_CERTIFICATES_PREFIX, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX, USERS_PREFIX,
+};
 
 use crate::catalog::{Catalog, Outdated, share_of};
 use crate::placement::replica_hosts;
@@ -95,6 +98,12 @@ impl Interest {
                 for key in records::keys_of(&catalog.cache, id) {
                     self.add_task(catalog, &key);
                 }
+            }
+            _ if [USERS_PREFIX, DATABASE_CERTIFICATES_PREFIX]
+                .iter()
+                .any(|prefix| change.key.starts_with(prefix)) =>
+            {
+                self.is_global |= revocation_checksum(old) != revocation_checksum(&catalog.cache);
             }
             _ if change.key.starts_with(TASKS_PREFIX) => self.add_task(catalog, &change.key),
             _ => {}

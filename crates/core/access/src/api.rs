@@ -19,7 +19,7 @@ pub struct UserRequest {
     pub display: String,
     /// Roles, such as `operator`, or `operator@dc:chengdu-1` for one data center.
     pub roles: BTreeSet<Grant>,
-    /// Prevents login and ends all sessions.
+    /// Prevents login, and ends all credentials and requests of the user.
     #[serde(default)]
     pub disabled: bool,
     /// Whether this is a service account, which has tokens and no password.
@@ -128,7 +128,7 @@ pub struct AccessToken {
     pub label: String,
     /// The token's roles, effective only while its user has them.
     pub roles: BTreeSet<Grant>,
-    /// The user who created it.
+    /// The person who created it. A service account's token ends with that person's access.
     pub created_by: String,
     /// Creation time.
     #[schema(value_type = String, format = DateTime)]
@@ -139,6 +139,9 @@ pub struct AccessToken {
     /// Last use, accurate to a minute; the creation time if unused.
     #[schema(value_type = String, format = DateTime)]
     pub used_at: Timestamp,
+    /// Why the token is refused, if the access of its creator has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 /// A new token with its secret.
@@ -148,6 +151,9 @@ pub struct AccessTokenResponse {
     pub token: AccessToken,
     /// The bearer token. It is returned only once.
     pub secret: String,
+    /// The operation that must be approved before the token works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_approval: Option<String>,
 }
 
 /// A user's valid tokens.

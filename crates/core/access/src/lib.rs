@@ -2,7 +2,7 @@
 //!
 //! [`policy`] decides whether a user's [`Grant`]s permit an [`Action`], and denies by default. [`password`],
 //! [`totp`], [`lockout`] and [`limits`] govern logins. [`audit`] defines the hash chain, and [`quota`] bounds
-//! each user's entries.
+//! each user's entries. [`person`] decides whether a credential has ended with its holder's access.
 
 pub mod action;
 pub mod api;
@@ -13,6 +13,7 @@ pub mod limits;
 pub mod lockout;
 pub mod member;
 pub mod password;
+pub mod person;
 pub mod policy;
 pub mod promql;
 pub mod query_cost;

@@ -10,5 +10,8 @@ pub const REQUESTS: Rate = Rate::new(200, Duration::from_millis(50));
 pub const TENANT_REQUESTS: Rate = Rate::new(1_000, Duration::from_millis(20));
 /// Failed logins per client address. Recovers within seconds, because many users can share an address.
 pub const LOGIN_FAILURES: Rate = Rate::new(20, Duration::from_secs(10));
-/// Audit entries per user. At this rate, one user needs a week to fill the retained log.
+/// Audit entries for the changes of one user or tenant, and separately for their denials.
 pub const AUDIT_ENTRIES: Rate = Rate::new(500, Duration::from_secs(60));
+/// Further audit entries with which one account can still sign in and disable users. The rate is low, because a tenant can
+/// have 200 accounts.
+pub const RESERVED_AUDIT_ENTRIES: Rate = Rate::new(50, Duration::from_secs(600));

@@ -164,7 +164,6 @@ permit (
         Action::"resources.delete",
         Action::"tokens.write",
         Action::"keys.rotate",
-        Action::"operators.renew",
         Action::"users.write",
         Action::"access-tokens.write",
         Action::"app-tokens.issue",
@@ -302,6 +301,15 @@ permit (
     resource
 )
 when { principal in [Staff::"administrator", Staff::"operator", Staff::"auditor"] };
+
+// An operator certificate has only the roles of its holder's account, and every holder must be able to renew it.
+@id("renew-certificate")
+permit (
+    principal,
+    action == Action::"operators.renew",
+    resource
+)
+when { principal in [Staff::"administrator", Staff::"operator", Staff::"approver"] };
 
 // Which root keys are exposed is of use to an attacker.
 @id("keys")

@@ -1,28 +1,89 @@
-//! Per-user quota of audit entries, so that one user cannot flood the log and evict the entries of others.
+//! Quotas of audit entries, so that one user cannot flood the log and evict the entries of others.
 //!
-//! Changes over the quota are throttled. Denials over the quota are counted and summarized in one entry.
+//! A user of the platform has a quota, and the members of a tenant share one. Changes over the quota are throttled. Denials
+//! over the quota are counted, and summarized in one entry.
+//!
+//! An attacker must gain nothing by exhausting a quota:
+//!
+//! * Changes and denials are counted separately, so denied requests block no change.
+//! * Each account has a reserve for signing in and for disabling users, which no other account can use up.
+//! * A summary names every authenticated user whose denials it counts.
+//!
+//! A wrong password or code for an existing account is not subject to a quota at all, because the lockout limits such guesses.
 
 use std::collections::BTreeMap;
 use std::mem;
 
-use dujiang_api::Scope;
 use dujiang_api::rate_limit::{RateLimiter, since_epoch};
+use dujiang_api::{Code, Scope};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use crate::Action;
-use crate::audit::{AuditEvent, DONE};
-use crate::limits::AUDIT_ENTRIES;
+use crate::audit::AuditEvent;
+use crate::limits::{AUDIT_ENTRIES, RESERVED_AUDIT_ENTRIES};
 use crate::member::quota_holder;
 
-/// Distinct denials that a summary lists.
-const COUNTED_MAX: usize = 20;
+/// Distinct denials that a summary lists with their action and error code.
+const COUNTED_MAX: usize = 100;
 /// Summary key of all further denials.
 const OTHERS: &str = "others";
 
-/// One user's quota and suppressed denials.
+/// How urgent a change is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// The change waits when the quota is exhausted.
+    Routine,
+    /// The change is needed to stop an attack, as a sign-in is. It may use the account's reserve.
+    Urgent,
+}
+
+/// What an entry was charged to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Charge {
+    /// The quota of the user, or of the user's tenant.
+    Quota,
+    /// The account's own reserve.
+    Reserve,
+}
+
+/// The audit quotas of all users on one server.
 #[derive(Debug, Default)]
-pub struct AuditQuota {
+pub struct AuditQuotas {
+    /// By [`quota_holder`].
+    changes: BTreeMap<String, RateLimiter>,
+    /// By user name.
+    reserves: BTreeMap<String, RateLimiter>,
+    denials: BTreeMap<Source, Denials>,
+}
+
+/// The senders whose denials share a quota.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// Failed logins that prove nothing about the sender, who can invent any number of names.
+    Anonymous,
+    /// Failed logins as one user, by a sender who has that user's password or OIDC identity.
+    SignIn(String),
+    /// The requests of a [`quota_holder`].
+    Holder(String),
+}
+
+impl Source {
+    fn of(event: &AuditEvent) -> Self {
+        let anonymous = [Code::InvalidCredentials, Code::SessionLocked];
+        if event.action != Action::SessionsCreate.as_str() {
+            Self::Holder(quota_holder(&event.user).to_owned())
+        } else if anonymous.iter().any(|code| code.as_str() == event.result) {
+            Self::Anonymous
+        } else {
+            Self::SignIn(event.user.clone())
+        }
+    }
+}
+
+/// The quota of one source of denials, and the denials that have exceeded it.
+#[derive(Debug, Default)]
+struct Denials {
     limiter: RateLimiter,
     /// Counts by user, action and error code.
     suppressed: BTreeMap<String, u64>,
@@ -30,54 +91,9 @@ pub struct AuditQuota {
     last: Option<AuditEvent>,
 }
 
-/// The quota that an event is charged to. Failed logins share one, because the caller chooses the user name.
-pub fn quota_key(event: &AuditEvent) -> &str {
-    let is_failed_login = event.action == Action::SessionsCreate.as_str() && event.result != DONE;
-    if is_failed_login {
-        ""
-    } else {
-        quota_holder(&event.user)
-    }
-}
-
-impl AuditQuota {
-    /// Reserves an entry for a change, or returns the time until one is available.
-    pub fn try_acquire(&mut self, now: Timestamp) -> Result<(), SignedDuration> {
-        let wait = self.limiter.retry_after(AUDIT_ENTRIES, since_epoch(now));
-        self.limiter.try_acquire(AUDIT_ENTRIES, since_epoch(now));
-        wait.map_or(Ok(()), |wait| {
-            Err(wait.try_into().unwrap_or(SignedDuration::MAX))
-        })
-    }
-
-    /// Returns a reservation that was not used.
-    pub fn refund(&mut self) {
-        self.limiter.refund(AUDIT_ENTRIES);
-    }
-
-    /// Returns true if the denial gets its own entry; otherwise counts it for the summary.
-    pub fn record_denial(&mut self, event: &AuditEvent) -> bool {
-        if self.last.is_none()
-            && self
-                .limiter
-                .try_acquire(AUDIT_ENTRIES, since_epoch(event.at))
-        {
-            return true;
-        }
-
-        let denial = format!("{} {} {}", event.user, event.action, event.result);
-        let is_known = self.suppressed.contains_key(&denial) || self.suppressed.len() < COUNTED_MAX;
-        *self
-            .suppressed
-            .entry(if is_known { denial } else { OTHERS.to_owned() })
-            .or_default() += 1;
-        self.last = Some(event.clone());
-
-        false
-    }
-
+impl Denials {
     /// The summary of suppressed denials, once the quota allows another entry.
-    pub fn take_summary(&mut self, now: Timestamp) -> Option<AuditEvent> {
+    fn take_summary(&mut self, now: Timestamp) -> Option<AuditEvent> {
         if self.last.is_none() || !self.limiter.try_acquire(AUDIT_ENTRIES, since_epoch(now)) {
             return None;
         }
@@ -91,10 +107,84 @@ impl AuditQuota {
             ..last
         })
     }
+}
 
-    /// True if the quota is unused and can be dropped.
-    pub fn is_idle(&self, now: Timestamp) -> bool {
-        self.last.is_none() && self.limiter.is_idle(since_epoch(now))
+impl AuditQuotas {
+    /// Reserves an entry for a change, or returns the time until the quota has one again.
+    pub fn try_acquire(
+        &mut self,
+        event: &AuditEvent,
+        urgency: Urgency,
+    ) -> Result<Charge, SignedDuration> {
+        let now = since_epoch(event.at);
+        let holder = quota_holder(&event.user).to_owned();
+        let quota = self.changes.entry(holder).or_default();
+        let Some(wait) = quota.retry_after(AUDIT_ENTRIES, now) else {
+            quota.try_acquire(AUDIT_ENTRIES, now);
+            return Ok(Charge::Quota);
+        };
+
+        if urgency == Urgency::Urgent {
+            let reserve = self.reserves.entry(event.user.clone()).or_default();
+            if reserve.try_acquire(RESERVED_AUDIT_ENTRIES, now) {
+                return Ok(Charge::Reserve);
+            }
+        }
+
+        Err(wait.try_into().unwrap_or(SignedDuration::MAX))
+    }
+
+    /// Returns an entry that `user` reserved and did not use.
+    pub fn refund(&mut self, user: &str, charge: Charge) {
+        let (limiter, rate) = match charge {
+            Charge::Quota => (self.changes.get_mut(quota_holder(user)), AUDIT_ENTRIES),
+            Charge::Reserve => (self.reserves.get_mut(user), RESERVED_AUDIT_ENTRIES),
+        };
+        if let Some(limiter) = limiter {
+            limiter.refund(rate);
+        }
+    }
+
+    /// Returns true if the denial gets its own entry; otherwise counts it for a summary.
+    pub fn record_denial(&mut self, event: &AuditEvent) -> bool {
+        let source = Source::of(event);
+        let is_anonymous = source == Source::Anonymous;
+        let denials = self.denials.entry(source).or_default();
+        let now = since_epoch(event.at);
+        if denials.last.is_none() && denials.limiter.try_acquire(AUDIT_ENTRIES, now) {
+            return true;
+        }
+
+        let denial = format!("{} {} {}", event.user, event.action, event.result);
+        let suppressed = &mut denials.suppressed;
+        let key = if suppressed.contains_key(&denial) || suppressed.len() < COUNTED_MAX {
+            denial
+        } else if is_anonymous {
+            OTHERS.to_owned()
+        } else {
+            format!("{} {OTHERS}", event.user)
+        };
+        *suppressed.entry(key).or_default() += 1;
+        denials.last = Some(event.clone());
+
+        false
+    }
+
+    /// Returns the summaries that are due, and forgets the quotas that are unused.
+    pub fn take_summaries(&mut self, now: Timestamp) -> Vec<AuditEvent> {
+        let due = self
+            .denials
+            .values_mut()
+            .filter_map(|denials| denials.take_summary(now))
+            .collect();
+
+        let now = since_epoch(now);
+        self.changes.retain(|_, limiter| !limiter.is_idle(now));
+        self.reserves.retain(|_, limiter| !limiter.is_idle(now));
+        self.denials
+            .retain(|_, denials| denials.last.is_some() || !denials.limiter.is_idle(now));
+
+        due
     }
 }
 
@@ -103,11 +193,13 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::audit::AuthMethod;
+    use crate::audit::{AuthMethod, DONE};
 
-    fn denial(user: &str, action: Action, at: Timestamp) -> AuditEvent {
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+    fn event(user: &str, action: Action, result: &str) -> AuditEvent {
         AuditEvent {
-            at,
+            at: NOW,
             user: user.to_owned(),
             via: AuthMethod::Session,
             from: "127.0.0.1".to_owned(),
@@ -117,102 +209,121 @@ mod tests {
             before: Value::Null,
             after: Value::Null,
             approval: None,
-            result: "identity.forbidden".to_owned(),
+            result: result.to_owned(),
         }
+    }
+
+    fn denial(user: &str, action: Action) -> AuditEvent {
+        event(user, action, Code::Forbidden.as_str())
+    }
+
+    /// How many of 1,000 changes the quotas admit.
+    fn admitted(quotas: &mut AuditQuotas, user: &str, urgency: Urgency) -> usize {
+        let change = event(user, Action::MembersWrite, DONE);
+        (0..1_000)
+            .filter(|_| quotas.try_acquire(&change, urgency).is_ok())
+            .count()
+    }
+
+    /// The counts of the only summary that is due after a minute.
+    fn summarized(quotas: &mut AuditQuotas) -> Value {
+        let summaries = quotas.take_summaries(NOW + SignedDuration::from_mins(1));
+        assert_eq!(summaries.len(), 1);
+        summaries[0].after["denials"].clone()
     }
 
     #[test]
     fn denial_flood_is_summarized() {
-        let mut quota = AuditQuota::default();
+        let mut quotas = AuditQuotas::default();
         let mut individual = 0;
-        let mut summaries = 0;
-        let mut summary = 0;
-        let mut summarize = |quota: &mut AuditQuota, now: Timestamp| {
-            let Some(event) = quota.take_summary(now) else {
-                return;
-            };
-
-            summaries += 1;
-            summary += event.after["denials"]
-                .as_object()
-                .unwrap()
-                .values()
-                .filter_map(Value::as_u64)
-                .sum::<u64>();
-        };
+        let mut summaries = Vec::new();
 
         let seconds = 24 * 60 * 60;
         for second in 0..seconds {
-            let now = Timestamp::from_second(second).unwrap();
+            let at = Timestamp::from_second(second).unwrap();
             for action in [Action::AuditRead, Action::UsersRead] {
-                individual += u64::from(quota.record_denial(&denial("li", action, now)));
+                let denial = AuditEvent {
+                    at,
+                    ..denial("li", action)
+                };
+                individual += u64::from(quotas.record_denial(&denial));
             }
             if second % 60 == 59 {
-                summarize(&mut quota, now);
+                summaries.extend(quotas.take_summaries(at));
             }
         }
+        summaries.extend(quotas.take_summaries(Timestamp::from_second(seconds + 60).unwrap()));
 
-        summarize(&mut quota, Timestamp::from_second(seconds + 60).unwrap());
-        assert_eq!(
-            individual + summary,
-            2 * 24 * 60 * 60,
-            "every denial is counted"
-        );
-        assert!(
-            individual + summaries < 2_000,
-            "{individual} and {summaries} entries"
-        );
+        let counted: u64 = summaries
+            .iter()
+            .flat_map(|summary| summary.after["denials"].as_object().unwrap().values())
+            .filter_map(Value::as_u64)
+            .sum();
+        assert_eq!(individual + counted, 2 * 24 * 60 * 60);
+        assert!(individual + (summaries.len() as u64) < 2_000);
     }
 
     #[test]
     fn throttles_changes_and_refunds() {
-        let mut quota = AuditQuota::default();
-        let now = Timestamp::UNIX_EPOCH;
-        let taken = (0..1_000)
-            .filter(|_| quota.try_acquire(now).is_ok())
-            .count();
-        assert_eq!(taken, 500);
-        assert_eq!(quota.try_acquire(now), Err(SignedDuration::from_mins(1)));
-
-        quota.refund();
-        assert_eq!(quota.try_acquire(now), Ok(()));
-        assert!(!quota.record_denial(&denial("li", Action::AuditRead, now)));
-        assert!(quota.take_summary(now).is_none() && !quota.is_idle(now));
-
-        let later = now + SignedDuration::from_mins(1);
+        let mut quotas = AuditQuotas::default();
+        let change = event("li", Action::ResourcesWrite, DONE);
+        assert_eq!(admitted(&mut quotas, "li", Urgency::Routine), 500);
         assert_eq!(
-            quota.take_summary(later).unwrap().after,
-            json!({"denials": {"li audit.read identity.forbidden": 1}})
+            quotas.try_acquire(&change, Urgency::Routine),
+            Err(SignedDuration::from_mins(1))
         );
-        assert!(
-            quota
-                .take_summary(later + SignedDuration::from_hours(1))
-                .is_none(),
-            "the summary is emitted once"
-        );
+
+        quotas.refund("li", Charge::Quota);
+        assert_eq!(admitted(&mut quotas, "li", Urgency::Routine), 1);
+
+        assert_eq!(admitted(&mut quotas, "li", Urgency::Urgent), 50);
+        quotas.refund("li", Charge::Reserve);
+        assert_eq!(admitted(&mut quotas, "li", Urgency::Routine), 0);
+        assert_eq!(admitted(&mut quotas, "li", Urgency::Urgent), 1);
     }
 
     #[test]
-    fn failed_logins_share_one_quota() {
-        let mut quota = AuditQuota::default();
-        let now = Timestamp::UNIX_EPOCH;
-        let failed = |index: u32| denial(&format!("name-{index}"), Action::SessionsCreate, now);
-        assert_eq!(quota_key(&failed(1)), quota_key(&failed(2)));
-        assert_eq!(quota_key(&denial("li", Action::AuditRead, now)), "li");
-        assert_eq!(
-            (0..10_000)
-                .filter(|index| quota.record_denial(&failed(*index)))
-                .count(),
-            500
-        );
+    fn member_cannot_lock_out_its_administrator() {
+        let mut quotas = AuditQuotas::default();
+        for _ in 0..1_000 {
+            quotas.record_denial(&denial("zhao@emei", Action::AuditRead));
+        }
 
-        let summary = quota
-            .take_summary(now + SignedDuration::from_mins(1))
-            .unwrap();
-        let counts = summary.after["denials"].as_object().unwrap();
-        assert_eq!(
-            (counts.len(), &counts[OTHERS]),
-            (COUNTED_MAX + 1, &json!(9_500 - COUNTED_MAX))
-        );
+        // The denials have left the tenant's 500 changes, which the member uses up together with its own reserve.
+        assert_eq!(admitted(&mut quotas, "zhao@emei", Urgency::Urgent), 550);
+        assert_eq!(admitted(&mut quotas, "li@emei", Urgency::Routine), 0);
+        assert_eq!(admitted(&mut quotas, "li@emei", Urgency::Urgent), 50);
+    }
+
+    #[test]
+    fn summary_names_every_member() {
+        let mut quotas = AuditQuotas::default();
+        for number in 0..1_000 {
+            let code = format!("code-{number}");
+            quotas.record_denial(&event("zhao@emei", Action::AuditRead, &code));
+        }
+
+        assert!(!quotas.record_denial(&denial("wu@emei", Action::UsersRead)));
+        assert_eq!(summarized(&mut quotas)["wu@emei others"], 1);
+        let later = NOW + SignedDuration::from_hours(1);
+        assert_eq!(quotas.take_summaries(later), []);
+    }
+
+    #[test]
+    fn invented_names_share_one_quota() {
+        let mut quotas = AuditQuotas::default();
+        let failed = |name: &str, code: Code| event(name, Action::SessionsCreate, code.as_str());
+        let individual = (0..10_000)
+            .map(|number| failed(&format!("name-{number}"), Code::InvalidCredentials))
+            .filter(|event| quotas.record_denial(event))
+            .count();
+        assert_eq!(individual, 500);
+
+        let stolen_password = failed("li", Code::CodeRequired);
+        assert!(quotas.record_denial(&stolen_password));
+
+        let counts = summarized(&mut quotas);
+        assert_eq!(counts.as_object().unwrap().len(), COUNTED_MAX + 1);
+        assert_eq!(counts[OTHERS], 9_500 - COUNTED_MAX);
     }
 }

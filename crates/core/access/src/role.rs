@@ -48,7 +48,7 @@ impl Role {
         Self::Auditor,
     ];
 
-    /// The roles of an operator certificate. Its holder could create any user anyway.
+    /// The roles that an operator certificate can have. A break-glass certificate, whose name has no account, has all three.
     pub const CERTIFICATE_ROLES: [Self; 3] = [Self::Administrator, Self::Operator, Self::Approver];
 
     /// Whether the role needs a tenant, project or environment. Without one, it only reads the status summary.

@@ -40,6 +40,8 @@ pub struct PlatformSummary {
     pub dmz_dns_names: BTreeSet<String>,
     /// The number of removed hosts. When it changes, databases need a new revocation list.
     pub revoked_hosts: usize,
+    /// A checksum of the users' revoked database certificates. When it changes, databases also need a new revocation list.
+    pub revoked_certificates: u32,
     /// The first revision since the last restore or recovery. A host ignores the servers of an earlier generation.
     pub store_generation: Revision,
     /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.

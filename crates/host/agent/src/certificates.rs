@@ -72,13 +72,14 @@ impl CertificateManager {
         renewals: watch::Sender<u64>,
     ) {
         let mut last_error = String::new();
-        // The number of removed hosts when the databases last received the revocation list.
-        let mut revoked_hosts = None;
+        // What was revoked when the databases last received the revocation list.
+        let mut listed = None;
         loop {
             let current = resources.borrow_and_update().clone();
             let required = self.required(&current);
-            let needs_list =
-                current.synced && revoked_hosts != Some(current.platform.revoked_hosts);
+            let platform = &current.platform;
+            let revoked = (platform.revoked_hosts, platform.revoked_certificates);
+            let needs_list = current.synced && listed != Some(revoked);
             let is_due = |name: &&SpiffeId| {
                 needs_list && name.role() == Role::Postgres || self.is_due(name, &current)
             };
@@ -101,7 +102,7 @@ impl CertificateManager {
                 Ok(()) => {
                     last_error.clear();
                     if needs_list && due.iter().any(|name| name.role() == Role::Postgres) {
-                        revoked_hosts = Some(current.platform.revoked_hosts);
+                        listed = Some(revoked);
                     }
                     renewals.send_modify(|count| *count += 1);
                 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-const NAME: &str = "admin";
+/// The name of the first user.
+pub(crate) const NAME: &str = "admin";
 /// Shown by every `up` that does not print the password; the first one may have been interrupted.
 pub const PASSWORD_HINT: &str =
     "`dujiang user reset admin` prints a new one-time password for the console";

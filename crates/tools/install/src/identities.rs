@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use dujiang_access::person::{BREAK_GLASS_LIFETIME, SUPERVISOR};
 use dujiang_agent::IdentityDir;
 use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
@@ -13,14 +14,12 @@ use dujiang_pki::{
 
 use crate::data_dir::{DataDir, operator_file};
 use crate::failure::Failure;
-use crate::initial_keys;
 use crate::manifest::Manifest;
 use crate::os_user::{certificate_name, current_user};
+use crate::{first_user, initial_keys};
 
 /// Interval between checks for certificates that are due for renewal.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The operator name under which the supervisor applies the manifest.
-const SUPERVISOR: &str = "supervisor";
 
 /// Issues certificates with the root keys in the data directory.
 #[derive(Debug)]
@@ -41,8 +40,8 @@ impl Issuer {
     pub(crate) fn open(data: &DataDir) -> Result<Self, Failure> {
         let load = || {
             let keys = KeyStore::open(data.path())?;
-            let operator =
-                SpiffeId::operator(&keys.current().platform, &certificate_name(&current_user()))?;
+            let name = local_operator_name(&current_user());
+            let operator = SpiffeId::operator(&keys.current().platform, &name)?;
             Ok(Self {
                 keys,
                 operator,
@@ -118,15 +117,49 @@ impl Issuer {
             self.keys.refresh()?;
             let ca = self.keys.platform_ca();
             let file = operator_file(&self.data);
-            if is_due(&ca, &file, &self.operator) {
-                write_ca_file(&self.data, ca.certificate())?;
+            let is_usable = Bundle::read(&file).is_ok_and(|bundle| fits_break_glass(&bundle));
+            if is_usable && !is_due(&ca, &file, &self.operator) {
+                return Ok(());
             }
-            renew(&ca, &self.operator, &[], &file)
+
+            write_ca_file(&self.data, ca.certificate())?;
+            issue_break_glass(&ca, &self.operator)?.write(&file)
         };
         update().map_err(|error: Error| {
             Failure::because("cannot write the operator's certificate", &error)
         })
     }
+}
+
+/// The name in the local operator's certificate. An operating system user named like the first account gets another name,
+/// because the certificate would otherwise have only the roles of that account.
+fn local_operator_name(os_user: &str) -> String {
+    let name = certificate_name(os_user);
+    if name == first_user::NAME {
+        format!("u-{name}")
+    } else {
+        name
+    }
+}
+
+/// Issues a certificate that works without an account, even if other certificates are configured to last longer.
+fn issue_break_glass(ca: &CertificateAuthority, name: &SpiffeId) -> Result<Bundle, Error> {
+    let bundle = ca.issue(name, &[])?;
+    if fits_break_glass(&bundle) {
+        return Ok(bundle);
+    }
+    ca.issue_for(name, &[], BREAK_GLASS_LIFETIME.unsigned_abs())
+}
+
+/// Whether a certificate is short-lived enough to work without an account.
+fn fits_break_glass(bundle: &Bundle) -> bool {
+    let (Ok(due_at), Ok(not_after)) = (bundle.renew_at(), bundle.not_after()) else {
+        return false;
+    };
+
+    // A certificate is due halfway through its lifetime.
+    let half = not_after.duration_since(due_at).unwrap_or_default();
+    half * 2 <= BREAK_GLASS_LIFETIME.unsigned_abs()
 }
 
 fn renew(
@@ -161,4 +194,28 @@ fn is_due(ca: &CertificateAuthority, file: &Path, name: &SpiffeId) -> bool {
             && bundle.renew_at()? > SystemTime::now())
     };
     !is_current().unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestCa;
+
+    use super::*;
+
+    #[test]
+    fn local_certificate_works_without_an_account() {
+        let day = BREAK_GLASS_LIFETIME.unsigned_abs();
+        for (configured, expected) in [(day / 4, day / 4), (day, day), (day * 7, day)] {
+            let ca = TestCa::with_lifetime(configured.as_secs());
+            let bundle = issue_break_glass(&ca.ca(), &ca.name("operator/root")).unwrap();
+            let second_half = bundle
+                .not_after()
+                .unwrap()
+                .duration_since(bundle.renew_at().unwrap());
+            assert_eq!(second_half.unwrap() * 2, expected);
+        }
+
+        assert_eq!(local_operator_name("root"), "root");
+        assert_eq!(local_operator_name("admin"), "u-admin");
+    }
 }

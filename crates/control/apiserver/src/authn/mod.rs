@@ -6,5 +6,6 @@ mod id_token;
 pub(crate) mod limits;
 pub(crate) mod oidc;
 pub(crate) mod passwords;
+pub(crate) mod persons;
 pub(crate) mod sessions;
 pub(crate) mod users;

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
+use super::persons;
 use super::users::{self, User};
 
 /// Key prefix. A restore drops these records, because revoked tokens would work again.
@@ -61,6 +62,53 @@ pub(crate) struct Scope {
     pub(crate) roles: BTreeSet<Grant>,
     pub(crate) created_by: String,
     pub(crate) created_at: Timestamp,
+    /// Set for a service account's token, unless version 0.1 issued the token, which it did without an approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) creator: Option<Creator>,
+}
+
+/// What kind of person created a service account's token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Creator {
+    /// A user with an account.
+    Account,
+    /// The holder of a break-glass certificate.
+    BreakGlass,
+}
+
+impl Scope {
+    /// Why a token of `user` no longer works, with the remedy. Only a service account's token depends on its creator.
+    pub(crate) async fn refusal(&self, store: &dyn Store, user: &User) -> Result<Option<String>> {
+        if !user.service {
+            return Ok(None);
+        }
+
+        let person = persons::read(store, &self.created_by).await?;
+        let account = person.check_account(self.created_at);
+        let mut checked = person.check_creator(self.created_at);
+        if self.creator != Some(Creator::BreakGlass) {
+            checked = checked.and(account.clone().map(drop));
+        }
+        if let Err(ended) = checked {
+            return Ok(Some(format!(
+                "the token ended with its creator's access: {ended}; replace it with `dujiang user token create`"
+            )));
+        }
+
+        let has_roles = account.is_ok_and(|account| {
+            let mut roles = self.roles.iter();
+            roles.all(|role| role.is_implied_by(&account.roles))
+        });
+        if self.creator.is_none() && !has_roles {
+            return Ok(Some(format!(
+                "the token has roles that {} lacks, and was never approved; replace it with `dujiang user token create`",
+                self.created_by
+            )));
+        }
+
+        Ok(None)
+    }
 }
 
 /// A valid session with its user.
@@ -79,6 +127,14 @@ impl ActiveSession {
         match &self.session.scope {
             Some(scope) => intersect(roles, &scope.roles),
             None => roles.clone(),
+        }
+    }
+
+    /// See [`Scope::refusal`].
+    pub(crate) async fn refusal(&self, store: &dyn Store) -> Result<Option<String>> {
+        match &self.session.scope {
+            Some(scope) => scope.refusal(store, &self.user.value).await,
+            None => Ok(None),
         }
     }
 }
@@ -193,24 +249,29 @@ pub(crate) async fn create(
     ))
 }
 
-/// Creates an API token. Returns the transaction, the secret and the stored token.
+/// Generates the secret of an API token.
+pub(crate) fn new_api_secret() -> String {
+    format!("{API_TOKEN_PREFIX}{}", new_token())
+}
+
+/// Returns the transaction that stores an API token under the [`digest`] of its secret, and that token.
 pub(crate) async fn issue(
     store: &dyn Store,
     name: &str,
     user: &User,
     scope: Scope,
-    lifetime: Duration,
-) -> Result<(Txn, String, Token)> {
+    secret_digest: &str,
+    expires_at: Timestamp,
+) -> Result<(Txn, Token)> {
     let now = scope.created_at;
     let session = Session {
         user: name.to_owned(),
         generation: user.generation,
-        expires_at: now + lifetime,
+        expires_at,
         seen_at: now,
         scope: Some(scope),
     };
-    let secret = format!("{API_TOKEN_PREFIX}{}", new_token());
-    let key = key(&secret);
+    let key = format!("{PREFIX}{secret_digest}");
 
     let token = Token {
         id: id_of(&key),
@@ -231,7 +292,7 @@ pub(crate) async fn issue(
         txn = txn.delete(&*entry.key);
     }
 
-    Ok((txn, secret, token))
+    Ok((txn, token))
 }
 
 /// A stored API token.

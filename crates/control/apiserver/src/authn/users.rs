@@ -42,6 +42,12 @@ pub(crate) struct User {
     /// Credential generation. Changing it ends all sessions.
     pub(crate) generation: Uuid,
     pub(crate) created_at: Timestamp,
+    /// When the user was last disabled or reset. Older credentials and requests are void.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revoked_at: Option<Timestamp>,
+    /// When a role was last removed or narrowed. Older requests are void.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) demoted_at: Option<Timestamp>,
 }
 
 impl User {

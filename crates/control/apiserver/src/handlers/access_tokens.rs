@@ -8,13 +8,17 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::api::{AccessToken, AccessTokenList, AccessTokenRequest, AccessTokenResponse};
 use dujiang_api::Code;
+use dujiang_cache::transaction;
 use dujiang_store::Txn;
 use jiff::Timestamp;
 
-use crate::authn::sessions::{self, Scope, Token};
+use crate::approval::works_alone;
+use crate::authn::sessions::{self, Token};
+use crate::authn::users::User;
 use crate::body::Json;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
+use crate::operations::{self, IssueToken};
 use crate::state::App;
 use crate::user_changes::require_user;
 
@@ -22,29 +26,29 @@ use crate::user_changes::require_user;
 const SERVICE_TTL_S_MAX: u32 = 366 * 24 * 60 * 60;
 /// Maximum lifetime of a personal token.
 const PERSONAL_TTL_S_MAX: u32 = 30 * 24 * 60 * 60;
-/// Maximum number of valid tokens per user.
-const TOKENS_MAX: usize = 50;
 /// Maximum length of a label, in characters.
 const LABEL_LEN_MAX: usize = 100;
 
-/// Lists a user's valid tokens.
+/// Lists a user's tokens that have not expired.
 #[utoipa::path(get, path = "/v1/users/{name}/tokens", tag = "users", params(("name" = String, Path,)),
     responses((status = 200, body = AccessTokenList)))]
 pub(super) async fn list(
     State(app): State<App>,
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<AccessTokenList>> {
-    let items = tokens(&app, &name)
-        .await?
-        .into_iter()
-        .filter_map(to_response)
-        .collect();
+    let user = require_user(&app, &name).await?.value;
+    let mut items = Vec::new();
+    for token in tokens(&app, &name, &user).await? {
+        items.push(to_response(&app, &user, token).await?);
+    }
+
     Ok(axum::Json(AccessTokenList { items }))
 }
 
-/// Creates a token for the caller or for a service account.
+/// Creates a token for the caller or for a service account. A service account's token needs four-eyes approval.
 #[utoipa::path(post, path = "/v1/users/{name}/tokens", tag = "users", params(("name" = String, Path,)),
     request_body = AccessTokenRequest, responses((status = 201, body = AccessTokenResponse),
+    (status = 202, body = AccessTokenResponse, description = "The token works once it is approved"),
     (status = 409, description = "too many")))]
 pub(super) async fn create(
     State(app): State<App>,
@@ -89,37 +93,50 @@ pub(super) async fn create(
         )));
     }
 
-    if tokens(&app, &name).await?.len() >= TOKENS_MAX {
-        return Err(ApiError::new(
-            Code::Rejected,
-            format!("{name} already has {TOKENS_MAX} tokens; revoke one first"),
-        ));
+    let secret = sessions::new_api_secret();
+    let params = IssueToken {
+        user: name,
+        label,
+        roles: if roles.is_empty() {
+            user.roles.clone()
+        } else {
+            roles
+        },
+        expires_at: Timestamp::now() + Duration::from_secs(ttl_s.into()),
+        digest: sessions::digest(&secret),
+    };
+    let (token, pending_approval) =
+        transaction(|| issue_or_submit(&app, &caller, &user, &params)).await?;
+
+    let status = if pending_approval.is_some() {
+        StatusCode::ACCEPTED
+    } else {
+        StatusCode::CREATED
+    };
+    let response = AccessTokenResponse {
+        token: to_response(&app, &user, token).await?,
+        secret,
+        pending_approval,
+    };
+    Ok((status, axum::Json(response)).into_response())
+}
+
+/// Stores a token, or submits it for approval and also returns the name of that operation.
+async fn issue_or_submit(
+    app: &App,
+    caller: &Caller,
+    user: &User,
+    params: &IssueToken,
+) -> ApiResult<(Token, Option<String>)> {
+    let (txn, token) = params.plan(app, &caller.name, Timestamp::now()).await?;
+    if !user.service || works_alone(app, caller).await? {
+        app.commit(txn).await?;
+        return Ok((token, None));
     }
 
-    let roles = if roles.is_empty() {
-        user.roles.clone()
-    } else {
-        roles
-    };
-    let scope = Scope {
-        label,
-        roles,
-        created_by: caller.name,
-        created_at: Timestamp::now(),
-    };
-
-    let lifetime = Duration::from_secs(ttl_s.into());
-    let (txn, secret, token) =
-        sessions::issue(&**app.store(), &name, &user, scope, lifetime).await?;
-    app.commit(txn).await?;
-
-    let token = to_response(token)
-        .ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
-    Ok((
-        StatusCode::CREATED,
-        axum::Json(AccessTokenResponse { token, secret }),
-    )
-        .into_response())
+    let submitted = operations::submit(app, caller, params).await?;
+    let operation = submitted.commit(app).await?.operation;
+    Ok((token, Some(operation.metadata.name)))
 }
 
 /// Revokes a token immediately.
@@ -129,7 +146,8 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<StatusCode> {
-    let token = tokens(&app, &name)
+    let user = require_user(&app, &name).await?.value;
+    let token = tokens(&app, &name, &user)
         .await?
         .into_iter()
         .find(|token| token.id == id);
@@ -140,28 +158,25 @@ pub(super) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn tokens(app: &App, name: &str) -> ApiResult<Vec<Token>> {
-    let user = require_user(app, name).await?.value;
-    Ok(sessions::tokens(&**app.store(), name, &user, Timestamp::now()).await?)
+async fn tokens(app: &App, name: &str, user: &User) -> ApiResult<Vec<Token>> {
+    Ok(sessions::tokens(&**app.store(), name, user, Timestamp::now()).await?)
 }
 
-fn to_response(Token { id, session, .. }: Token) -> Option<AccessToken> {
-    let Scope {
-        label,
-        roles,
-        created_by,
-        created_at,
-    } = session.scope?;
-    let expires_at = session.expires_at;
-    let used_at = session.seen_at;
+async fn to_response(app: &App, user: &User, token: Token) -> ApiResult<AccessToken> {
+    let Token { id, session, .. } = token;
+    let scope = session
+        .scope
+        .ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
+    let refusal = scope.refusal(&**app.store(), user).await?;
 
-    Some(AccessToken {
+    Ok(AccessToken {
         id,
-        label,
-        roles,
-        created_by,
-        created_at,
-        expires_at,
-        used_at,
+        label: scope.label,
+        roles: scope.roles,
+        created_by: scope.created_by,
+        created_at: scope.created_at,
+        expires_at: session.expires_at,
+        used_at: session.seen_at,
+        refusal,
     })
 }

@@ -8,6 +8,7 @@ use dujiang_api::{AppId, Code, HostId};
 use dujiang_pki::{ApplicationKeys, KeyName, Peer, Role, SpiffeId, credential_name};
 
 use crate::body::Json;
+use crate::database_certificates::revoked_serial_numbers;
 use crate::error::{ApiError, ApiResult};
 use crate::host_keys;
 use crate::revocation::removed_hosts;
@@ -34,7 +35,8 @@ pub(super) async fn issue(
     let removed = removed_hosts(&app).await?;
 
     // Certificates must not lag behind the keys that the host was assigned by another server.
-    app.cache.linearizable().await?;
+    let cache = app.cache.linearizable().await?;
+    let revoked = revoked_serial_numbers(&cache);
     crate::keys::synchronize(&app).await?;
 
     for (number, request) in body.requests.iter().enumerate() {
@@ -63,7 +65,7 @@ pub(super) async fn issue(
         tracing::info!(%name, by = %peer.name, "certificate issued");
 
         let revocation_list = ca
-            .revocation_list(&name, &removed)
+            .revocation_list(&name, &removed, &revoked)
             .map_err(ApiError::internal)?;
         certificates.push(Certificate {
             certificate,

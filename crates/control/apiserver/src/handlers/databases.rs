@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use dujiang_api::Code;
@@ -17,6 +17,8 @@ use dujiang_pki::{READ_ONLY_DATABASE_ROLE, SpiffeId};
 use futures_util::future::join_all;
 
 use crate::body::Json;
+use crate::caller::Caller;
+use crate::database_certificates;
 use crate::deletion::require_live;
 use crate::error::{ApiError, ApiResult};
 use crate::proxy;
@@ -31,6 +33,7 @@ const CREDENTIALS_LIFETIME: Duration = Duration::from_secs(3 * 3600);
     responses((status = 200, body = DatabaseCredentials)))]
 pub(super) async fn credentials(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
@@ -38,12 +41,6 @@ pub(super) async fn credentials(
     let ca = app.trust.ca();
     let keyring = app.trust.keys.current().keyring();
     let cache = app.cache();
-    let certificate = ca.sign_for(
-        &body.request,
-        &SpiffeId::read_only(ca.platform()),
-        &[],
-        CREDENTIALS_LIFETIME,
-    );
 
     let units = cache
         .units
@@ -66,8 +63,12 @@ pub(super) async fn credentials(
         );
     }
 
+    let reader = SpiffeId::read_only(ca.platform());
+    let certificate =
+        database_certificates::issue(&app, &caller, &body.request, &reader, CREDENTIALS_LIFETIME)
+            .await?;
     Ok(axum::Json(DatabaseCredentials {
-        certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+        certificate,
         ca_certificate: ca.certificate().to_owned(),
         passwords,
     }))

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use uuid::Uuid;
 
 use crate::approval::works_alone;
+use crate::authn::persons;
 use crate::authz::UnauthorizedBody;
 use crate::body::Json;
 use crate::caller::{Caller, Operator};
@@ -98,7 +99,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
         .as_ref()
         .map(|submitted| submitted.response.operation.name().to_owned());
     let control = servers(app, &host);
-    let created_by = caller.name.clone();
+    let created_by = caller.person().to_owned();
     let token = JoinToken {
         id,
         host: body.host.clone(),
@@ -213,6 +214,15 @@ pub(super) async fn join(
             "token {id} is for an earlier host named {name}"
         )));
     }
+
+    persons::read(&**app.store(), &token.created_by)
+        .await?
+        .check_creator(token.created_at)
+        .map_err(|ended| {
+            forbidden(format!(
+                "token {id} ended with its creator's access: {ended}; create a new one with `dujiang token create`"
+            ))
+        })?;
 
     let now = Timestamp::now();
     let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);

@@ -62,7 +62,7 @@ pub(super) async fn complete(
         Ok(identity) => identity,
         Err(error) if error.is_rejection() => {
             tracing::info!(%from, error = chain(&error), "OIDC login rejected");
-            attempt.fail(&app, None, Code::InvalidCredentials).await?;
+            attempt.reject(&app, Code::InvalidCredentials).await?;
             return Err(ApiError::new(
                 Code::InvalidCredentials,
                 "the identity provider rejected the login; start it again",
@@ -73,7 +73,7 @@ pub(super) async fn complete(
 
     attempt.name.clone_from(&identity.name);
     let Some(user) = find_user(&app, &identity).await? else {
-        attempt.fail(&app, None, Code::NotAdmitted).await?;
+        attempt.reject(&app, Code::NotAdmitted).await?;
         return Err(ApiError::new(
             Code::NotAdmitted,
             format!(

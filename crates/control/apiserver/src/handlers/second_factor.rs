@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::sessions::{Attempt, no_session};
+use super::sessions::{Attempt, no_session, require_login};
 use crate::authn::factors;
 use crate::body::Json;
 use crate::caller::Caller;
@@ -58,7 +58,7 @@ pub(super) async fn enroll(
     Extension(caller): Extension<Caller>,
     Json(request): Json<TotpEnrollment>,
 ) -> ApiResult<axum::Json<RecoveryCodes>> {
-    caller.session.as_ref().ok_or_else(no_session)?;
+    require_login(&app, &caller, Action::SecondFactorsChange).await?;
     let attempt = Attempt {
         action: Action::SecondFactorsChange,
         name: caller.name,

@@ -11,6 +11,7 @@ use dujiang_access::api::Session;
 use dujiang_access::audit::{AuditEvent, AuthMethod, DONE};
 use dujiang_access::lockout::LoginFailures;
 use dujiang_access::member;
+use dujiang_access::quota::Urgency;
 use dujiang_access::{Action, Grant, password};
 use dujiang_api::Code;
 use dujiang_cluster::codec::{self, Stored};
@@ -34,6 +35,8 @@ use dujiang_service::http::ClientAddr;
 
 /// How long login failures are stored after the last one.
 const FAILURE_RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
+/// Attempts to count a failure while other guesses for the same name are counted.
+const COUNT_ATTEMPTS: usize = 32;
 
 /// Login credentials.
 #[derive(Deserialize, ToSchema)]
@@ -53,6 +56,9 @@ pub(super) struct NewPassword {
     old: String,
     #[schema(format = Password)]
     new: String,
+    /// A TOTP or recovery code, if the user has a second factor.
+    #[serde(default)]
+    code: String,
 }
 
 /// Signs in.
@@ -138,7 +144,8 @@ pub(super) async fn logout(
     ))
 }
 
-/// Changes the caller's password, ends all other sessions and issues a new cookie.
+/// Changes the caller's password, ends all other sessions and issues a new cookie. It needs a login session, and a code if
+/// the user has a second factor.
 #[utoipa::path(post, path = "/v1/session/password", tag = "users", request_body = NewPassword, responses(
     (status = 200, body = Session), (status = 422, description = "the new one is too weak")))]
 pub(super) async fn change_password(
@@ -146,7 +153,7 @@ pub(super) async fn change_password(
     Extension(caller): Extension<Caller>,
     Json(request): Json<NewPassword>,
 ) -> ApiResult<Response> {
-    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    let active = require_login(&app, &caller, Action::PasswordsChange).await?;
     let attempt = Attempt {
         action: Action::PasswordsChange,
         name: caller.name.clone(),
@@ -166,6 +173,7 @@ pub(super) async fn change_password(
         value: user,
         revision,
     } = attempt.check(&app, &permit, request.old).await?;
+    let consumed = attempt.consume_code(&app, &request.code).await?;
     let password = permit.hash(request.new).await?;
     let user = User {
         password,
@@ -176,7 +184,7 @@ pub(super) async fn change_password(
     };
 
     let key = users::key(&attempt.name);
-    let txn = Txn::new()
+    let txn = consumed
         .check(&*key, revision)
         .put(key, codec::encode(&user)?);
     let txn = txn
@@ -191,6 +199,31 @@ pub(super) async fn change_password(
     let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
     attempt.commit(&app, txn).await?;
     login_response(&app, &active).await
+}
+
+/// The caller's login session. A token must not change credentials, because it may have fewer roles than its user.
+pub(super) async fn require_login<'a>(
+    app: &App,
+    caller: &'a Caller,
+    action: Action,
+) -> ApiResult<&'a ActiveSession> {
+    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    if caller.via == AuthMethod::Session {
+        return Ok(active);
+    }
+
+    let attempt = Attempt {
+        action,
+        name: caller.name.clone(),
+        from: caller.from,
+        via: caller.via,
+        known_device: true,
+    };
+    attempt.deny(app, Code::Forbidden).await?;
+    Err(ApiError::new(
+        Code::Forbidden,
+        "an access token cannot change a password or a second factor; sign in to the console",
+    ))
 }
 
 /// An authentication attempt.
@@ -234,11 +267,13 @@ impl Attempt {
             .filter(|hash| !hash.is_empty())
             .cloned();
         let matches = permit.verify(password, hash).await?;
+        let has_account = user.is_some();
         if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
             return Ok(user);
         }
 
-        self.fail(app, failures, Code::InvalidCredentials).await?;
+        self.fail(app, has_account, Code::InvalidCredentials)
+            .await?;
         Err(ApiError::new(
             Code::InvalidCredentials,
             "check the user name and password",
@@ -261,7 +296,7 @@ impl Attempt {
             return Ok(());
         };
 
-        self.deny(app, Txn::new(), Code::SessionLocked).await?;
+        self.deny(app, Code::SessionLocked).await?;
         let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
         Err(ApiError::retry_after(
             seconds,
@@ -278,15 +313,14 @@ impl Attempt {
             CodeCheck::Valid(txn) => Ok(txn),
             // Not counted as a failure, but audited: it may indicate a stolen password.
             CodeCheck::Missing => {
-                self.deny(app, Txn::new(), Code::CodeRequired).await?;
+                self.deny(app, Code::CodeRequired).await?;
                 Err(ApiError::new(
                     Code::CodeRequired,
                     "send a TOTP or recovery code as `code`",
                 ))
             }
             CodeCheck::Invalid => {
-                let failures = users::failures(store, &self.name, self.known_device).await?;
-                self.fail(app, Some(failures), Code::CodeInvalid).await?;
+                self.fail(app, true, Code::CodeInvalid).await?;
                 Err(ApiError::new(
                     Code::CodeInvalid,
                     "the code is wrong or already used; wait for the next one",
@@ -295,31 +329,54 @@ impl Attempt {
         }
     }
 
-    /// Counts and audits a failure.
-    pub(super) async fn fail(
-        &self,
-        app: &App,
-        failures: Option<Stored<LoginFailures>>,
-        reason: Code,
-    ) -> ApiResult<()> {
-        let now = Timestamp::now();
+    /// Counts and audits a wrong password or code. A guess at an existing account always gets an entry, whatever the quota,
+    /// because the lockout limits such guesses.
+    async fn fail(&self, app: &App, has_account: bool, reason: Code) -> ApiResult<()> {
+        if member::check_user_name(&self.name).is_err() {
+            return self.reject(app, reason).await;
+        }
+
+        self.throttle(app, reason);
+        let audit_log = &app.audit_log;
+        let store = audit_log.store();
+        let event = self.audit_event(reason.as_str());
+        let gets_entry = has_account || audit_log.record_denial(&event);
+        let key = users::failures_key(&self.name, self.known_device);
+        let lease = store.grant(FAILURE_RETENTION).await?;
+
+        // A guess that conflicts with a parallel one has been tested too, and must not go uncounted.
+        let mut attempts = 0;
+        loop {
+            let failures = users::failures(store, &self.name, self.known_device).await?;
+            let counted = codec::encode(&failures.value.with_failure(Timestamp::now()))?;
+            let txn = Txn::new()
+                .check(&*key, failures.revision)
+                .put_leased(&*key, counted, lease);
+            let outcome = if gets_entry {
+                audit_log.write(txn, event.clone()).await
+            } else {
+                store.transact(txn).await
+            };
+
+            attempts += 1;
+            if !matches!(outcome, Ok(TxnOutcome::Conflict { .. })) || attempts == COUNT_ATTEMPTS {
+                return require_commit(outcome);
+            }
+        }
+    }
+
+    /// Audits a failure that counts toward no user's lockout.
+    pub(super) async fn reject(&self, app: &App, reason: Code) -> ApiResult<()> {
+        self.throttle(app, reason);
+        self.deny(app, reason).await
+    }
+
+    /// Logs a failure, and counts it against the client's address.
+    fn throttle(&self, app: &App, reason: Code) {
         if !self.known_device {
-            app.limits.record_login_failure(self.from, now);
+            app.limits.record_login_failure(self.from, Timestamp::now());
         }
-
-        let mut txn = Txn::new();
-        if let Some(Stored { value, revision }) = failures {
-            let key = users::failures_key(&self.name, self.known_device);
-            let lease = app.audit_log.store().grant(FAILURE_RETENTION).await?;
-            txn = txn.check(&*key, revision).put_leased(
-                key,
-                codec::encode(&value.with_failure(now))?,
-                lease,
-            );
-        }
-
         tracing::warn!(user = self.loggable_name(), from = %self.from, %reason, "login failed");
-        self.deny(app, txn, reason).await
     }
 
     /// Commits the transaction with its audit entry.
@@ -327,22 +384,22 @@ impl Attempt {
         let audit_log = &app.audit_log;
         let event = self.audit_event(DONE);
         // Logout is exempt from the audit quota.
-        if self.action != Action::SessionsDelete {
-            audit_log.reserve(&event)?;
+        if self.action != Action::SessionsDelete
+            && let Err(error) = audit_log.reserve(&event, Urgency::Urgent)
+        {
+            self.deny(app, Code::TooManyRequests).await?;
+            return Err(error);
         }
         require_commit(audit_log.write(txn, event).await)
     }
 
-    /// Commits the effects of a denial, with an audit entry if the quota allows.
-    async fn deny(&self, app: &App, txn: Txn, reason: Code) -> ApiResult<()> {
-        let audit_log = &app.audit_log;
+    /// Audits a denial: with its own entry if the quota allows, and otherwise in a summary.
+    async fn deny(&self, app: &App, reason: Code) -> ApiResult<()> {
         let event = self.audit_event(reason.as_str());
-        let within_quota = audit_log.record_denial(&event);
-        require_commit(if within_quota {
-            audit_log.write(txn, event).await
-        } else {
-            audit_log.store().transact(txn).await
-        })
+        if !app.audit_log.record_denial(&event) {
+            return Ok(());
+        }
+        require_commit(app.audit_log.write(Txn::new(), event).await)
     }
 
     fn audit_event(&self, result: &str) -> AuditEvent {

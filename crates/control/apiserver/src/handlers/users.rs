@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use dujiang_access::Role;
 use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_access::member;
+use dujiang_access::person::SUPERVISOR;
 use dujiang_api::Code;
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
 use dujiang_cache::transaction;
@@ -25,9 +26,6 @@ use crate::user_changes::{access_of, conflict_error, plan, require_user};
 
 /// Maximum length of a display name, in characters.
 const DISPLAY_LEN_MAX: usize = 100;
-
-/// The identity that applies the manifest. Reserving it prevents impersonation and lockout.
-const RESERVED_NAME: &str = "supervisor";
 
 /// Lists users.
 #[utoipa::path(get, path = "/v1/users", tag = "users", responses((status = 200, body = UserList)))]
@@ -80,9 +78,10 @@ pub(super) async fn put(
     }): Json<UserRequest>,
 ) -> ApiResult<Response> {
     member::check_user_name(&name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
-    if name == RESERVED_NAME {
+    // An account with this name could impersonate the supervisor, or lock it out.
+    if name == SUPERVISOR {
         return Err(ApiError::invalid(format!(
-            "name: {RESERVED_NAME} is reserved for the platform"
+            "name: {SUPERVISOR} is reserved for the platform"
         )));
     }
 
@@ -154,7 +153,7 @@ pub(super) async fn put(
     .await
 }
 
-/// Resets a user's credentials to a one-time password, and clears sessions, tokens and lockouts.
+/// Resets a user's credentials to a one-time password, and ends sessions, tokens, certificates, requests and lockouts.
 #[utoipa::path(post, path = "/v1/users/{name}/reset", tag = "users", params(("name" = String, Path,)), responses(
     (status = 200, body = User),
     (status = 202, body = OperationResponse, description = "Awaiting approval")))]
@@ -177,7 +176,7 @@ pub(super) async fn reset(
     .await
 }
 
-/// Deletes a user and ends the user's sessions. Audit entries remain.
+/// Deletes a user and ends the user's credentials and requests. Audit entries remain.
 #[utoipa::path(delete, path = "/v1/users/{name}", tag = "users", params(("name" = String, Path,)), responses(
     (status = 202, body = OperationResponse, description = "Awaiting approval"),
     (status = 204)))]
@@ -239,13 +238,16 @@ async fn apply_or_submit(
 
 /// Whether a tenant manages its own member, which needs no approval. A caller with any further role does need it, because
 /// an approver could otherwise create the requester of a change. The account's roles count, not those of its token.
+/// A service account does not qualify, because an administrator holds its token.
 fn is_self_service(caller: &Caller, name: &str) -> bool {
     let Some(active) = &caller.session else {
         return false;
     };
 
     let mut grants = active.user.value.roles.iter();
-    member::tenant_of(name).is_some() && grants.all(|grant| member::ROLES.contains(&grant.role))
+    member::tenant_of(name).is_some()
+        && !caller.is_service_account()
+        && grants.all(|grant| member::ROLES.contains(&grant.role))
 }
 
 async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiResult<User> {

@@ -8,6 +8,7 @@ use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
 use super::certify_operator::CertifyOperatorWorkflow;
+use super::issue_token::IssueTokenWorkflow;
 use super::submission::{Submitted, check_shown, outdated, show_changes, submit};
 use super::workflow::{Admission, Context, Execution, Workflow, Workflows};
 use crate::admission::{self, AdmissionRequest};
@@ -23,6 +24,7 @@ pub(crate) fn built_in() -> Workflows {
     let mut workflows = Workflows::default();
     workflows.register::<ChangeUserWorkflow>();
     workflows.register::<CertifyOperatorWorkflow>();
+    workflows.register::<IssueTokenWorkflow>();
     workflows.register::<ApplyWorkflow>();
     workflows.register::<DeleteWorkflow>();
     workflows.register::<JoinWorkflow>();

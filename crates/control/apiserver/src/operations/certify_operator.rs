@@ -9,10 +9,12 @@ use dujiang_api::operation::{CertifyOperator, Operation};
 use dujiang_api::protocol::Certificate;
 use dujiang_pki::SpiffeId;
 use dujiang_workflow::{Progress, Step};
+use jiff::SignedDuration;
 
 use super::workflow::{Admission, Context, Execution, Workflow};
 use crate::approval::APPROVAL_TTL;
-use crate::caller::Caller;
+use crate::authn::persons;
+use crate::caller::{Caller, certificate_refusal};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
@@ -47,6 +49,11 @@ impl Workflow for CertifyOperatorWorkflow {
 
         // Nobody is asked to approve a request that cannot be signed.
         sign(&ctx.app, params)?;
+        let lifetime = SignedDuration::from_hours(24 * i64::from(*days));
+        persons::read(&**ctx.app.store(), operator)
+            .await?
+            .certificate_roles(ctx.app.now(), lifetime)
+            .map_err(|ended| ApiError::new(Code::Rejected, certificate_refusal(&ended)))?;
 
         let summary = format!("issue {operator} an operator certificate for {days} d");
         Ok(Admission::new(summary).approval(APPROVAL_TTL))

@@ -1,4 +1,4 @@
-//! The operations controller: drives the steps of unfinished operations, and expires those that never start.
+//! The operations controller: drives the steps of unfinished operations, and ends those that must not start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -13,6 +13,7 @@ use dujiang_workflow::Driver as _;
 
 use super::runner::{ServerDriver, StepError};
 use super::workflow::{Execution, lookup};
+use crate::authn::{persons, users};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
@@ -53,10 +54,33 @@ impl Runner {
         (revision == operation.metadata.revision && !remaining.is_zero()).then_some(remaining)
     }
 
+    /// Cancels a request for approval whose requester has lost access, and returns whether it did.
+    fn cancel_if_requester_left(&self, operation: &mut Operation) -> ApiResult<bool> {
+        if operation.status.state != OperationState::Awaiting {
+            return Ok(false);
+        }
+
+        let requester = persons::cached(&self.app.cache(), &operation.spec.requested_by)?;
+        let Err(ended) = requester.check_request(persons::requested_at(operation)) else {
+            return Ok(false);
+        };
+
+        let reason = format!("the request ended with its requester's access: {ended}");
+        operation.status.finish(
+            OperationState::Cancelled,
+            "cancelled",
+            reason,
+            self.app.now(),
+        );
+        Ok(true)
+    }
+
     async fn advance(&self, mut operation: Operation) -> ApiResult<Action> {
         let clock = &self.app.clock;
         let (mut driver, steps) = ServerDriver::new(&self.app, &operation.spec.kind)?;
-        if dujiang_workflow::expire(&mut operation.status, clock.now()) {
+        if dujiang_workflow::expire(&mut operation.status, clock.now())
+            || self.cancel_if_requester_left(&mut operation)?
+        {
             let saved = driver.save(&mut operation).await;
             return saved
                 .map(|()| Action::Done)
@@ -101,7 +125,7 @@ fn failure(driver: &ServerDriver, error: &StepError) -> ApiError {
 
 impl Controller for Runner {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
-        if event.is_resync() {
+        if event.affects(&[users::PREFIX.trim_end_matches('/')]) {
             queue.add_all(cluster.cache().operations.keys());
         }
         queue.add_all(event.changed::<OperationSpec>());

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::workflow::{Context, Execution, lookup};
 use crate::approval::{self, APPROVAL_TTL};
+use crate::authn::persons;
 use crate::authz::scope_of_target;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
@@ -139,6 +140,11 @@ pub(super) async fn approve(
 ) -> ApiResult<OperationResponse> {
     require_person(caller)?;
     dujiang_workflow::approve(&mut operation, &caller.name, app.now())?;
+    if let Some(ended) = persons::ended_request(&**app.store(), &operation).await? {
+        let name = operation.name();
+        let detail = format!("{name} ended with its requester's access: {ended}; request it again");
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
 
     let mut ctx = Context::new(app);
     ctx.is_approval = true;

@@ -1,9 +1,10 @@
 //! Admits a change of the settings: its policies must be valid, and must leave a way to change them again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_access::person::{BREAK_GLASS_LIFETIME, SUPERVISOR};
 use dujiang_access::policy::Object;
-use dujiang_access::{Action, Grant, Policies, Role};
+use dujiang_access::{Action, Grant, Policies};
 use dujiang_api::config::{Settings, SettingsSpec};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::{FieldError, Kind as _};
@@ -11,14 +12,13 @@ use dujiang_cache::USERS_PREFIX;
 
 use crate::admission::{AdmissionRequest, AdmissionStep};
 use crate::approval::Requirement;
+use crate::authn::persons;
 use crate::authz::ZONE_LABEL;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// Stand for two operators whom no policy names.
 const UNNAMED_OPERATORS: [&str; 2] = ["any operator", "another operator"];
-/// The identity that applies a manifest. No person has its certificate.
-const SUPERVISOR: &str = "supervisor";
 
 /// The admission step for `Settings`.
 pub(crate) struct SettingsAdmission;
@@ -89,19 +89,23 @@ fn check_policies(app: &App, requester: &str, settings: &Settings) -> Result<(),
     let policies =
         Policies::with_custom(text).map_err(|error| FieldError::new(FIELD, error.to_string()))?;
 
-    // All operators have the same roles, so only those whom the text names can differ.
+    // Break-glass certificates have the same roles, so only the operators whom the text names can differ from them.
     let cache = app.cache();
-    let operators: BTreeSet<&str> = cache
+    let roles_of = |name: &str| {
+        let person = persons::cached(&cache, name).ok()?;
+        person
+            .certificate_roles(app.now(), BREAK_GLASS_LIFETIME)
+            .ok()
+    };
+    let operators: BTreeMap<&str, BTreeSet<Grant>> = cache
         .records(USERS_PREFIX)
         .filter_map(|record| record.entry.key.strip_prefix(USERS_PREFIX))
         .chain([requester])
-        .filter(|name| {
-            text.contains(*name) && *name != SUPERVISOR && !cache.disabled_users.contains(*name)
-        })
+        .filter(|name| text.contains(*name) && *name != SUPERVISOR)
         .chain(UNNAMED_OPERATORS)
+        .filter_map(|name| Some((name, roles_of(name)?)))
         .collect();
 
-    let grants: BTreeSet<Grant> = Role::CERTIFICATE_ROLES.map(Grant::from).into();
     let resource = Object {
         kind: SettingsSpec::PLURAL.to_owned(),
         class: SettingsSpec::ACCESS,
@@ -117,12 +121,14 @@ fn check_policies(app: &App, requester: &str, settings: &Settings) -> Result<(),
     };
     let permitted = |write: Action, object: &Object| {
         let actions = [Action::DiscoveryRead, Action::ResourcesRead, write];
-        let mut names = operators.clone();
-        names.retain(|name| {
-            actions
-                .iter()
-                .all(|action| policies.authorize(name, &grants, *action, object).is_ok())
-        });
+        let mut names = BTreeSet::new();
+        for (name, grants) in &operators {
+            let allows =
+                |action: &Action| policies.authorize(name, grants, *action, object).is_ok();
+            if actions.iter().all(allows) {
+                names.insert(*name);
+            }
+        }
         names
     };
 

@@ -11,9 +11,10 @@ use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, signed_in};
+use crate::browser::{Browser, PASSWORD, signed_in};
 use crate::fleet::{drain_of, request_move, serving};
-use crate::server::{DEADLINE, TestServer, data_center, problem, unit};
+use crate::server::{DEADLINE, TIME_STEP, TestServer, data_center, problem, unit};
+use crate::tenants::make_cloud;
 
 /// Every entry, oldest first, read in pages of that many.
 pub(crate) async fn all(server: &TestServer, page: usize) -> Vec<Entry> {
@@ -130,51 +131,120 @@ async fn quota_prevents_log_flooding() {
     let li = signed_in(&server, console, "li", &["operator"]).await;
     let before = all(&server, 1000).await;
 
-    // Throttled and forbidden requests both use up the quota, which then blocks the user's changes.
-    let mut first_round = None;
-    let waits = loop {
-        assert!(
-            started.elapsed() < DEADLINE,
-            "the quota was never exhausted"
-        );
-
-        let requested = join_all((0..300).map(|_| li.get("/v1/users"))).await;
-        assert!(
-            requested
-                .iter()
-                .all(|status| [403, 429].contains(&status.as_u16())),
-            "{requested:?}"
-        );
-        first_round.get_or_insert(requested);
-
-        if let Some(rejected) = try_drain(&li).await {
-            break rejected;
-        }
-    };
-
-    assert!(
-        waits.detail.starts_with("audit quota") && waits.retry_after.is_some(),
-        "{waits:?}"
-    );
+    // Throttled and forbidden requests both use up the quota of denials, which does not block the user's changes.
+    let first_round = join_all((0..300).map(|_| li.get("/v1/users"))).await;
+    join_all((0..600).map(|_| li.get("/v1/users"))).await;
+    assert_eq!(try_drain(&li).await, None);
 
     let entries = all(&server, 1000).await;
     assert_eq!(entries[..before.len()], before);
     assert_eq!(check(&entries), Ok(entries.last().unwrap().head()));
 
     let of_li: Vec<&Entry> = entries.iter().filter(|entry| entry.user == "li").collect();
-    let room = 500 + usize::try_from(started.elapsed().as_secs()).unwrap() / 60 + 1;
+    // Two sign-ins and the drain are changes.
+    let room = 3 + 500 + usize::try_from(started.elapsed().as_secs()).unwrap() / 60 + 1;
     assert!(of_li.len() <= room, "{} entries", of_li.len());
 
     let results: BTreeSet<&str> = of_li.iter().map(|entry| entry.result.as_str()).collect();
 
     // The first round fits in the quota. Whether it exceeds the rate limit depends on the machine's speed.
-    for status in first_round.unwrap() {
+    for status in first_round {
         let expected = match status.as_u16() {
             403 => "identity.forbidden",
             _ => "session.too_many_requests",
         };
         assert!(results.contains(expected), "{results:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: exhausts a quota"]
+async fn invented_names_hide_no_guess_at_a_real_password() {
+    let mut server = TestServer::start().await;
+    let console = server.open_console().await;
+    let mut known_device = signed_in(&server, console, "li", &["operator"]).await;
+
+    // Most of these are throttled by their address, and each is a denial.
+    let mut anonymous = Browser::at(console);
+    for number in 0..560 {
+        anonymous
+            .sign_in(&format!("name-{number}"), "a guess")
+            .await;
+    }
+
+    // Parallel guesses conflict when they are counted.
+    let guesses = (0..3).map(|_| {
+        let mut browser = known_device.clone();
+        async move { browser.sign_in("li", "a guess").await.status() }
+    });
+    assert_eq!(join_all(guesses).await, [401; 3]);
+
+    let entries = all(&server, 1000).await;
+    let invented = entries
+        .iter()
+        .filter(|entry| entry.user.starts_with("name-"));
+    assert!(invented.count() < 560, "the quota must be exhausted");
+    let guessed = entries
+        .iter()
+        .filter(|entry| entry.user == "li" && entry.result == Code::InvalidCredentials.as_str());
+    assert_eq!(guessed.count(), 3);
+    assert_eq!(known_device.sign_in("li", PASSWORD).await.status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: exhausts a quota"]
+async fn member_cannot_keep_its_administrator_from_disabling_it() {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+    let console = server.open_console().await;
+    let mut li = signed_in(&server, console, "li@emei", &["tenant-admin@emei"]).await;
+    let zhao = signed_in(&server, console, "zhao@emei", &["tenant-admin@emei"]).await;
+
+    // Zhao uses up the tenant's changes, and then its denials.
+    let started = Instant::now();
+    let path = "/v1/tenants/emei/members/zhao";
+    for number in 0.. {
+        assert!(
+            started.elapsed() < DEADLINE * 3,
+            "the quota was never exhausted"
+        );
+        let user = json!({"roles": ["tenant-admin@emei"], "display": number.to_string()});
+        let response = zhao
+            .request(Method::PUT, path)
+            .json(&user)
+            .send()
+            .await
+            .unwrap();
+        if response.status() == 200 {
+            continue;
+        }
+        if problem(response).await.detail.starts_with("audit quota") {
+            break;
+        }
+        server.pass(TIME_STEP).await;
+    }
+    for _ in 0..520 {
+        zhao.get("/v1/users").await;
+    }
+
+    // The tenant's request rate limit recovers within a moment, unlike the quota.
+    while li.get("/v1/session").await != 200 {
+        assert!(started.elapsed() < DEADLINE * 6, "the rate limit persists");
+        server.pass(TIME_STEP).await;
+    }
+    assert_eq!(li.sign_in("li@emei", PASSWORD).await.status(), 200);
+
+    let mut user = server.get("/v1/users/zhao@emei").await;
+    let user =
+        json!({"roles": user["roles"].take(), "display": user["display"].take(), "disabled": true});
+    let response = li
+        .request(Method::PUT, path)
+        .json(&user)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
+    assert_eq!(zhao.get("/v1/session").await, 401);
 }
 
 /// Retries a change until it passes the request rate limit, and returns any other rejection.

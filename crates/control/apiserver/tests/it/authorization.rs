@@ -247,7 +247,7 @@ async fn disabled_user_certificate_is_denied() {
     };
 
     until(200).await;
-    for (user, status) in [(&li, 200), (&disabled, 403), (&li, 200)] {
+    for (user, status) in [(&li, 200), (&disabled, 403)] {
         server.put("/v1/users/li", user).await;
         until(status).await;
     }

@@ -298,7 +298,7 @@ async fn production_drill_needs_approval() {
         .await;
 
     let console = server.open_console().await;
-    let li = signed_in(&server, console, "li", &["operator@dc:a"]).await;
+    let li = signed_in(&server, console, "li", &["operator@dc:a", "approver@dc:a"]).await;
     assert_eq!(
         problem(request(&li, &outage_drill("b")).await).await.code,
         Code::Forbidden

@@ -8,6 +8,7 @@ use reqwest::{Method, Response};
 use serde_json::json;
 
 use crate::browser::{Browser, PASSWORD, signed_in};
+use crate::credentials::approved_token;
 use crate::server::{TestServer, problem};
 
 async fn enroll(browser: &Browser, code: &str, secret: &str, new_code: &str) -> Response {
@@ -170,4 +171,52 @@ async fn wrong_codes_cause_lockout() {
         .sign_in_with("li", PASSWORD, &secret.code(period + 1))
         .await;
     assert_eq!(problem(right).await.code, Code::SessionLocked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_change_needs_a_login_and_a_code() {
+    let mut server = TestServer::start().await;
+    let console = server.open_console().await;
+    let li = signed_in(&server, console, "li", &["administrator", "auditor"]).await;
+    let (text, secret) = new_secret(&li).await;
+    let period = u64::try_from(Timestamp::now().as_second() / 30).unwrap();
+    let enrolled = enroll(&li, "", &text, &secret.code(period)).await;
+    let RecoveryCodes { recovery_codes } = enrolled.json().await.unwrap();
+    let code = &recovery_codes[0];
+
+    let token = approved_token(&server, &li, "li").await;
+    let path = "/v1/session/password";
+    let change =
+        |code: &str| json!({"old": PASSWORD, "new": "another fish and a weir", "code": code});
+    let factor = json!({"password": PASSWORD, "code": code, "secret": text, "new_code": secret.code(period)});
+    let with_token = |path: &str| li.with_token(&token, Method::POST, path);
+    for (request, body, expected) in [
+        (with_token(path), change(code), Code::Forbidden),
+        (
+            with_token("/v1/session/second-factor"),
+            factor,
+            Code::Forbidden,
+        ),
+        (
+            li.request(Method::POST, path),
+            change(""),
+            Code::CodeRequired,
+        ),
+        (
+            li.request(Method::POST, path),
+            change("no code"),
+            Code::CodeInvalid,
+        ),
+    ] {
+        let response = request.json(&body).send().await.unwrap();
+        assert_eq!(problem(response).await.code, expected);
+    }
+
+    let denials = server
+        .get("/v1/audit?user=li&result=identity.forbidden")
+        .await;
+    assert_eq!(denials["items"].as_array().unwrap().len(), 2);
+
+    let changed = li.request(Method::POST, path).json(&change(code));
+    assert_eq!(changed.send().await.unwrap().status(), 200);
 }

@@ -140,7 +140,7 @@ async fn token_joins_once() {
     // The token's private key is not stored.
     let backup = crate::archive::download_backup(&server).await;
     let backup = String::from_utf8(backup.records.encode().unwrap()).unwrap();
-    assert!(backup.contains(&created.id) && !backup.contains("PRIVATE KEY"));
+    assert!(backup.contains(&created.id) && !backup.contains("PRIVATE KEY-----"));
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 const SETTINGS: &str = include_str!("openapi_fuzz.toml");
 /// Certificate file and identity of each caller.
 const CALLERS: [(&str, &str); 4] = [
-    ("operator.pem", "operator/li"),
+    ("operator.pem", "operator/fuzzer"),
     ("agent.pem", "dc/a/agent"),
     ("gateway.pem", "dc/a/gateway"),
     ("joiner.pem", "dc/a/joiner/t-1"),

@@ -11,6 +11,8 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use crate::approvals::expect_awaiting;
+use crate::browser::signed_in;
+use crate::credentials::approved_token;
 use crate::server::{TestServer, problem};
 
 pub(crate) const COMMIT: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -112,4 +114,43 @@ async fn upload_is_opt_in_unverified_and_needs_a_second_person() {
             .status(),
         201
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn service_account_counts_as_the_creator_of_its_token() {
+    let mut server = TestServer::with_platform().await;
+    let console = server.open_console().await;
+    let stages = json!([{"name": "production", "application": "web"}]);
+    let pipeline = json!({"stages": stages, "allow_unisolated": true, "allow_uploads": true});
+    server
+        .put("/v1/pipelines/web", &json!({"spec": pipeline}))
+        .await;
+    let account = json!({"roles": ["application-team", "operator"], "service": true});
+    server.put("/v1/users/ci", &account).await;
+
+    let li = signed_in(&server, console, "li", &["administrator", "operator"]).await;
+    let wang = signed_in(&server, console, "wang", &["approver", "operator"]).await;
+    let token = approved_token(&server, &li, "ci").await;
+
+    let request = li.with_token(&token, Method::PUT, "/v1/pipelines/web/content");
+    let response = request.body(package(&json!({}), &[])).send().await.unwrap();
+    let release: Value = response.json().await.unwrap();
+    assert_eq!(release["spec"]["created_by"], "li", "{release}");
+
+    let params = json!({"release": "web-1", "stage": "production", "reason": "INC-1: an outage"});
+    let emergency = json!({"type": "emergency-rollout", "params": params});
+    for (request, expected) in [
+        (li.request(Method::POST, "/v1/operations"), 403),
+        (li.with_token(&token, Method::POST, "/v1/operations"), 403),
+        (wang.request(Method::POST, "/v1/operations"), 201),
+    ] {
+        let response = request.json(&emergency).send().await.unwrap();
+        assert_eq!(
+            response.status(),
+            expected,
+            "{}",
+            response.text().await.unwrap()
+        );
+    }
 }

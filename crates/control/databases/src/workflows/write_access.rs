@@ -71,8 +71,9 @@ impl Workflow for WriteAccessWorkflow {
 /// How much longer the caller may write to a unit.
 pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResult<Duration> {
     let remaining = |operation: &Operation| {
-        let is_own = operation.spec.requested_by == caller.name
-            && operation.status.state == OperationState::Succeeded;
+        let is_own = operation.spec.is::<GrantWriteAccess>()
+            && operation.status.state == OperationState::Succeeded
+            && caller.is_requester_of(app, operation);
         operation
             .spec
             .parse::<GrantWriteAccess>()

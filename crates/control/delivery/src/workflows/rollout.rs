@@ -13,10 +13,10 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::RELEASE;
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::caller::{Caller, names_service_account};
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_applications::commands;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
@@ -91,18 +91,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         let preamble = params.preamble()?;
         let records = Records::load(app, params.names()).await?;
 
-        // Otherwise one person could put code of their own into production, which nobody else has seen.
         let release = &records.release.spec;
-        if P::MODE == Mode::Emergency
-            && release.origin != ReleaseOrigin::Built
-            && release.created_by == caller.name
-        {
-            let detail = format!(
-                "{} uploaded {}; another operator must start its emergency rollout",
-                caller.name,
-                records.release.name()
-            );
-            return Err(ApiError::new(Code::Forbidden, detail));
+        if P::MODE == Mode::Emergency && release.origin != ReleaseOrigin::Built {
+            check_second_person(app, caller, &records.release).await?;
         }
 
         // An emergency replaces a request that awaits approval.
@@ -199,6 +190,26 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             _ => end_canary(ctx).await,
         }
     }
+}
+
+/// Checks that the emergency rollout of an upload involves two people. Otherwise one person could put code of their own
+/// into production, which nobody else has seen.
+async fn check_second_person(app: &App, caller: &Caller, release: &Release) -> ApiResult<()> {
+    require_person(caller)?;
+
+    let uploader = &release.spec.created_by;
+    let name = release.name();
+    let detail = if *uploader == caller.name {
+        format!("{uploader} uploaded {name}; another operator must start its emergency rollout")
+    } else if names_service_account(app, uploader).await? {
+        format!(
+            "{name} does not say who uploaded it through the service account {uploader}; upload it again"
+        )
+    } else {
+        return Ok(());
+    };
+
+    Err(ApiError::new(Code::Forbidden, detail))
 }
 
 /// Removes the operation's `Rollout`. Called again for the previous step, it waits until the controller has followed.

@@ -77,7 +77,6 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::TokensWrite
         | Action::KeysRotate
-        | Action::OperatorsRenew
         | Action::UsersWrite
         | Action::MembersWrite
         | Action::AccessTokensWrite
@@ -109,6 +108,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::ControllersRead | Action::HostsDiagnose | Action::KeysRead => {
             matches!(role, Role::Administrator | Role::Operator | Role::Auditor)
         }
+        Action::OperatorsRenew => Role::CERTIFICATE_ROLES.contains(&role),
         Action::OperationsApprove | Action::OperationsReject => role == Role::Approver,
         Action::WebhooksReceive
         | Action::HostsJoin

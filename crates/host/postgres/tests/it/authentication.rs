@@ -200,7 +200,7 @@ async fn removed_host_cannot_replicate() {
 
     let list = ca
         .ca()
-        .revocation_list(&ca.name("dc/a/postgres"), &["b".parse().unwrap()])
+        .revocation_list(&ca.name("dc/a/postgres"), &["b".parse().unwrap()], &[])
         .unwrap();
     let bundle = ca.bundle("dc/a/postgres").with_revocation_list(list);
     bundle

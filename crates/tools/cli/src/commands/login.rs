@@ -263,7 +263,7 @@ async fn sign_in(
         .await;
     drop(session.request(Method::DELETE, "/v1/session").send().await);
 
-    let AccessTokenResponse { token, secret } = created?;
+    let AccessTokenResponse { token, secret, .. } = created?;
     let login = Login {
         console,
         ca_file,

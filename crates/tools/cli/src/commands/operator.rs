@@ -46,6 +46,10 @@ On a control host, its keys sign for any name. With --control or a login, an adm
 certificate in their own name, and the command waits until another operator approves it.
 Use the file with --identity FILE or DUJIANG_IDENTITY.
 
+The certificate has the roles administrator, operator and approver while the account NAME has them, and
+ends when that account is disabled, reset or deleted. A name without an account gets all three roles,
+but only with --days 1.
+
 Examples:
   dujiang operator create zhang --out zhang.pem
   dujiang operator create li --days 30 --out li.pem
@@ -56,7 +60,7 @@ struct Create {
     /// Output file; must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Validity in days
+    /// Validity in days; more than one needs an account with this name
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CertifyOperator::DAYS_MAX)))]
     days: u16,
     /// Output format
@@ -105,6 +109,13 @@ fn create(args: &Create, context: &Context) -> Result<(), Failure> {
                 .hint("run this on a control host, as the user who runs the platform, or after `dujiang login`")
         })?
     };
+    if args.days > 1 && !context.is_remote()? {
+        eprintln!(
+            "note: a certificate for more than one day works only if the account {} already exists",
+            args.name
+        );
+    }
+
     let name = bundle
         .write(&args.out)
         .and_then(|()| bundle.name())

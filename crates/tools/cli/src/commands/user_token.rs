@@ -27,7 +27,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Create a token and print it once
+    /// Create a token and print it once. A service account's token needs approval, and ends when you stop being an administrator
     #[command(
         after_help = "Example:\n  dujiang user token create deploy --ttl 90d --role operator > deploy.token"
     )]
@@ -101,6 +101,9 @@ pub(super) async fn execute(args: &Args, client: &Client) -> Result<(), Failure>
                 "{} is valid until {:.0} and is shown only once",
                 created.token.id, created.token.expires_at
             );
+            if let Some(operation) = &created.pending_approval {
+                eprintln!("the token works once another user runs: dujiang approve {operation}");
+            }
             output::line(created.secret)
         }
         Command::List(List { name, output }) => {
@@ -110,7 +113,14 @@ pub(super) async fn execute(args: &Args, client: &Client) -> Result<(), Failure>
                 Format::Table if list.items.is_empty() => {
                     output::line(format_args!("{name} has no tokens"))
                 }
-                Format::Table => table(&list).print(),
+                Format::Table => {
+                    for token in &list.items {
+                        if let Some(refusal) = &token.refusal {
+                            eprintln!("warning: {}: {refusal}", token.id);
+                        }
+                    }
+                    table(&list).print()
+                }
             }
         }
         Command::Delete(Delete { name, id }) => {

@@ -15,7 +15,7 @@ use crate::support::{DEADLINE, TestServer, dujiang};
 fn create(data: &Path, name: &str, out: &Path) -> Option<i32> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang"));
     command
-        .args(["operator", "create", name, "--days", "2", "--out"])
+        .args(["operator", "create", name, "--days", "1", "--out"])
         .arg(out)
         .arg("--data")
         .arg(data);
@@ -58,7 +58,7 @@ fn issues_operator_certificate() {
         .duration_since(SystemTime::now())
         .unwrap();
     assert!(
-        validity > Duration::from_secs(47 * 3_600) && validity <= Duration::from_secs(48 * 3_600),
+        validity > Duration::from_secs(23 * 3_600) && validity <= Duration::from_secs(24 * 3_600),
         "{validity:?}"
     );
     assert_eq!(out.metadata().unwrap().permissions().mode() & 0o777, 0o600);

@@ -44,6 +44,8 @@ cases! { setup:
     change_user => "change-user",
     join => "join",
     #[ignore = "extended: a fault at every step"]
+    issue_token => "issue-token",
+    #[ignore = "extended: a fault at every step"]
     certify_operator => "certify-operator",
 }
 
@@ -201,6 +203,12 @@ impl PlatformCase {
                     json!({"user": "li", "change": {"to": "delete"}}),
                     ("users/li", ""),
                 )
+            }
+            "issue-token" => {
+                let account = json!({"roles": ["auditor"], "service": true});
+                server.put("/v1/users/ci", &account).await;
+                let params = json!({"user": "ci", "label": "", "roles": ["auditor"], "expires_at": now, "digest": "0a"});
+                (params, ("sessions/0a", ""))
             }
             "join" => {
                 let token = json!({"id": "t-1", "host": "a", "created_by": "li", "created_at": now, "expires_at": now,

@@ -1,0 +1,129 @@
+//! The `issue-token` workflow, which stores a service account's token once a second person has approved it.
+//!
+//! Such a token gives its creator the roles of the service account, and escapes the policies that name its creator. The
+//! creator receives the secret with the request. The operation has only the digest of the secret.
+
+use std::collections::BTreeSet;
+
+use dujiang_access::{Action, Grant};
+use dujiang_api::Code;
+use dujiang_api::operation::{Operation, Target};
+use dujiang_api::validation::join;
+use dujiang_store::Txn;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use super::submission::outdated;
+use super::workflow::{Admission, Context, Execution, Workflow};
+use crate::approval::APPROVAL_TTL;
+use crate::authn::persons;
+use crate::authn::sessions::{self, Creator, Scope, Token};
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+use crate::user_changes::require_user;
+
+/// Maximum number of valid tokens per user.
+const TOKENS_MAX: usize = 50;
+
+dujiang_api::params! {
+    /// Issues a service account's token after approval.
+    IssueToken = "issue-token", |params| Target::new("users", &params.user), {
+        /// The token's user.
+        pub user: String,
+        /// The token's purpose.
+        pub label: String,
+        /// The token's roles.
+        pub roles: BTreeSet<Grant>,
+        /// Expiry time.
+        #[schema(value_type = String, format = DateTime)]
+        pub expires_at: Timestamp,
+        /// The SHA-256 of the token's secret, which only the requester knows.
+        pub digest: String,
+    }
+}
+
+impl IssueToken {
+    /// Returns the transaction that stores the token, and the token as it will be stored.
+    pub(crate) async fn plan(
+        &self,
+        app: &App,
+        created_by: &str,
+        created_at: Timestamp,
+    ) -> ApiResult<(Txn, Token)> {
+        let store = &**app.store();
+        let name = &self.user;
+        let user = require_user(app, name).await?.value;
+        let tokens = sessions::tokens(store, name, &user, Timestamp::now()).await?;
+        if tokens.len() >= TOKENS_MAX {
+            return Err(ApiError::new(
+                Code::Rejected,
+                format!("{name} already has {TOKENS_MAX} tokens; revoke one first"),
+            ));
+        }
+
+        let creator = match persons::read(store, created_by).await?.account {
+            Some(_) => Creator::Account,
+            None => Creator::BreakGlass,
+        };
+        let scope = Scope {
+            label: self.label.clone(),
+            roles: self.roles.clone(),
+            created_by: created_by.to_owned(),
+            created_at,
+            creator: user.service.then_some(creator),
+        };
+
+        Ok(sessions::issue(store, name, &user, scope, &self.digest, self.expires_at).await?)
+    }
+}
+
+pub(super) struct IssueTokenWorkflow;
+
+impl Workflow for IssueTokenWorkflow {
+    type Params = IssueToken;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "activate")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = None;
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &IssueToken) -> ApiResult<Admission> {
+        // A control server of the previous version does not know this workflow.
+        let cache = ctx.app.cache();
+        let version = cache.platform_version.as_ref();
+        if version.is_some_and(|version| version.target.is_some()) {
+            let detail = "a service account's token cannot be requested during an upgrade; finalize the upgrade first";
+            return Err(ApiError::new(Code::Rejected, detail));
+        }
+
+        let summary = format!(
+            "issue a token of the service account {} as {} until {:.0}",
+            params.user,
+            join(&params.roles),
+            params.expires_at
+        );
+        Ok(Admission::new(summary).approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &IssueToken,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let app = &ctx.app;
+        let requested_at = persons::requested_at(operation);
+        let account = persons::read(&**app.store(), &params.user).await?;
+        if account.check_request(requested_at).is_err() {
+            return Err(outdated(&params.user));
+        }
+
+        let requester = &operation.spec.requested_by;
+        let (txn, _) = params.plan(app, requester, requested_at).await?;
+        ctx.txn = txn;
+
+        Ok(Progress::Done)
+    }
+}

@@ -1,0 +1,276 @@
+//! Whether the person behind a credential or a request still has the access on which it rests (ADR 0137).
+//!
+//! Every credential names a person and has a time of issue. A [`Person`] has the times at which access was taken away, so
+//! nothing has to be found and deleted when somebody leaves. For example, Li gets a certificate on Monday, is disabled on
+//! Tuesday, and is enabled again on Wednesday. The certificate stays void, because it is older than the revocation.
+//!
+//! A name without an account belongs to the holder of a *break-glass* certificate, which root on a control host issues.
+
+use std::collections::BTreeSet;
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::grant::Grant;
+use crate::member;
+use crate::role::Role;
+
+/// Maximum lifetime of an operator certificate whose name has no account, and which therefore nobody can disable.
+pub const BREAK_GLASS_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
+/// The name under which `dujiang up` and `dujiang init` apply the manifest. It cannot have an account.
+pub const SUPERVISOR: &str = "supervisor";
+
+/// What is known about a user name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Person {
+    /// The user name.
+    pub name: String,
+    /// The current account with that name.
+    pub account: Option<Account>,
+    /// When an account with that name was last disabled, reset or deleted. Everything older is void.
+    pub revoked_at: Option<Timestamp>,
+}
+
+/// The part of a user's account that decides on credentials.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Account {
+    /// The current roles.
+    pub roles: BTreeSet<Grant>,
+    /// Whether the account is disabled.
+    pub is_disabled: bool,
+    /// Whether it is a service account.
+    pub is_service: bool,
+    /// Creation time.
+    pub created_at: Timestamp,
+    /// When a role was last removed or narrowed.
+    pub demoted_at: Option<Timestamp>,
+}
+
+/// Why a credential or request is void. Each variant has the person's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum AccessEnded {
+    #[error("{0} is disabled")]
+    Disabled(String),
+    #[error("the account of {0} has since been disabled, reset or deleted")]
+    Revoked(String),
+    #[error("the roles of {0} have changed since")]
+    Demoted(String),
+    #[error("{0} has no account, or only a more recent one")]
+    NoAccount(String),
+    #[error("{0} is a service account, and not a person")]
+    ServiceAccount(String),
+    #[error("{0} is not an administrator, operator or approver of the platform")]
+    NoCertificateRole(String),
+}
+
+impl Person {
+    /// Checks a credential whose roles are looked up at each use.
+    pub fn check_present(&self, issued_at: Timestamp) -> Result<(), AccessEnded> {
+        let name = || self.name.clone();
+        if self.has(|account| account.is_disabled) {
+            return Err(AccessEnded::Disabled(name()));
+        }
+
+        if self.revoked_at.is_some_and(|at| issued_at < at) {
+            return Err(AccessEnded::Revoked(name()));
+        }
+
+        // A tenant's member cannot hold a break-glass certificate.
+        if self.account.is_none() && member::tenant_of(&self.name).is_some() {
+            return Err(AccessEnded::NoAccount(name()));
+        }
+
+        Ok(())
+    }
+
+    /// Checks a request that was authorized once, at `requested_at`. The loss of any role ends the request.
+    pub fn check_request(&self, requested_at: Timestamp) -> Result<(), AccessEnded> {
+        self.check_present(requested_at)?;
+
+        // A new account belongs to another person, or replaces the roles of a break-glass certificate.
+        let is_demoted = self.has(|account| {
+            requested_at < account.created_at
+                || account.demoted_at.is_some_and(|at| requested_at < at)
+        });
+        if is_demoted {
+            return Err(AccessEnded::Demoted(self.name.clone()));
+        }
+
+        Ok(())
+    }
+
+    /// Checks a join token or a service account's token that this person created.
+    ///
+    /// Administrators create such tokens, so the token lasts while its creator is one. A creator whom only a custom policy
+    /// permitted must keep all roles.
+    pub fn check_creator(&self, created_at: Timestamp) -> Result<(), AccessEnded> {
+        let administrator = Grant::from(Role::Administrator);
+        if self.has(|account| account.roles.contains(&administrator)) {
+            self.check_present(created_at)
+        } else {
+            self.check_request(created_at)
+        }
+    }
+
+    /// Checks that the current account existed at `issued_at`, so that a credential is not that of an earlier person with
+    /// the same name. It compares whole seconds, because certificates have no fractions.
+    pub fn check_account(&self, issued_at: Timestamp) -> Result<&Account, AccessEnded> {
+        self.account
+            .as_ref()
+            .filter(|account| account.created_at.as_second() <= issued_at.as_second())
+            .ok_or_else(|| AccessEnded::NoAccount(self.name.clone()))
+    }
+
+    /// The current roles of an operator certificate: those of the [`Role::CERTIFICATE_ROLES`] that the account has outside
+    /// tenants, or all three if there is no account.
+    pub fn certificate_roles(
+        &self,
+        issued_at: Timestamp,
+        lifetime: SignedDuration,
+    ) -> Result<BTreeSet<Grant>, AccessEnded> {
+        self.check_present(issued_at)?;
+        if lifetime > BREAK_GLASS_LIFETIME && self.name != SUPERVISOR {
+            self.check_account(issued_at)?;
+        }
+
+        let Some(account) = &self.account else {
+            return Ok(Role::CERTIFICATE_ROLES.map(Grant::from).into());
+        };
+        if account.is_service {
+            return Err(AccessEnded::ServiceAccount(self.name.clone()));
+        }
+
+        // A certificate can set code that runs as the platform's user, so a role within a tenant must not come with one.
+        let mut roles = account.roles.clone();
+        roles.retain(|grant| {
+            Role::CERTIFICATE_ROLES.contains(&grant.role) && grant.scope.is_platform()
+        });
+        if roles.is_empty() {
+            return Err(AccessEnded::NoCertificateRole(self.name.clone()));
+        }
+
+        Ok(roles)
+    }
+
+    /// When the person's access last became smaller, or the account was created; `None` if neither has happened.
+    pub fn changed_at(&self) -> Option<Timestamp> {
+        let of_account = self
+            .account
+            .as_ref()
+            .and_then(|account| account.demoted_at.max(Some(account.created_at)));
+        of_account.max(self.revoked_at)
+    }
+
+    /// Whether there is an account that meets a condition.
+    pub fn has(&self, condition: impl FnOnce(&Account) -> bool) -> bool {
+        self.account.as_ref().is_some_and(condition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MONTH: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    fn grants(roles: &str) -> BTreeSet<Grant> {
+        roles.split(' ').map(|role| role.parse().unwrap()).collect()
+    }
+
+    fn without_account(name: &str) -> Person {
+        Person {
+            name: name.to_owned(),
+            account: None,
+            revoked_at: None,
+        }
+    }
+
+    /// Li, with an account that was created at second 100.
+    fn li(roles: &str) -> Person {
+        let account = Account {
+            roles: grants(roles),
+            is_disabled: false,
+            is_service: false,
+            created_at: at(100),
+            demoted_at: None,
+        };
+        Person {
+            account: Some(account),
+            ..without_account("li")
+        }
+    }
+
+    #[test]
+    fn certificate_has_at_most_the_roles_of_its_account() {
+        for (of_account, expected) in [
+            ("administrator auditor", Some("administrator")),
+            ("operator@dc:a approver@emei", Some("operator@dc:a")),
+            ("administrator@emei", None),
+            ("auditor application-team", None),
+        ] {
+            let roles = li(of_account).certificate_roles(at(200), MONTH);
+            assert_eq!(roles.ok(), expected.map(grants), "{of_account}");
+        }
+
+        let mut service = li("operator");
+        service.account.as_mut().unwrap().is_service = true;
+        assert!(service.certificate_roles(at(200), MONTH).is_err());
+    }
+
+    #[test]
+    fn certificate_without_an_account_lasts_one_day() {
+        let all = grants("administrator operator approver");
+        let no_account = Err(AccessEnded::NoAccount("li".to_owned()));
+        let nobody = without_account("li");
+        assert_eq!(
+            nobody.certificate_roles(at(50), BREAK_GLASS_LIFETIME),
+            Ok(all.clone())
+        );
+        assert_eq!(nobody.certificate_roles(at(50), MONTH), no_account);
+        assert_eq!(
+            without_account(SUPERVISOR).certificate_roles(at(50), MONTH),
+            Ok(all)
+        );
+
+        // A later account takes over a break-glass certificate, but does not revive a longer one.
+        let later = li("operator");
+        assert_eq!(
+            later.certificate_roles(at(50), BREAK_GLASS_LIFETIME),
+            Ok(grants("operator"))
+        );
+        assert_eq!(later.certificate_roles(at(50), MONTH), no_account);
+    }
+
+    #[test]
+    fn revocation_ends_only_what_is_older() {
+        let person = Person {
+            revoked_at: Some(at(300)),
+            ..li("administrator")
+        };
+        for check in [
+            Person::check_present,
+            Person::check_request,
+            Person::check_creator,
+        ] {
+            assert!(check(&person, at(299)).is_err());
+            assert_eq!(check(&person, at(301)), Ok(()));
+            assert!(check(&without_account("li@emei"), at(301)).is_err());
+        }
+    }
+
+    #[test]
+    fn demotion_ends_requests_but_not_the_tokens_of_an_administrator() {
+        for (roles, keeps_tokens) in [("administrator", true), ("operator", false)] {
+            let mut person = li(roles);
+            person.account.as_mut().unwrap().demoted_at = Some(at(300));
+
+            assert!(person.check_request(at(200)).is_err());
+            assert_eq!(person.check_request(at(400)), Ok(()));
+            assert_eq!(person.check_creator(at(200)).is_ok(), keeps_tokens);
+        }
+    }
+}
