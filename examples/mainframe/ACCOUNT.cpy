@@ -11,4 +11,4 @@
 001100         10  FILLER              PIC X(7).                              ACCT0011
 001200     05  DEPOSIT-TERMS REDEFINES CURRENT-TERMS.                         ACCT0012
 001300         10  MATURITY-DATE       PIC 9(8).                              ACCT0013
-001400         10  ANNUAL-RATE         PIC V9(6) COMP-3.                      ACCT0014
+001400         10  ANNUAL-RATE         PIC 99V9(4) COMP-3.                    ACCT0014

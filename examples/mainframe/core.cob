@@ -187,6 +187,11 @@ SEED.
             MOVE 5.2 TO ANNUAL-RATE
             MOVE -31415.92 TO AMOUNT
             PERFORM OPEN-ACCOUNT
+            IF MEMBER = 4 AND BRANCH = 1
+                *> The interest of two overdue instalments, and of ten days of the third.
+                COMPUTE AMOUNT ROUNDED = -31415.92 * ANNUAL-RATE * (30 * 12 + 30 * 11 + 10 * 10) / 12 / 36500
+                PERFORM SET-ACCRUAL
+            END-IF
         END-IF
     END-PERFORM
     DISPLAY "OK " LOG-POSITION " " ACCOUNT-COUNT.

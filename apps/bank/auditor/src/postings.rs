@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use crate::Report;
 use crate::currency::Currency;
 use crate::input::{Account, AuditInput, BookingEntity, Entry, Kind, Product};
+use crate::value_dates;
 
 pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     report.coverage.entries = input.entries.len() as u64;
@@ -167,6 +168,10 @@ fn check_balances<'b>(
         entries.sort_unstable_by_key(|entry| entry.number);
 
         let limited = !matches!(account.product, Product::Loan(_));
+        if limited {
+            value_dates::check_debits(account, &entries, report);
+        }
+
         let mut balance = 0_i128;
         for entry in entries {
             balance += i128::from(entry.credit_minor);

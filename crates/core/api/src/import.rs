@@ -49,6 +49,10 @@ pub struct RecordType {
     pub amounts: Vec<String>,
     /// Further fields that are compared as numbers.
     pub numbers: Vec<String>,
+    /// The amounts by which the application's own calculation differs from a record, such as accrued interest. A lookup
+    /// returns each amount, and its tolerance in the field that is named here. A reconciliation totals the amounts by the
+    /// first grouping, and reports an amount beyond its tolerance as a break.
+    pub differences: BTreeMap<String, String>,
     /// What each optional field means if a record omits it. An amount or number that is not listed means zero.
     pub defaults: Fields,
     /// The lists of fields by which amounts are totaled.

@@ -25,7 +25,7 @@ pub use export::export;
 pub use http::Endpoints;
 pub use load::{LoadReport, TypeLoad, load};
 pub use mapping::Mapping;
-pub use reconcile::{Break, Reconciliation, Scope, Total, reconcile};
+pub use reconcile::{Break, DifferenceTotal, Reconciliation, Scope, Total, reconcile};
 pub use replay::{Cause, Difference, ReplayReport, replay};
 pub use source::{Extract, Observer, RejectedRecord};
 pub use target::Target;

@@ -66,6 +66,15 @@ pub struct Total {
     pub difference: String,
 }
 
+/// The total of one of a type's [`RecordType::differences`] over a group of records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DifferenceTotal {
+    /// The net sum, including the differences that are within their tolerance.
+    pub sum: String,
+    /// The number of records whose difference exceeds its tolerance.
+    pub breaks: u64,
+}
+
 /// The result of a reconciliation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -76,6 +85,9 @@ pub struct Reconciliation {
     pub totals: Vec<Total>,
     /// The amounts that must be zero.
     pub residuals: Fields,
+    /// The amounts by which the application's own calculation differs from the records, under a label such as
+    /// `loan accrual_difference CNY`.
+    pub differences: BTreeMap<String, DifferenceTotal>,
     /// The breaks that the mapping accepts.
     pub explained: u64,
     /// The other breaks.
@@ -111,6 +123,13 @@ impl Reconciliation {
             .residuals
             .iter()
             .map(|(name, sum)| verdict(format!("{name} is zero"), is_zero(sum), sum.clone()));
+        let differences = self.differences.iter().map(|(label, total)| {
+            verdict(
+                format!("{label} is within the tolerance of each record"),
+                total.breaks == 0,
+                total.sum.clone(),
+            )
+        });
         let totals = self.totals.iter().map(
             |Total {
                  kind,
@@ -135,6 +154,7 @@ impl Reconciliation {
         ))
         .chain(counts)
         .chain(residuals)
+        .chain(differences)
         .chain(totals)
         .collect()
     }
@@ -150,6 +170,8 @@ struct Comparison<'a> {
     scope: Scope,
     result: Reconciliation,
     stored_sums: FieldSums,
+    /// The sum and the number of breaks for each of [`Reconciliation::differences`].
+    differences: BTreeMap<String, (Decimal, u64)>,
     /// By type, grouping and group: the source's and the target's sum of each amount.
     sums: BTreeMap<(usize, usize, String), Vec<[Decimal; 2]>>,
 }
@@ -265,6 +287,50 @@ impl Comparison<'_> {
                 self.report(found(name, expected, actual, difference), true)?;
             }
         }
+
+        if is_takeover {
+            self.check_differences(kind, source, target)?;
+        }
+        Ok(())
+    }
+
+    /// Totals a record's [`RecordType::differences`], and reports each one that exceeds its tolerance.
+    fn check_differences(
+        &mut self,
+        kind: &RecordType,
+        source: &Fields,
+        target: &Fields,
+    ) -> Result<(), Error> {
+        let number = |name: &String| {
+            let text = target.get(name).map_or("", String::as_str);
+            Decimal::parse(text).ok_or_else(|| Error::InvalidTotal {
+                text: text.to_owned(),
+            })
+        };
+
+        for (name, tolerance_name) in &kind.differences {
+            let difference = number(name)?;
+            let tolerance = number(tolerance_name)?;
+            let group = kind.groupings.first().map(|fields| key_of(fields, source));
+            let label = format!("{} {name} {}", kind.name, group.unwrap_or_default());
+            let (sum, breaks) = self.differences.entry(label).or_default();
+            *sum += difference;
+
+            if difference.abs() > tolerance {
+                *breaks += 1;
+                let found = Break {
+                    kind: kind.name.clone(),
+                    key: key_of(&kind.key, source),
+                    field: name.clone(),
+                    source: "0".to_owned(),
+                    target: difference.to_string(),
+                    difference: Some(difference.to_string()),
+                    explanation: None,
+                };
+                self.report(found, true)?;
+            }
+        }
+
         Ok(())
     }
 
@@ -519,6 +585,13 @@ impl Comparison<'_> {
     }
 
     fn finish(mut self, types: &[RecordType]) -> Reconciliation {
+        for (label, (sum, breaks)) in self.differences {
+            let sum = sum.to_string();
+            self.result
+                .differences
+                .insert(label, DifferenceTotal { sum, breaks });
+        }
+
         for ((index, grouping, values), sums) in self.sums {
             let kind = &types[index];
             let group: Vec<String> = kind.groupings[grouping]
@@ -573,6 +646,7 @@ pub async fn reconcile(
         scope,
         result: Reconciliation::default(),
         stored_sums: FieldSums::default(),
+        differences: BTreeMap::new(),
         sums: BTreeMap::new(),
     };
     let mut chunks = extract.stream(&types);

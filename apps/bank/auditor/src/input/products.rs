@@ -139,6 +139,9 @@ pub struct TimeDeposit {
     pub term: Option<Term>,
     /// Notice period in days and minimum withdrawal; `None` for a fixed term.
     pub notice_terms: Option<(u16, i64)>,
+    /// True if only whole units of the currency bear interest.
+    #[serde(default)]
+    pub whole_units: bool,
     /// Notices in chronological order; at most one is active at a time.
     pub notices: Vec<NoticeRecord>,
     /// Withholding tax rate, evaluated on the payment date.
@@ -155,6 +158,8 @@ pub struct DepositTakeover {
     pub start: Date,
     /// Its annual rate, such as `1.75%`.
     pub rate: String,
+    /// The interest that the legacy system had accrued for it, in minor units.
+    pub accrued_minor: i64,
 }
 
 /// Term of a fixed-term deposit.
@@ -191,16 +196,16 @@ pub struct NoticeRecord {
 pub struct NoticeCancellation {
     /// The business day.
     pub on: Date,
-    /// Number of the last entry before the cancellation.
-    pub after_entry: u64,
+    /// The deposit's principal at that time. Every withdrawal lowers the principal, so this gives their order.
+    pub principal_minor: i64,
 }
 
 impl NoticeCancellation {
-    /// A cancellation after all entries of `day`.
+    /// A cancellation after all withdrawals of `day`.
     pub const fn at_end_of(day: Date) -> Self {
         Self {
             on: day,
-            after_entry: i64::MAX.unsigned_abs(),
+            principal_minor: 0,
         }
     }
 }

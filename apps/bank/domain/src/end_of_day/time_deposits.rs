@@ -22,7 +22,7 @@ use crate::money::{Currency, Money};
 use crate::rules::calendar::{BusinessDays, tomorrow};
 use crate::rules::fixed_term::FixedDeposit;
 use crate::rules::interest::percentage_of;
-use crate::rules::notice::{Notice, NoticeDeposit, NoticeRates};
+use crate::rules::notice::{Notice, NoticeDeposit, NoticeError, NoticeRates};
 use crate::rules::product::ProductKind;
 use crate::rules::terms::TermTier;
 use crate::rules::withdrawal::InterestBreakdown;
@@ -337,6 +337,47 @@ impl TimeDeposit<'_> {
             }),
             postings,
         )))
+    }
+
+    /// Returns the holding with a new withdrawal notice, which is given on the open day.
+    pub fn give_notice(&self, notice: Notice) -> Result<Holding, NoticeError> {
+        match (self.holding.on(notice.given), self.kind) {
+            (
+                Holding::Notice {
+                    notice: Some(pending),
+                    ..
+                },
+                _,
+            ) => Err(NoticeError::Pending(pending.withdraws)),
+            (Holding::Notice { deposit, .. }, ProductKind::NoticeDeposit { notice: terms, .. }) => {
+                terms.check_notice(&notice, deposit.principal.minor)?;
+                Ok(Holding::Notice {
+                    deposit,
+                    notice: Some(notice),
+                })
+            }
+            _ => Err(NoticeError::NotNoticeDeposit),
+        }
+    }
+
+    /// Cancels the pending notice on the open day `on`. Returns the new holding and the cancelled notice.
+    pub fn cancel_notice(&self, on: Date) -> Result<(Holding, Notice), NoticeError> {
+        let Holding::Notice {
+            mut deposit,
+            notice,
+        } = self.holding.on(on)
+        else {
+            return Err(NoticeError::NotNoticeDeposit);
+        };
+
+        let cancelled = notice.ok_or(NoticeError::NotPending)?;
+        deposit.lapsed.push(cancelled);
+        let holding = Holding::Notice {
+            deposit,
+            notice: None,
+        };
+
+        Ok((holding, cancelled))
     }
 
     /// Withdraws `minor` on the open day, exercising the notice for that day if there is one.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::money::Money;
 use crate::rules::calendar::{BusinessDayConvention, BusinessDays, add_months, months_and_days};
+use crate::rules::terms::BalanceBasis;
 use crate::rules::withdrawal::{InterestBreakdown, RateReason, check_available};
 use crate::rules::{DayCount, Interest, Rate, RuleError};
 
@@ -35,6 +36,9 @@ pub struct FixedDeposit {
     pub rate: Rate,
     /// Day count convention.
     pub count: TermCount,
+    /// Whether the fraction of a major unit earns interest.
+    #[serde(default, skip_serializing_if = "BalanceBasis::is_exact")]
+    pub balance_basis: BalanceBasis,
     /// Maturity date, if adjusted for a holiday.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Date>,
@@ -84,6 +88,9 @@ impl FixedDeposit {
             });
         }
 
+        let minor = self
+            .balance_basis
+            .of(Money::new(minor, self.principal.currency));
         let matures = self.maturity()?;
         let mut earned = InterestBreakdown::default();
 
@@ -109,8 +116,8 @@ impl FixedDeposit {
     /// Returns the interest accrued before `on`, assuming the deposit is held to maturity.
     pub fn accrued(&self, on: Date) -> Result<Interest, RuleError> {
         let to = on.clamp(self.opened, self.maturity()?);
-        let minor_days =
-            i128::from(self.principal.minor) * i128::from(self.count.days(self.opened, to)?);
+        let minor = self.balance_basis.of(self.principal);
+        let minor_days = i128::from(minor) * i128::from(self.count.days(self.opened, to)?);
         Interest::earned(minor_days, self.rate, DayCount::Act360.year())
     }
 
@@ -153,6 +160,7 @@ mod tests {
             months: 12,
             rate: "1.5%".parse().unwrap(),
             count,
+            balance_basis: BalanceBasis::MinorUnits,
             ends: None,
         }
     }
@@ -282,6 +290,29 @@ mod tests {
                 reason,
                 "{on}"
             );
+        }
+    }
+
+    #[test]
+    fn major_units_ignore_fen() {
+        // A year of 10,000.99 yuan at 2.43 %.
+        for (balance_basis, fen) in [
+            (BalanceBasis::MinorUnits, 24_302),
+            (BalanceBasis::MajorUnits, 24_300),
+        ] {
+            let deposit = FixedDeposit {
+                principal: Money::new(1_000_099, Currency::CNY),
+                rate: "2.43%".parse().unwrap(),
+                balance_basis,
+                ..deposit(TermCount::WholeMonths)
+            };
+            let matures = deposit.maturity().unwrap();
+            let earned = deposit.withdraw(1_000_099, matures, Rate::ZERO).unwrap();
+            assert_eq!(earned.interest_minor(), Ok(fen));
+            assert_eq!(deposit.accrued(matures), earned.exact());
+
+            let renewed = deposit.renew(Money::new(fen, Currency::CNY), deposit.rate);
+            assert_eq!(renewed.unwrap().balance_basis, balance_basis);
         }
     }
 

@@ -16,6 +16,7 @@ pub mod rate;
 pub mod replay;
 pub mod settlement;
 pub mod terms;
+pub mod value_date;
 pub mod withdrawal;
 
 pub use accrual::{Accrual, SettledInterest};

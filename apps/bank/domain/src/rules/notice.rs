@@ -3,12 +3,17 @@
 //! Interest uses the rate of the withdrawal date (article 8). Withdrawals without valid notice earn the
 //! demand rate (article 9), and a lapsed notice forfeits the interest of its notice period. A partial
 //! withdrawal must leave the minimum balance.
+//!
+//! A day is forfeited once. If several lapsed notices cover the same day, the largest notified amount earns no
+//! interest on that day. For example, two cancelled notices of 60,000 and 80,000 yuan for the same week forfeit
+//! one week of interest on 80,000 yuan. A forfeiture therefore never exceeds the interest that it reduces.
 
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 
-use crate::money::Money;
+use crate::money::{Currency, Money};
 use crate::rules::day_count::calendar_days;
+use crate::rules::terms::BalanceBasis;
 use crate::rules::withdrawal::{InterestBreakdown, RateReason, check_available};
 use crate::rules::{Rate, RuleError};
 
@@ -22,6 +27,33 @@ pub struct NoticeTerms {
     pub opening_min_minor: i64,
     /// Minimum withdrawal: 50,000 yuan for individuals, 100,000 for companies (article 5).
     pub withdrawal_min_minor: i64,
+    /// Whether the fraction of a major unit earns interest.
+    #[serde(default, skip_serializing_if = "BalanceBasis::is_exact")]
+    pub balance_basis: BalanceBasis,
+}
+
+/// Why a notice cannot be given or cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoticeError {
+    /// The deposit has a fixed term.
+    #[error("notice applies only to notice deposits")]
+    NotNoticeDeposit,
+    /// Another notice is pending, for the given withdrawal date.
+    #[error("a notice for {0} is pending; cancel it first")]
+    Pending(Date),
+    /// No notice is pending.
+    #[error("there is no notice to cancel")]
+    NotPending,
+    /// The notice is too short, or its amount is out of range.
+    #[error(
+        "notice requires at least {} days and an amount between {} minor units and the balance",
+        .0.notice_days,
+        .0.withdrawal_min_minor
+    )]
+    OutsideTerms(NoticeTerms),
+    /// The withdrawal would leave less than the minimum balance.
+    #[error(transparent)]
+    Remainder(#[from] RuleError),
 }
 
 /// A withdrawal notice.
@@ -58,6 +90,21 @@ pub struct NoticeRates {
 }
 
 impl NoticeTerms {
+    /// Checks the period and the amount of a new notice on a deposit of `principal_minor`.
+    pub(crate) fn check_notice(
+        &self,
+        notice: &Notice,
+        principal_minor: i64,
+    ) -> Result<(), NoticeError> {
+        let is_valid = (self.withdrawal_min_minor..=principal_minor).contains(&notice.minor)
+            && calendar_days(notice.given, notice.withdraws) >= i32::from(self.notice_days);
+        if !is_valid {
+            return Err(NoticeError::OutsideTerms(*self));
+        }
+
+        Ok(self.check_remainder(principal_minor - notice.minor)?)
+    }
+
     /// Rejects a non-zero remaining balance below the minimum.
     pub fn check_remainder(&self, left_minor: i64) -> Result<(), RuleError> {
         if (1..self.opening_min_minor).contains(&left_minor) {
@@ -95,7 +142,7 @@ impl NoticeDeposit {
 
         let (agreed, ineligible_reason) = eligible_amount(terms, self.opened, minor, on, notice);
         let mut earned = InterestBreakdown::default();
-        let mut lapsed = rest.take_lapsed(minor);
+        let mut lapsed = take_lapsed(&mut rest.lapsed, minor);
         rest.lapse_unused(notice, minor);
 
         // Apply forfeitures to the validly notified portion first, which has the higher rate.
@@ -103,34 +150,16 @@ impl NoticeDeposit {
             (RateReason::Agreed, agreed, rates.notice),
             (ineligible_reason, minor - agreed, rates.current),
         ] {
-            add_interest(
-                &mut earned,
-                reason,
-                amount,
-                rate,
-                (self.opened, on),
-                &mut lapsed,
-            )?;
+            let span = (self.opened, on);
+            let currency = self.principal.currency;
+            let basis = terms.balance_basis;
+            earned.add_days(reason, basis.of(Money::new(amount, currency)), rate, span)?;
+
+            let forfeiting = take_lapsed(&mut lapsed, amount);
+            add_forfeitures(&mut earned, &forfeiting, rate, span, (basis, currency))?;
         }
 
         Ok((earned, rest))
-    }
-
-    /// Removes up to `minor` from each lapsed notice and returns the removed parts, oldest first.
-    fn take_lapsed(&mut self, minor: i64) -> Vec<Notice> {
-        let mut taken = Vec::new();
-        for notice in &mut self.lapsed {
-            let part = notice.minor.min(minor);
-            notice.minor -= part;
-            taken.push(Notice {
-                minor: part,
-                ..*notice
-            });
-        }
-
-        self.lapsed.retain(|notice| notice.minor > 0);
-        taken.retain(|notice| notice.minor > 0);
-        taken
     }
 
     /// Lapses the unused part of `notice`, capped at the remaining principal.
@@ -173,23 +202,47 @@ fn eligible_amount(
     }
 }
 
-/// Adds the interest on `minor`, less forfeitures for lapsed notices.
-fn add_interest(
-    earned: &mut InterestBreakdown,
-    reason: RateReason,
-    minor: i64,
-    rate: Rate,
-    span: (Date, Date),
-    lapsed: &mut [Notice],
-) -> Result<(), RuleError> {
-    earned.add_days(reason, minor, rate, span)?;
-    for notice in lapsed {
+/// Removes up to `minor` from each lapsed notice and returns the removed parts, oldest first.
+fn take_lapsed(lapsed: &mut Vec<Notice>, minor: i64) -> Vec<Notice> {
+    let mut taken = Vec::new();
+    for notice in lapsed.iter_mut() {
         let part = notice.minor.min(minor);
         notice.minor -= part;
-        let days = (notice.given.max(span.0), notice.withdraws.min(span.1));
-        if days.0 < days.1 {
-            earned.add_days(RateReason::NoticeLapsed, -part, rate, days)?;
-        }
+        taken.push(Notice {
+            minor: part,
+            ..*notice
+        });
+    }
+
+    lapsed.retain(|notice| notice.minor > 0);
+    taken.retain(|notice| notice.minor > 0);
+    taken
+}
+
+/// Subtracts the interest that `lapsed` notices forfeit within `span`, counting each day once.
+fn add_forfeitures(
+    earned: &mut InterestBreakdown,
+    lapsed: &[Notice],
+    rate: Rate,
+    span: (Date, Date),
+    (basis, currency): (BalanceBasis, Currency),
+) -> Result<(), RuleError> {
+    // Between two consecutive boundaries, the same notices cover every day.
+    let mut boundaries: Vec<Date> = lapsed
+        .iter()
+        .flat_map(|notice| [notice.given, notice.withdraws])
+        .map(|day| day.clamp(span.0, span.1))
+        .collect();
+    boundaries.sort_unstable();
+    boundaries.dedup();
+
+    for (from, to) in boundaries.iter().zip(boundaries.iter().skip(1)) {
+        let covering = lapsed
+            .iter()
+            .filter(|notice| notice.given <= *from && *to <= notice.withdraws);
+        let largest = covering.map(|notice| notice.minor).max().unwrap_or(0);
+        let forfeited = basis.of(Money::new(largest, currency));
+        earned.add_days(RateReason::NoticeLapsed, -forfeited, rate, (*from, *to))?;
     }
 
     Ok(())
@@ -200,12 +253,12 @@ mod tests {
     use jiff::civil::date;
 
     use super::*;
-    use crate::money::Currency;
 
     const TERMS: NoticeTerms = NoticeTerms {
         notice_days: 7,
         opening_min_minor: 5_000_000,
         withdrawal_min_minor: 5_000_000,
+        balance_basis: BalanceBasis::MinorUnits,
     };
 
     fn rates() -> NoticeRates {
@@ -322,6 +375,55 @@ mod tests {
             earned(20_000_000, on, Some(&agreed)),
             (51_188 + 4_550, reasons)
         );
+    }
+
+    #[test]
+    fn forfeits_each_day_once() {
+        let march = |given, withdraws, yuan: i64| Notice {
+            given: date(2024, 3, given),
+            withdraws: date(2024, 3, withdraws),
+            minor: yuan * 100,
+        };
+        let whole_week = march(1, 8, 1_000_000);
+
+        // (lapsed notices, the notice that is used, interest in fen). A day of 1,000,000 yuan at 1.35 % is 3,750 fen.
+        for (lapsed, used, fen) in [
+            (vec![], whole_week, 26_250),
+            (vec![whole_week; 2], whole_week, 0),
+            (
+                vec![whole_week, march(4, 11, 1_000_000)],
+                march(14, 21, 1_000_000),
+                10 * 3_750,
+            ),
+            // 600,000 yuan forfeit 1 to 3 March, and 800,000 yuan the seven days from 4 March.
+            (
+                vec![march(1, 8, 600_000), march(4, 11, 800_000)],
+                march(14, 21, 1_000_000),
+                20 * 3_750 - 3 * 2_250 - 7 * 3_000,
+            ),
+        ] {
+            let deposit = NoticeDeposit {
+                principal: Money::new(100_000_000, Currency::CNY),
+                lapsed,
+                ..deposit()
+            };
+            let (earned, _) = deposit
+                .withdraw(&TERMS, used.minor, used.withdraws, Some(&used), rates())
+                .unwrap();
+            assert_eq!(earned.interest_minor(), Ok(fen), "{:?}", deposit.lapsed);
+        }
+    }
+
+    #[test]
+    fn major_units_ignore_fen() {
+        let terms = NoticeTerms {
+            balance_basis: BalanceBasis::MajorUnits,
+            ..TERMS
+        };
+        let (earned, _) = deposit()
+            .withdraw(&terms, 10_000_099, date(2024, 5, 31), None, rates())
+            .unwrap();
+        assert_eq!(earned.parts[0].minor, 10_000_000);
     }
 
     #[test]

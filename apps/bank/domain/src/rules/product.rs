@@ -32,7 +32,7 @@ use crate::rules::loan::overdue::PenaltyTerms;
 use crate::rules::loan::prepayment::PrepaymentTerms;
 use crate::rules::loan::schedule::{Method, PeriodCount};
 use crate::rules::notice::NoticeTerms;
-use crate::rules::terms::TermTier;
+use crate::rules::terms::{BalanceBasis, TermTier};
 use crate::rules::{InterestTerms, RateSource};
 use fee::Fee;
 use limit::Limits;
@@ -77,6 +77,9 @@ pub enum ProductKind {
         current_rate: RateSource,
         /// Day count of the term.
         count: TermCount,
+        /// Whether the fraction of a major unit earns interest. A deposit keeps the basis of its opening day.
+        #[serde(default, skip_serializing_if = "BalanceBasis::is_exact")]
+        balance_basis: BalanceBasis,
         /// Whether the deposit rolls over at maturity by default.
         renews: bool,
         /// Whether a part may be withdrawn early.

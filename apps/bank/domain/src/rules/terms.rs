@@ -291,6 +291,15 @@ impl RateRule {
 }
 
 impl BalanceBasis {
+    /// True for the default, which stored documents omit so that version 0.1 can read them.
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    pub(crate) fn is_exact(&self) -> bool {
+        *self == Self::MinorUnits
+    }
+
     /// Returns the interest-bearing balance in minor units. Overdrafts are never truncated.
     pub(crate) fn of(self, balance: Money) -> i64 {
         let unit = match self {

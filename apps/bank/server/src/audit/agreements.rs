@@ -117,7 +117,7 @@ impl StoredAgreement {
                 kind,
                 accrued,
                 &Vec::deserialize(self.contract.as_ref()?).ok()?,
-                self.is_imported,
+                self.is_imported.then_some(self.carried_minor),
             ),
             ("term_loan" | "revolving_credit", [interest, penalty, allowance]) => self
                 .loan(kind, [interest, penalty, allowance])
@@ -245,6 +245,15 @@ fn revolving(credit: &Value) -> Option<Revolving> {
 struct ContractVersion {
     since: Date,
     contract: Option<Contract>,
+    /// The notices that were cancelled on that date; `None` in a row of version 0.1, which did not record them.
+    cancelled: Option<Vec<CancelledNotice>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct CancelledNotice {
+    notice: NoticeRecord,
+    /// The deposit's principal at the time of the cancellation.
+    principal_minor: i64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -264,16 +273,18 @@ struct StoredDeposit {
     /// The start and the rate of that term.
     opened: Option<Date>,
     rate: Option<String>,
+    balance_basis: Option<String>,
     /// Lapsed or cancelled notices that still forfeit interest.
     #[serde(default)]
     lapsed: Vec<NoticeRecord>,
 }
 
+/// `legacy_accrual_minor` is the interest that had accrued in a legacy system, if the deposit was imported.
 fn time_deposit(
     kind: &Value,
     accrued: &str,
     versions: &[ContractVersion],
-    is_imported: bool,
+    legacy_accrual_minor: Option<i64>,
 ) -> Option<Product> {
     // A deposit withdrawn on its opening day earns no interest.
     let Some(first) = &versions.first()?.contract else {
@@ -288,8 +299,9 @@ fn time_deposit(
         ),
     };
 
-    let takeover = if is_imported {
+    let takeover = if let Some(accrued_minor) = legacy_accrual_minor {
         Some(DepositTakeover {
+            accrued_minor,
             start: first.deposit.opened?,
             rate: first.deposit.rate.clone()?,
         })
@@ -310,6 +322,8 @@ fn time_deposit(
                 notice["withdrawal_min_minor"].as_i64()?,
             )),
         },
+        whole_units: first.deposit.balance_basis.as_deref() == Some("major_units")
+            || kind["notice"]["balance_basis"] == "major_units",
         notices: notices(versions)?,
         tax: match &kind["tax"] {
             Value::Null => None,
@@ -344,54 +358,79 @@ fn term(kind: &Value, months: u16, renews: bool) -> Option<Term> {
     })
 }
 
-/// Reconstructs withdrawal notices from end-of-day contract versions, their only record.
+/// Reconstructs withdrawal notices from each day's last contract and its cancellations.
 ///
-/// Returns `None` if a notice was cancelled on the day of an unrelated withdrawal: their order is unknown and
-/// affects the interest. A withdrawal on the notified day counts as fulfilling the notice.
+/// Returns `None` if [`inferred_notices`] does.
 fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
     let mut given = Vec::new();
     let mut previous: Option<NoticeRecord> = None;
     let mut minor: i64 = 0;
-    for ContractVersion { since, contract } in versions {
-        let current = contract
-            .as_ref()
-            .and_then(|contract| contract.notice.clone());
-        let left = contract
-            .as_ref()
-            .map_or(0, |contract| contract.deposit.principal.minor);
-        let withdrawn = left < minor;
+    for version in versions {
+        let contract = version.contract.as_ref();
+        let current = contract.and_then(|contract| contract.notice.clone());
+        let left = contract.map_or(0, |contract| contract.deposit.principal.minor);
+        let ended = previous.filter(|previous| current.as_ref() != Some(previous));
 
-        if let Some(ended) = previous.filter(|previous| current.as_ref() != Some(previous)) {
-            let on_schedule = ended.withdraws < *since || ended.withdraws == *since && withdrawn;
-            if withdrawn && !on_schedule {
-                return None;
-            }
-
-            let taken_back = (!on_schedule).then(|| NoticeCancellation::at_end_of(*since));
-            given.push(NoticeRecord {
-                cancelled: taken_back,
-                ..ended
-            });
+        if let Some(cancelled) = &version.cancelled {
+            // A notice that ended without a cancellation was used, or has lapsed.
+            given.extend(ended.filter(|ended| cancelled.iter().all(|one| one.notice != *ended)));
+            given.extend(cancelled.iter().map(|one| NoticeRecord {
+                cancelled: Some(NoticeCancellation {
+                    on: version.since,
+                    principal_minor: one.principal_minor,
+                }),
+                ..one.notice.clone()
+            }));
+        } else {
+            given.extend(inferred_notices(version, ended, left < minor)?);
         }
 
-        // A notice given and cancelled on the same day does not affect that day's withdrawals.
-        let lapsed = contract
-            .iter()
-            .flat_map(|contract| &contract.deposit.lapsed);
-        given.extend(
-            lapsed
-                .filter(|notice| notice.given == *since)
-                .map(|notice| NoticeRecord {
-                    cancelled: Some(NoticeCancellation::at_end_of(*since)),
-                    ..notice.clone()
-                }),
-        );
         previous = current;
         minor = left;
     }
 
     given.extend(previous);
     Some(given)
+}
+
+/// The notices that ended on the day of a row without a record of cancellations. `ended` was pending before that day.
+///
+/// Returns `None` if a notice was cancelled on the day of an unrelated withdrawal: their order is unknown and
+/// affects the interest. A withdrawal on the notified day counts as fulfilling the notice.
+fn inferred_notices(
+    version: &ContractVersion,
+    ended: Option<NoticeRecord>,
+    has_withdrawal: bool,
+) -> Option<Vec<NoticeRecord>> {
+    let day = version.since;
+    let mut notices = Vec::new();
+    if let Some(ended) = ended {
+        let on_schedule = ended.withdraws < day || ended.withdraws == day && has_withdrawal;
+        if has_withdrawal && !on_schedule {
+            return None;
+        }
+
+        notices.push(NoticeRecord {
+            cancelled: (!on_schedule).then(|| NoticeCancellation::at_end_of(day)),
+            ..ended
+        });
+    }
+
+    // A notice given and cancelled on the same day does not affect that day's withdrawals.
+    let lapsed = version
+        .contract
+        .iter()
+        .flat_map(|contract| &contract.deposit.lapsed);
+    notices.extend(
+        lapsed
+            .filter(|notice| notice.given == day)
+            .map(|notice| NoticeRecord {
+                cancelled: Some(NoticeCancellation::at_end_of(day)),
+                ..notice.clone()
+            }),
+    );
+
+    Some(notices)
 }
 
 fn terms(interest: &Value) -> Option<DepositTerms> {

@@ -12,6 +12,7 @@ use super::instruction::{InstructionKind, PostingInstruction, Receipt};
 use super::value_date::validate_value_day;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::usage::{UsageRows, read_conditions};
+use crate::ledger::value_dated::require_cover;
 use crate::ledger::writer::PostingWriter;
 use crate::subledgers::loan_corrections::recollect;
 
@@ -28,7 +29,7 @@ impl TransactionBody for UnbatchedInstruction<'_> {
         let numbers: Vec<AccountNumber> = self.instruction.accounts().collect();
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
         if let Some(day) = self.value_day {
-            validate_value_day(tx, &mut accounts, self.instruction, day, writer.day()).await?;
+            validate_value_day(tx, self.instruction, day, writer.day()).await?;
         }
 
         let receipt = post_unbatched(
@@ -39,6 +40,15 @@ impl TransactionBody for UnbatchedInstruction<'_> {
             self.value_day,
         )
         .await?;
+
+        if let Some(day) = self.value_day
+            && !matches!(self.instruction.kind, InstructionKind::Deposit { .. })
+        {
+            let payer = accounts
+                .get(self.instruction.subject())
+                .map_err(Failure::Rejected)?;
+            require_cover(tx, payer, day, writer.day()).await?;
+        }
 
         if let (Some(day), InstructionKind::Deposit { to } | InstructionKind::Transfer { to, .. }) =
             (self.value_day, &self.instruction.kind)

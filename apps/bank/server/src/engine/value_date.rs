@@ -4,36 +4,23 @@
 //! from its opening and posts the difference.
 
 use dujiang_bank_domain::BankCode;
+use dujiang_bank_domain::rules::value_date::check_window;
 use dujiang_sdk::{Failure, Transaction};
-use jiff::ToSpan;
 use jiff::civil::Date;
 
 use super::instruction::{InstructionKind, PostingInstruction};
-use crate::ledger::locking::LockedAccounts;
-use crate::ledger::value_dated::ValueDatedBalances;
-
-/// One quarter, the interest settlement period. Older errors are corrected manually.
-const DAYS_MAX: i32 = 92;
 
 const OPENED: &str = "SELECT max(opened_on) AS day FROM accounts WHERE account = ANY($1)";
 
 /// Rejects a value date in the future or before the back-valuing window.
 pub(crate) fn require_in_window(day: Date, today: Date) -> Result<(), Failure> {
-    let earliest = today.saturating_sub(DAYS_MAX.days());
-    if (earliest..=today).contains(&day) {
-        return Ok(());
-    }
-
-    Err(Failure::rejected(
-        BankCode::DayRejected,
-        format!("value_day must be between {earliest} and {today}"),
-    ))
+    check_window(day, today)
+        .map_err(|error| Failure::rejected(BankCode::DayRejected, format!("value_day: {error}")))
 }
 
 /// Rejects a value date that is invalid for the instruction's accounts.
 pub(crate) async fn validate_value_day(
     tx: &Transaction,
-    accounts: &mut LockedAccounts,
     instruction: &PostingInstruction,
     day: Date,
     today: Date,
@@ -62,25 +49,6 @@ pub(crate) async fn validate_value_day(
             BankCode::DayRejected,
             format!("value_day precedes the opening of an account on {opened}"),
         ));
-    }
-
-    if matches!(instruction.kind, InstructionKind::Deposit { .. }) {
-        return Ok(());
-    }
-
-    let payer = accounts
-        .get(instruction.subject())
-        .map_err(Failure::Rejected)?;
-    let lowest = ValueDatedBalances::read(tx, payer.number, payer.balance_minor, day)
-        .await?
-        .lowest_from(day);
-
-    if lowest.saturating_sub(instruction.amount.minor) < payer.limit_minor {
-        let detail = format!(
-            "the balance of {} would be below its limit on or after {day}",
-            payer.number
-        );
-        return Err(Failure::rejected(BankCode::InsufficientFunds, detail));
     }
 
     Ok(())

@@ -13,7 +13,7 @@ use super::error::RecordError;
 use super::general_ledger::{members, place};
 use super::position::{Booking, MIGRATION, Position, StoredAccount, post};
 use super::record::{Parsed, Record, Records, accepted, column};
-use super::{instalments, loans};
+use super::{differences, instalments, loans};
 use crate::catalog::products::Catalog;
 use crate::common::business_day::open_day;
 use crate::ledger::account::BANK_MANAGED;
@@ -163,6 +163,10 @@ fn parse<'a>(
         )?;
         if let Contract::Deposit { deposit, .. } = &terms {
             position.adjustment = contracts::accrued(deposit, *today)? - position.accrued;
+        }
+
+        if record.0.get("linked_account").is_none_or(String::is_empty) {
+            return Err(RecordError::UnsuitableLinkedAccount);
         }
 
         contract = Some((record.account(records.import, "linked_account")?, terms));
@@ -379,8 +383,16 @@ pub(super) async fn lookup(
 ) -> Result<Vec<Option<Fields>>, Failure> {
     let numbers = records.keys(|record| record.account(records.import, "number"));
     let stored = StoredAccount::read(tx, &numbers).await?;
-    numbers
-        .iter()
-        .map(|number| stored.get(number).map(StoredAccount::describe).transpose())
-        .collect()
+    let differences = differences::read(tx, records.kind, &stored).await?;
+
+    let describe = |number: &String| {
+        let Some(account) = stored.get(number) else {
+            return Ok(None);
+        };
+
+        let mut record = account.describe()?;
+        record.extend(differences.get(number).cloned().unwrap_or_default());
+        Ok(Some(record))
+    };
+    numbers.iter().map(describe).collect()
 }

@@ -46,6 +46,7 @@ impl Contract {
         match kind {
             ProductKind::FixedTerm {
                 count,
+                balance_basis,
                 business_days,
                 ..
             } if balance.minor > 0 => {
@@ -57,6 +58,7 @@ impl Contract {
                     months,
                     rate: record.rate()?,
                     count: *count,
+                    balance_basis: *balance_basis,
                     ends: None,
                 };
 

@@ -54,12 +54,14 @@ pub(crate) enum RecordError {
     )]
     AccountChanged,
     #[error(
-        "linked_account: must be an open current account of the same customer, member and currency"
+        "linked_account: must be an open current account of the same customer, member and currency; if the customer has none, add a rule that imports one with a zero balance"
     )]
     UnsuitableLinkedAccount,
-    #[error("rate: must be an annual percentage, such as 1.75")]
+    #[error("rate: must be an annual percentage with at most 4 decimals, such as 1.75 for 1.75 %")]
     InvalidRate,
-    #[error("term_start: the term has ended; renew or pay out the deposit first")]
+    #[error(
+        "term_start: the term has ended, and the bank keeps no deposit after its maturity; renew the deposit or pay it into a current account in the legacy system first"
+    )]
     TermEnded,
     #[error(
         "penalty: must not be positive, accrued_penalty must be a part of it, and allowance must not be negative"

@@ -7,6 +7,7 @@ pub(crate) mod accounts;
 mod blocks;
 mod contracts;
 pub(crate) mod customers;
+mod differences;
 pub(crate) mod directory;
 mod error;
 pub(crate) mod fallback;

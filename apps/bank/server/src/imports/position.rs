@@ -6,6 +6,7 @@ use dujiang_api::import::Fields;
 use dujiang_bank_domain::end_of_day::loans::LoanAgreement;
 use dujiang_bank_domain::end_of_day::time_deposits::Holding;
 use dujiang_bank_domain::general_ledger::Event;
+use dujiang_bank_domain::rules::Rate;
 use dujiang_bank_domain::{Currency, Money};
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
@@ -91,6 +92,8 @@ pub(super) struct StoredAccount {
     pub(super) position: Position,
     /// Its columns of `accounts`.
     pub(super) row: Row,
+    /// The annual rate of an open time deposit or loan.
+    pub(super) rate: Option<Rate>,
     /// The fields of its contract.
     terms: Fields,
 }
@@ -142,6 +145,7 @@ impl StoredAccount {
                     booking,
                     position,
                     row,
+                    rate: None,
                     terms: Fields::new(),
                 },
             );
@@ -177,6 +181,7 @@ impl StoredAccount {
                 adjustment,
                 ..self.position
             };
+            self.rate = Some(deposit.rate);
             self.terms = describe_deposit(&deposit, renews);
         } else if let Some(agreement) = row.try_get::<_, Option<Value>>("agreement")? {
             let agreement: LoanAgreement = serde_json::from_value(agreement).map_err(malformed)?;
@@ -190,6 +195,7 @@ impl StoredAccount {
                 allowance: row.try_get::<_, i64>("booked_provision_minor")? - imported_allowance,
                 ..self.position
             };
+            self.rate = Some(agreement.terms.rate);
             self.terms = loans::describe(&agreement, row, self.booking.currency)?;
         }
 

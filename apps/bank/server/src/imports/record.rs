@@ -103,7 +103,9 @@ impl<'a> Record<'a> {
     }
 
     pub(super) fn rate(self) -> Parsed<Rate> {
-        let rate = format!("{}%", self.text("rate")?).parse::<Rate>().ok();
+        let rate = format!("{}%", without_trailing_zeros(self.text("rate")?))
+            .parse::<Rate>()
+            .ok();
         rate.filter(|rate| !rate.is_negative())
             .ok_or(RecordError::InvalidRate)
     }
@@ -114,7 +116,11 @@ impl<'a> Record<'a> {
 
     /// An amount in minor units; zero if the mapping omits the field.
     pub(super) fn minor(self, name: &str) -> Parsed<i64> {
-        let money = Money::parse(self.text_or(name, "0")?, self.currency()?).ok();
+        let money = Money::parse(
+            without_trailing_zeros(self.text_or(name, "0")?),
+            self.currency()?,
+        )
+        .ok();
         let minor = money
             .map(|money| money.minor)
             .filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
@@ -154,6 +160,19 @@ impl<'a> Record<'a> {
             }
         })
     }
+}
+
+/// A decimal without the zeros that a wide picture adds to its fraction: `1.750000` becomes `1.75`, and `100.00` becomes `100`.
+fn without_trailing_zeros(decimal: &str) -> &str {
+    if !decimal.contains('.') || !decimal.ends_with('0') {
+        return decimal;
+    }
+
+    let trimmed = decimal.trim_end_matches('0');
+    trimmed
+        .strip_suffix('.')
+        .filter(|whole| !whole.contains('.'))
+        .unwrap_or(trimmed)
 }
 
 /// The first half of the SHA-256 of texts without line breaks.
@@ -224,5 +243,32 @@ impl<'a> Records<'a> {
                     .unwrap_or_default()
             })
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_trailing_zeros_of_a_wide_picture() {
+        for (text, rate, minor) in [
+            ("1.750000", Some("1.75"), Some(175)),
+            ("100.000", Some("100"), Some(10_000)),
+            ("100", Some("100"), Some(10_000)),
+            ("0.000000", Some("0"), Some(0)),
+            ("1.755000", Some("1.755"), None),
+            ("1.750010", None, None),
+            ("1.5.0", None, None),
+        ] {
+            let record = fields([
+                ("rate", text.to_owned()),
+                ("balance", text.to_owned()),
+                ("currency", "CNY".to_owned()),
+            ]);
+            let record = Record(&record);
+            assert_eq!(record.rate().ok().map(percent).as_deref(), rate, "{text}");
+            assert_eq!(record.minor("balance").ok(), minor, "{text}");
+        }
     }
 }

@@ -7,7 +7,8 @@ use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::record::{Records, fields};
 use super::{
-    accounts, blocks, customers, directory, general_ledger, holds, instalments, kyc, reservations,
+    accounts, blocks, customers, differences, directory, general_ledger, holds, instalments, kyc,
+    reservations,
 };
 
 fn names(names: &[&str]) -> Vec<String> {
@@ -75,6 +76,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         amounts: names(&["balance", "accrued_interest"]),
         numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
         defaults: fields([("state", accounts::DEFAULT_STATE.to_owned())]),
+        differences: differences::declared(name),
         groupings: groupings.map(names).into(),
         references,
         reserves: BTreeMap::from([("number".to_owned(), own_number.clone())]),

@@ -1,75 +1,74 @@
-//! An account's balances by value date, against which a back-valued debit is checked.
+//! Reads an account's balances by value date, and enforces the rules for earlier value dates.
 
-use std::collections::BTreeMap;
-
-use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::rules::value_date::{ValueDateError, ValueDatedBalances, check_window};
+use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 
-/// An entry's value date is at most 31 days after its booking day.
+use super::account::LockedAccount;
+
+/// An entry's value date is at most 31 days after its booking day. Only entries with a general ledger key can be repayments.
 const MOVEMENTS: &str = "
-    SELECT value_day, sum(amount_minor)::bigint FROM entries
-    WHERE account = $1 AND booking_day >= $2::date - 31 AND value_day > $2::date GROUP BY value_day";
+    SELECT value_day, sum(amount_minor)::bigint AS minor, bool_or(CASE WHEN gl IS NULL THEN false ELSE (
+        SELECT kind = 'repayment' AND state = 'completed' FROM postings WHERE postings.posting = entries.posting
+    ) END) AS has_repayment
+    FROM entries WHERE account = $1 AND booking_day >= $2::date - 31 AND value_day >= $2::date GROUP BY value_day";
 
-/// The current balance and the net movements after a day, in minor units.
-#[derive(Debug, Clone)]
-pub(crate) struct ValueDatedBalances {
+/// Reads the balances from `since` on. The account must be locked, and have the balance `current`.
+pub(crate) async fn read_balances(
+    tx: &Transaction,
+    account: AccountNumber,
     current: i64,
-    movements: BTreeMap<Date, i64>,
-}
+    since: Date,
+) -> Result<ValueDatedBalances, Failure> {
+    let mut balances = ValueDatedBalances {
+        current,
+        ..ValueDatedBalances::default()
+    };
 
-impl ValueDatedBalances {
-    /// Reads the balances from `since` on. The account must be locked, and have the balance `current`.
-    pub(crate) async fn read(
-        tx: &Transaction,
-        account: AccountNumber,
-        current: i64,
-        since: Date,
-    ) -> Result<Self, Failure> {
-        let rows = tx.query(MOVEMENTS, &[&account.to_string(), &since]).await?;
-        let movements = rows
-            .iter()
-            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-            .collect::<Result<_, Failure>>()?;
-        Ok(Self { current, movements })
-    }
-
-    /// Adds a movement that is not posted.
-    pub(crate) fn add(&mut self, day: Date, minor: i64) {
-        self.current += minor;
-        *self.movements.entry(day).or_default() += minor;
-    }
-
-    /// The lowest closing balance of `day` and all later days.
-    pub(crate) fn lowest_from(&self, day: Date) -> i64 {
-        let later = self.movements.iter().rev().take_while(|(on, _)| **on > day);
-        let balances = later.scan(self.current, |balance, (_, minor)| {
-            *balance = balance.saturating_sub(*minor);
-            Some(*balance)
-        });
-        balances.fold(self.current, i64::min)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use jiff::civil::date;
-
-    use super::*;
-
-    #[test]
-    fn finds_lowest_later_balance() {
-        let mut balances = ValueDatedBalances {
-            current: 5,
-            movements: BTreeMap::new(),
-        };
-        for (day, minor) in [(10, 100), (12, -80), (15, 30)] {
-            balances.add(date(2026, 3, day), minor);
+    for row in tx.query(MOVEMENTS, &[&account.to_string(), &since]).await? {
+        let day = row.try_get("value_day")?;
+        balances.movements.insert(day, row.try_get("minor")?);
+        if row.try_get("has_repayment")? {
+            balances.repayment_days.insert(day);
         }
+    }
 
-        assert_eq!(
-            [9, 10, 12, 14, 15].map(|day| balances.lowest_from(date(2026, 3, day))),
-            [5, 25, 25, 25, 55]
-        );
+    Ok(balances)
+}
+
+/// Rejects the transaction if a debit with the value date `day` is not covered on every day since.
+///
+/// Call this after the debit and its fee are posted, so that the check includes both. The rejection rolls them back.
+pub(crate) async fn require_cover(
+    tx: &Transaction,
+    debited: &LockedAccount,
+    day: Date,
+    today: Date,
+) -> Result<(), Failure> {
+    if day >= today {
+        return Ok(());
+    }
+
+    let balances = read_balances(tx, debited.number, debited.balance_minor, day).await?;
+    balances
+        .check_cover(day, debited.limit_minor)
+        .map_err(|error| {
+            let detail = format!("{}: {error}", debited.number);
+            Failure::rejected(BankCode::InsufficientFunds, detail)
+        })
+}
+
+/// Rejects the reversal of a posting whose value date `day` is before the back-valuing window.
+pub(crate) fn require_reversible_on(day: Date, today: Date) -> Result<(), Failure> {
+    // A posting that a restore has booked again can have a later value date than the open day.
+    match check_window(day.min(today), today) {
+        Err(ValueDateError::OutsideWindow { earliest, .. }) => Err(Failure::rejected(
+            BankCode::NotReversible,
+            format!(
+                "the posting's value date is before {earliest}; correct it with a new posting instead"
+            ),
+        )),
+        _ => Ok(()),
     }
 }

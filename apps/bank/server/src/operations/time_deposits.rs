@@ -3,7 +3,7 @@
 use dujiang_bank_domain::end_of_day::time_deposits::{Holding, rate_of_term};
 use dujiang_bank_domain::general_ledger::{BookingEntity, Event, ProductClass};
 use dujiang_bank_domain::rules::fixed_term::FixedDeposit;
-use dujiang_bank_domain::rules::notice::{Notice, NoticeDeposit};
+use dujiang_bank_domain::rules::notice::{Notice, NoticeDeposit, NoticeError};
 use dujiang_bank_domain::rules::product::{Product, ProductKind};
 use dujiang_bank_domain::rules::withdrawal::{InterestSegment, RateReason};
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
@@ -174,6 +174,7 @@ impl OpenTimeDeposit<'_> {
                     months: offered,
                     rates,
                     count,
+                    balance_basis,
                     renews,
                     business_days,
                     ..
@@ -188,6 +189,7 @@ impl OpenTimeDeposit<'_> {
                     months,
                     rate,
                     count: *count,
+                    balance_basis: *balance_basis,
                     ends: None,
                 };
 
@@ -435,54 +437,31 @@ impl TransactionBody for SetNotice {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let catalog = Catalog::read(tx).await?;
         let opened = CurrentContract::lock(tx, self.account, &catalog).await?;
-        let (Holding::Notice { deposit, notice }, ProductKind::NoticeDeposit { notice: terms, .. }) =
-            (&opened.deposit.holding, opened.deposit.kind)
-        else {
-            return reject(Code::Rejected, "notice applies only to notice deposits");
-        };
+        let refused = |error: NoticeError| Failure::rejected(Code::Rejected, error.to_string());
 
-        let mut deposit = deposit.clone();
-        let notice = match (self.notice, notice) {
-            (Some(_), Some(pending)) => {
+        let contract = if let Some((amount, withdraws)) = self.notice {
+            let currency = opened.deposit.holding.principal().currency;
+            if amount.currency != currency {
                 return reject(
-                    Code::Rejected,
-                    format!(
-                        "a notice for {} is pending; cancel it first",
-                        pending.withdraws
-                    ),
+                    BankCode::CurrencyMismatch,
+                    format!("{} is denominated in {currency}", self.account),
                 );
             }
-            (None, None) => return reject(Code::Rejected, "there is no notice to cancel"),
-            (None, Some(notice)) => {
-                deposit.lapsed.push(*notice);
-                None
-            }
-            (Some((amount, on)), None) => {
-                let days = (on - opened.day).get_days();
-                let is_valid = amount.currency == deposit.principal.currency
-                    && (terms.withdrawal_min_minor..=deposit.principal.minor)
-                        .contains(&amount.minor)
-                    && days >= i32::from(terms.notice_days);
-                if !is_valid {
-                    let detail = format!(
-                        "notice requires at least {} days and an amount between {} minor units and the balance",
-                        terms.notice_days, terms.withdrawal_min_minor
-                    );
-                    return reject(Code::Rejected, detail);
-                }
 
-                let left = terms.check_remainder(deposit.principal.minor - amount.minor);
-                left.map_err(|error| Failure::rejected(Code::Rejected, error.to_string()))?;
-                Some(Notice {
-                    given: opened.day,
-                    withdraws: on,
-                    minor: amount.minor,
-                })
-            }
+            let notice = Notice {
+                given: opened.day,
+                withdraws,
+                minor: amount.minor,
+            };
+            let contract = opened.deposit.give_notice(notice).map_err(refused)?;
+            opened.amend(tx, &contract).await?;
+            contract
+        } else {
+            let (contract, notice) = opened.deposit.cancel_notice(opened.day).map_err(refused)?;
+            opened.amend(tx, &contract).await?;
+            opened.record_cancellation(tx, &notice).await?;
+            contract
         };
-
-        let contract = Holding::Notice { deposit, notice };
-        opened.amend(tx, &contract).await?;
 
         let view = TimeDepositView::of(self.account, opened.deposit.paid_to.account, &contract)?;
         StoredResponse::json(StatusCode::CREATED, &view)

@@ -162,7 +162,11 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
 
     let principal = Money::new(10_000_000, Currency::CNY);
     let holding = match kind {
-        ProductKind::FixedTerm { count, .. } => {
+        ProductKind::FixedTerm {
+            count,
+            balance_basis,
+            ..
+        } => {
             let rate = if months == 12 { "1.5%" } else { "1.2%" }.parse().unwrap();
             let deposit = FixedDeposit {
                 principal,
@@ -170,6 +174,7 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
                 months,
                 rate,
                 count: *count,
+                balance_basis: *balance_basis,
                 ends: None,
             };
 

@@ -13,6 +13,7 @@ use crate::engine::instruction::Receipt;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::originals::Original;
 use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::value_dated::require_reversible_on;
 use crate::ledger::writer::NewPosting;
 use crate::operations::payments::recalls::{self, RECALL_MESSAGE, RecallMessage};
 use crate::operations::payments::reversals::{Method, ReversePosting, require_refundable};
@@ -148,7 +149,7 @@ impl ReversalBook {
         };
 
         let receipt = match request.method(original)? {
-            // An earlier value date can change what loans have collected since.
+            // An earlier value date needs the balances by value date, and can change what loans have collected since.
             Method::Local { payer, payee } if original.value_day >= self.day => {
                 let posting = request.local_reversal(accounts, original, payer, payee)?;
                 let receipt = Receipt::of(&posting);
@@ -157,6 +158,7 @@ impl ReversalBook {
                 receipt
             }
             Method::Recall { payer, payee } => {
+                require_reversible_on(original.value_day, self.day)?;
                 require_refundable(accounts, payer)?;
                 let recall = self.add_recall(request)?;
                 let message = RecallMessage::new(request.principal, request.posting, request.text);
@@ -192,7 +194,7 @@ impl ReversalBook {
         Ok(recall)
     }
 
-    /// In the payee's unit: the reversal of the credit.
+    /// In the payee's unit: the reversal of the credit, unless an earlier value date needs the balances by value date.
     pub(super) fn debit_payee(
         &mut self,
         accounts: &mut LockedAccounts,
@@ -201,7 +203,8 @@ impl ReversalBook {
         let credit = self
             .originals
             .values_mut()
-            .find(|original| original.peer == Some(request.transfer))?;
+            .find(|original| original.peer == Some(request.transfer))
+            .filter(|credit| credit.value_day >= self.day)?;
         let payee = accounts.unfenced(credit.parties.ordering().ok()?)?;
         let posting = request.debit(credit, payee, self.has_open_gap).ok()?;
 
@@ -209,14 +212,17 @@ impl ReversalBook {
         Some(posting)
     }
 
-    /// In the payer's unit: the refund, unless it has to go into suspense.
+    /// In the payer's unit: the refund, unless it has to go into suspense, or can change what loans have collected.
     pub(super) fn refund_payer(
         &mut self,
         accounts: &mut LockedAccounts,
         recall: Uuid,
         request: &RecallMessage,
     ) -> Option<NewPosting> {
-        let transfer = self.originals.get_mut(&request.transfer)?;
+        let transfer = self
+            .originals
+            .get_mut(&request.transfer)
+            .filter(|transfer| transfer.value_day >= self.day)?;
         let pending = self
             .pending
             .get(&request.transfer)

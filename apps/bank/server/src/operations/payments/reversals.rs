@@ -14,6 +14,7 @@ use crate::ledger::internal_accounts::CASH;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::originals::Original;
 use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::value_dated::{require_cover, require_reversible_on};
 use crate::ledger::writer::{Leg, NewPosting};
 use crate::policy::principal::{Principal, PrincipalType};
 use crate::subledgers::loan_corrections;
@@ -72,7 +73,9 @@ impl TransactionBody for ReversePosting<'_> {
             .ok_or_else(|| posting_not_found(self.posting))?;
         let (payer, payee) = match self.method(&original)? {
             Method::Local { payer, payee } => (payer, payee),
-            Method::Recall { payer, payee } => return self.recall(tx, payer, payee).await,
+            Method::Recall { payer, payee } => {
+                return self.recall(tx, &original, payer, payee).await;
+            }
             Method::Loan { account } => {
                 return self.reverse_loan_posting(tx, account, original.kind).await;
             }
@@ -80,10 +83,19 @@ impl TransactionBody for ReversePosting<'_> {
 
         let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
+        require_reversible_on(original.value_day, writer.day())?;
+
         let posting = self.local_reversal(&mut accounts, &original, payer, payee)?;
         let receipt = Receipt::of(&posting);
         writer.post(tx, vec![posting]).await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
+
+        if original.kind != PostingKind::Withdrawal {
+            let debited = accounts
+                .get(payee.unwrap_or(payer))
+                .map_err(Failure::Rejected)?;
+            require_cover(tx, debited, original.value_day, writer.day()).await?;
+        }
 
         if original.kind != PostingKind::Deposit && original.value_day < writer.day() {
             loan_corrections::recollect(tx, payer, original.value_day).await?;
@@ -209,10 +221,12 @@ impl ReversePosting<'_> {
     async fn recall(
         &self,
         tx: &Transaction,
+        original: &Original,
         payer: AccountNumber,
         payee: AccountNumber,
     ) -> Result<StoredResponse, Failure> {
-        let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
+        let (mut accounts, writer) = LockedAccounts::lock(tx, &[payer], 0).await?;
+        require_reversible_on(original.value_day, writer.day())?;
         require_refundable(&mut accounts, payer)?;
 
         let asked =

@@ -45,7 +45,10 @@ async fn audit_all(admin: &Client, at_notice: &str) {
         minor: 5_000_000,
         cancelled: taken_back,
     };
-    let back = NoticeCancellation::at_end_of(date(2026, 2, 3));
+    let back = NoticeCancellation {
+        on: date(2026, 2, 3),
+        principal_minor: 10_000_000,
+    };
     deposit.notices = vec![
         notice(date(2026, 2, 4), Some(back)),
         notice(date(2026, 2, 10), None),

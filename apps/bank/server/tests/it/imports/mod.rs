@@ -1,6 +1,7 @@
 //! Tests that an import loses no freeze, opens no account twice, and goes live only as it was reconciled.
 
 mod credit_union;
+mod interest;
 
 use std::fs::File;
 
@@ -54,11 +55,6 @@ impl Migration {
 
     /// A full extract, with one replacement in the text of its mapping.
     fn extract(&self, (old, new): (&str, &str)) -> Extract {
-        let dir = self.world.dir.path().join(fresh_key());
-        std::fs::create_dir(&dir).unwrap();
-        std::fs::write(dir.join("mapping.yaml"), MAPPING.replace(old, new)).unwrap();
-        let mapping = Mapping::read(&dir.join("mapping.yaml")).unwrap();
-
         let accounts = [
             (620_000_000_001_u64, "C", "900"),
             (620_000_000_002, "P", "900"),
@@ -70,7 +66,21 @@ impl Migration {
         let ledger = [("201101", "3000"), ("100102", "-3000")]
             .map(|(code, balance)| json!({"GL-CODE": code, "GL-BAL": balance}).to_string());
 
-        for (name, lines) in [("ACCT", accounts.collect()), ("GL", ledger.to_vec())] {
+        self.extract_of(
+            &MAPPING.replace(old, new),
+            accounts.collect(),
+            ledger.to_vec(),
+        )
+    }
+
+    /// A full extract with the given lines of JSON in the datasets `ACCT` and `GL`.
+    fn extract_of(&self, mapping: &str, accounts: Vec<String>, ledger: Vec<String>) -> Extract {
+        let dir = self.world.dir.path().join(fresh_key());
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("mapping.yaml"), mapping).unwrap();
+        let mapping = Mapping::read(&dir.join("mapping.yaml")).unwrap();
+
+        for (name, lines) in [("ACCT", accounts), ("GL", ledger)] {
             let dataset = &mapping.datasets[name];
             let layout =
                 Layout::parse(name, &mapping.copybooks[&dataset.copybook], &|_| None).unwrap();

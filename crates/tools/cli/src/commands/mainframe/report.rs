@@ -178,6 +178,10 @@ pub(super) fn print_reconciliation(
         .residuals
         .iter()
         .try_for_each(|(name, sum)| output::line(format_args!("{name}: {sum}")))?;
+    for (label, total) in &result.differences {
+        output::line(format_args!("{label}: {}", total.sum))?;
+    }
+
     print_breaks(breaks)?;
     output::line(format_args!(
         "breaks: {} unexplained, {} explained",
