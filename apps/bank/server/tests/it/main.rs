@@ -28,6 +28,7 @@ mod payment_details;
 mod random_workload;
 mod restores;
 mod seed;
+mod sequences;
 mod states;
 mod support;
 mod suspense;

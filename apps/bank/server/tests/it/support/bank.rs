@@ -218,10 +218,15 @@ impl Bank {
             let output = tokio::task::spawn_blocking(move || command.output().unwrap())
                 .await
                 .unwrap();
-            Some((
-                output.status.code(),
-                serde_json::from_slice(&output.stdout).ok()?,
-            ))
+            let report: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+
+            // The command has audited no unit, for example because a statement has timed out.
+            if report == serde_json::json!({}) {
+                eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+                return None;
+            }
+
+            Some((output.status.code(), report))
         })
         .await
     }
