@@ -8,12 +8,14 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use curve25519_dalek::MontgomeryPoint;
 use data_encoding::HEXLOWER;
 use dujiang_api::keys::Recipient;
 use dujiang_api::protocol::Secret;
+use hpke::aead::ChaCha20Poly1305;
+use hpke::kdf::HkdfSha256;
+use hpke::kem::X25519HkdfSha256;
+use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hmac::{self, HMAC_SHA256};
 
 use crate::bundle::write_secret;
 use crate::crypto::{KEY_BYTES, decode_key, random_key};
@@ -25,11 +27,8 @@ const KEY_PREFIX: &str = "dujiang-sealing-key-1.";
 const TAG_BYTES: usize = 16;
 /// An ephemeral public key, and the encrypted data key with its tag.
 const WRAPPED_BYTES: usize = 2 * KEY_BYTES + TAG_BYTES;
-/// Suite identifiers (RFC 9180, sections 4.1 and 5.1).
-const KEM_SUITE: &[u8] = b"KEM\x00\x20";
-const HPKE_SUITE: &[u8] = b"HPKE\x00\x20\x00\x01\x00\x03";
-const HPKE_VERSION: &[u8] = b"HPKE-v1";
-const MODE_BASE: u8 = 0;
+
+type PrivateKey = <X25519HkdfSha256 as Kem>::PrivateKey;
 
 /// An X25519 private key. Its debug output is redacted.
 #[derive(Clone)]
@@ -65,7 +64,8 @@ impl SealingKey {
 
     /// The public key.
     pub fn recipient(&self) -> Recipient {
-        Recipient(HEXLOWER.encode(&self.public()))
+        let public = X25519HkdfSha256::sk_to_pk(&self.private());
+        Recipient(HEXLOWER.encode(&public.to_bytes()))
     }
 
     /// Decrypts the output of [`seal`]. Fails if it is damaged, or was not sealed to this key.
@@ -79,30 +79,34 @@ impl SealingKey {
             .split_at_checked(usize::from(*count) * WRAPPED_BYTES)
             .ok_or_else(damaged)?;
 
-        let data_key = wrapped_keys.chunks(WRAPPED_BYTES).find_map(|wrapped| {
-            let (ephemeral, encrypted) = wrapped.split_first_chunk::<KEY_BYTES>()?;
-            self.receiver(ephemeral, MAGIC)?.decrypt(&[], encrypted)
-        });
+        let data_key = wrapped_keys
+            .chunks(WRAPPED_BYTES)
+            .find_map(|wrapped| self.decrypt(wrapped, MAGIC, &[]));
         let data_key = data_key
             .ok_or_else(|| Error::Invalid("the data was not sealed to this key".to_owned()))?;
 
-        Cipher::new(&data_key, &[0; NONCE_LEN])
+        Cipher::new(&data_key)
             .and_then(|cipher| cipher.decrypt(wrapped_keys, ciphertext))
             .ok_or_else(damaged)
     }
 
-    fn public(&self) -> [u8; KEY_BYTES] {
-        MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
+    fn private(&self) -> PrivateKey {
+        PrivateKey::from_bytes(&self.0).expect("any 32 bytes are an X25519 private key")
     }
 
-    /// `None` for a point of small order, with which anyone would know the result (RFC 9180, section 7.1.4).
-    fn agree(&self, other: &[u8; KEY_BYTES]) -> Option<[u8; KEY_BYTES]> {
-        let shared = MontgomeryPoint(*other).mul_clamped(self.0).to_bytes();
-        (shared != [0; KEY_BYTES]).then_some(shared)
-    }
+    /// Opens one HPKE message: an encapsulated key, followed by the ciphertext.
+    fn decrypt(&self, message: &[u8], info: &[u8], associated: &[u8]) -> Option<Vec<u8>> {
+        let (encapsulated, ciphertext) = message.split_at_checked(KEY_BYTES)?;
 
-    fn receiver(&self, ephemeral: &[u8; KEY_BYTES], info: &[u8]) -> Option<Cipher> {
-        key_schedule(&self.agree(ephemeral)?, ephemeral, &self.public(), info)
+        hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, X25519HkdfSha256>(
+            &OpModeR::Base,
+            &self.private(),
+            &Deserializable::from_bytes(encapsulated).ok()?,
+            info,
+            ciphertext,
+            associated,
+        )
+        .ok()
     }
 }
 
@@ -121,82 +125,35 @@ pub fn seal(recipients: &[Recipient], content: &[u8]) -> Result<Vec<u8>, Error> 
         wrapped_keys.extend(wrap(recipient, &data_key).ok_or_else(invalid)?);
     }
 
-    // The data key is used once, so a fixed nonce is safe.
-    let ciphertext = Cipher::new(&data_key, &[0; NONCE_LEN])
+    let ciphertext = Cipher::new(&data_key)
         .and_then(|cipher| cipher.encrypt(&wrapped_keys, content))
         .ok_or_else(|| Error::Invalid("the content is too large to seal".to_owned()))?;
     Ok([MAGIC, &[count], &wrapped_keys, &ciphertext].concat())
 }
 
 fn wrap(recipient: &Recipient, data_key: &[u8]) -> Option<Vec<u8>> {
-    let recipient = decode_key(&recipient.0)?;
-    let ephemeral = SealingKey::generate();
-    let public = ephemeral.public();
+    let public = Deserializable::from_bytes(&decode_key(&recipient.0)?).ok()?;
+    let (encapsulated, ciphertext) = hpke::single_shot_seal::<
+        ChaCha20Poly1305,
+        HkdfSha256,
+        X25519HkdfSha256,
+    >(&OpModeS::Base, &public, MAGIC, data_key, &[])
+    .ok()?;
 
-    let cipher = key_schedule(&ephemeral.agree(&recipient)?, &public, &recipient, MAGIC)?;
-    Some([public.to_vec(), cipher.encrypt(&[], data_key)?].concat())
+    Some([encapsulated.to_bytes().to_vec(), ciphertext].concat())
 }
 
-/// The cipher of the first message (RFC 9180, sections 4.1 and 5.1).
-fn key_schedule(agreed: &[u8], ephemeral: &[u8], recipient: &[u8], info: &[u8]) -> Option<Cipher> {
-    let extracted = extract(KEM_SUITE, &[], "eae_prk", agreed);
-    let shared = expand(
-        KEM_SUITE,
-        &extracted,
-        "shared_secret",
-        &[ephemeral, recipient].concat(),
-        KEY_BYTES,
-    )?;
-
-    let context = [
-        vec![MODE_BASE],
-        extract(HPKE_SUITE, &[], "psk_id_hash", &[]),
-        extract(HPKE_SUITE, &[], "info_hash", info),
-    ]
-    .concat();
-    let secret = extract(HPKE_SUITE, &shared, "secret", &[]);
-
-    Cipher::new(
-        &expand(HPKE_SUITE, &secret, "key", &context, KEY_BYTES)?,
-        &expand(HPKE_SUITE, &secret, "base_nonce", &context, NONCE_LEN)?,
-    )
-}
-
-/// `LabeledExtract`.
-fn extract(suite: &[u8], salt: &[u8], label: &str, input: &[u8]) -> Vec<u8> {
-    let message = [HPKE_VERSION, suite, label.as_bytes(), input].concat();
-    hmac::sign(&hmac::Key::new(HMAC_SHA256, salt), &message)
-        .as_ref()
-        .to_vec()
-}
-
-/// `LabeledExpand`, for at most one block.
-fn expand(suite: &[u8], key: &[u8], label: &str, info: &[u8], length: usize) -> Option<Vec<u8>> {
-    let prefix = u16::try_from(length).ok()?.to_be_bytes();
-    let message = [
-        prefix.as_slice(),
-        HPKE_VERSION,
-        suite,
-        label.as_bytes(),
-        info,
-        &[1],
-    ]
-    .concat();
-    let block = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), &message);
-    block.as_ref().get(..length).map(<[u8]>::to_vec)
-}
-
-/// A key and a nonce for one message.
+/// The cipher of the content. A data key encrypts only one message, so a fixed nonce is safe.
 struct Cipher {
     key: LessSafeKey,
     nonce: Nonce,
 }
 
 impl Cipher {
-    fn new(key: &[u8], nonce: &[u8]) -> Option<Self> {
+    fn new(data_key: &[u8]) -> Option<Self> {
         Some(Self {
-            key: LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).ok()?),
-            nonce: Nonce::try_assume_unique_for_key(nonce).ok()?,
+            key: LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, data_key).ok()?),
+            nonce: Nonce::assume_unique_for_key([0; NONCE_LEN]),
         })
     }
 
@@ -232,10 +189,8 @@ mod tests {
         let ciphertext = b"1c5250d8034ec2b784ba2cfd69dbdb8af406cfe3ff938e131f0def8c8b60b4db21993c62ce81883d2dd1b51a28";
 
         let key = SealingKey(decode_key(key).unwrap());
-        let cipher = key
-            .receiver(&decode_key(ephemeral).unwrap(), b"Ode on a Grecian Urn")
-            .unwrap();
-        let plaintext = cipher.decrypt(b"Count-0", &HEXLOWER.decode(ciphertext).unwrap());
+        let message = HEXLOWER.decode(&[ephemeral.as_bytes(), ciphertext].concat());
+        let plaintext = key.decrypt(&message.unwrap(), b"Ode on a Grecian Urn", b"Count-0");
         assert_eq!(plaintext.unwrap(), b"Beauty is truth, truth beauty");
     }
 

@@ -36,16 +36,17 @@ use crate::{files, proc};
 /// The variables that all sandboxes of a host inherit from its agent, separated by commas.
 const ENV_INHERITED: &str = "DUJIANG_SANDBOX_ENV";
 /// Closes the descriptors that the platform has inherited from whatever started it, which a POSIX shell can do only up to 9. Then
-/// opens the filter `$1`, if any, as descriptor 3, joins the cgroups whose process files precede `--`, and executes what follows.
+/// opens the filters of `$1`, if any, as descriptors 3 to 5, joins the cgroups whose process files precede `--`, and executes what follows.
 const PREPARE: &str = r#"
 for path in /proc/self/fd/*; do fd=${path##*/}; if ((fd > 2)); then exec {fd}>&-; fi; done
-if [ -n "$1" ]; then exec 3< "$1"; fi
+if [ -n "$1" ]; then exec 3< "$1.3" 4< "$1.4" 5< "$1.5"; fi
 shift
 while [ "$1" != -- ]; do echo 0 > "$1"; shift; done
 shift
 exec "$@""#;
-/// The system call filter, in the sandbox's directory.
+/// The system call filters, in the sandbox's directory. The extension of each file is its descriptor.
 const FILTER_FILE: &str = "seccomp";
+const FILTER_DESCRIPTORS: [&str; 3] = ["3", "4", "5"];
 /// The program's PID in its namespace, after bubblewrap's init.
 const PROGRAM_PID: i32 = 2;
 
@@ -85,7 +86,7 @@ impl Support {
         let namespaces = Network::create()
             .and_then(|network| Egress::start(&network)?.allow(BTreeSet::new()))
             .and_then(|()| bubblewrap::probe())
-            .and_then(|()| seccomp::filter());
+            .and_then(|()| seccomp::filters());
         let cgroup = Cgroup::create(Limits::default(), None);
 
         let mut missing = Vec::new();
@@ -194,7 +195,10 @@ impl Sandbox {
         if support.has_namespaces {
             fs::set_permissions(&spec.dir, Permissions::from_mode(0o700))?;
             fs::set_permissions(&tmp, Permissions::from_mode(0o1777))?;
-            fs::write(spec.dir.join(FILTER_FILE), seccomp::filter()?)?;
+            for (descriptor, filter) in FILTER_DESCRIPTORS.iter().zip(seccomp::filters()?) {
+                let path = spec.dir.join(FILTER_FILE).with_extension(descriptor);
+                fs::write(path, filter)?;
+            }
             mounts = bubblewrap::standard_mounts(&spec, &tmp)?;
             mounts.extend(cgroup.iter().flat_map(Cgroup::mounts));
             mounts.extend_from_slice(&spec.mounts);
@@ -394,7 +398,10 @@ impl Sandbox {
         }
 
         if self.support.has_namespaces {
-            command.arg(bubblewrap::PROGRAM).args(["--seccomp", "3"]);
+            command.arg(bubblewrap::PROGRAM);
+            for descriptor in FILTER_DESCRIPTORS {
+                command.args(["--add-seccomp-fd", descriptor]);
+            }
             bubblewrap::add_base(&mut command, &self.spec.hidden);
             for mount in &self.mounts {
                 bubblewrap::add_mount(&mut command, mount);

@@ -1,35 +1,27 @@
-//! The system call filter of a sandbox: classic BPF over `struct seccomp_data`, as in seccomp(2).
+//! The system call filters of a sandbox, as in seccomp(2).
 //!
-//! In a user namespace of its own, a program would have every capability, and reach kernel code that is meant for root.
+//! `seccompiler` gives a filter one action, so there is one filter for each error number. Each filter kills a process that
+//! uses the interface of another architecture, such as `int 0x80` on x86-64, where the same calls have other numbers.
 
+use std::collections::BTreeMap;
 use std::{env, io};
 
-use nix::libc;
+use nix::libc::{self, c_long};
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
+    SeccompFilter, SeccompRule, TargetArch,
+};
 
-const LOAD_WORD: u16 = 0x20;
-const JUMP_IF_EQUAL: u16 = 0x15;
-const JUMP_IF_SET: u16 = 0x45;
-const RETURN: u16 = 0x06;
-
-const NUMBER_OFFSET: u32 = 0;
-const ARCHITECTURE_OFFSET: u32 = 4;
-/// The lower half of the first argument.
-const FLAGS_OFFSET: u32 = 16;
-/// The lower half of the second argument.
-const REQUEST_OFFSET: u32 = 24;
 /// `FS_IOC_RESVSP`, `FS_IOC_RESVSP64` and `FS_IOC_ZERO_RANGE` of `linux/falloc.h`.
-const PREALLOCATING_IOCTLS: [u32; 3] = [0x4030_5828, 0x4030_582A, 0x4030_5839];
-const AUDIT_ARCH_X86_64: u32 = 0xC000_003E;
-const AUDIT_ARCH_AARCH64: u32 = 0xC000_00B7;
-const X32_SYSCALL_BIT: u32 = 0x4000_0000;
-
-const NOT_PERMITTED: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned();
-const NOT_IMPLEMENTED: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned();
-const NOT_SUPPORTED: u32 = libc::SECCOMP_RET_ERRNO | libc::EOPNOTSUPP.cast_unsigned();
+const PREALLOCATING_IOCTLS: [u64; 3] = [0x4030_5828, 0x4030_582A, 0x4030_5839];
+/// The x32 interface reports the architecture x86-64, and sets this bit in the number of a call.
+const X32_SYSCALL_BIT: c_long = 0x4000_0000;
+/// Of the filtered calls, only `ioctl` has a separate number in the x32 interface.
+const X32_IOCTL: c_long = 514;
 
 /// A filter cannot read the flags of `clone3`, so the C library must fall back to `clone`. A keyring would outlast its sandbox,
 /// and pass to the next application with that user ID. The operations of an `io_uring` would bypass the filter.
-const UNAVAILABLE: [libc::c_long; 5] = [
+const UNAVAILABLE: [c_long; 5] = [
     libc::SYS_io_uring_setup,
     libc::SYS_clone3,
     libc::SYS_add_key,
@@ -37,55 +29,73 @@ const UNAVAILABLE: [libc::c_long; 5] = [
     libc::SYS_request_key,
 ];
 
-/// The filter in the format of bubblewrap's `--seccomp`. Fails on an architecture whose calls it does not know.
-pub(super) fn filter() -> io::Result<Vec<u8>> {
-    let architecture = match env::consts::ARCH {
-        "x86_64" => AUDIT_ARCH_X86_64,
-        "aarch64" => AUDIT_ARCH_AARCH64,
-        other => {
-            return Err(io::Error::other(format!(
-                "no system call filter for {other}"
-            )));
-        }
-    };
-    let number = |call: libc::c_long| u32::try_from(call).map_err(io::Error::other);
+/// The filters in the format of bubblewrap's `--add-seccomp-fd`. Fails on an architecture that `seccompiler` does not know.
+pub(super) fn filters() -> io::Result<[Vec<u8>; 3]> {
+    compile_all().map_err(|error| {
+        let architecture = env::consts::ARCH;
+        io::Error::other(format!("no system call filter for {architecture}: {error}"))
+    })
+}
 
-    let mut program: Vec<u8> = Vec::new();
-    let mut add = |code: u16, skip_if_true: u8, skip_if_false: u8, operand: u32| {
-        program.extend(code.to_ne_bytes());
-        program.extend([skip_if_true, skip_if_false]);
-        program.extend(operand.to_ne_bytes());
-    };
-
-    // The 32-bit interfaces have other numbers for the same calls.
-    add(LOAD_WORD, 0, 0, ARCHITECTURE_OFFSET);
-    add(JUMP_IF_EQUAL, 0, 2, architecture);
-    add(LOAD_WORD, 0, 0, NUMBER_OFFSET);
-    add(JUMP_IF_SET, 0, 1, X32_SYSCALL_BIT);
-    add(RETURN, 0, 0, NOT_IMPLEMENTED);
-
-    for call in UNAVAILABLE {
-        add(JUMP_IF_EQUAL, 0, 1, number(call)?);
-        add(RETURN, 0, 0, NOT_IMPLEMENTED);
-    }
+fn compile_all() -> Result<[Vec<u8>; 3], BackendError> {
+    let unavailable = UNAVAILABLE.map(|call| (call, Vec::new()));
 
     // Preallocation would fill a disk between two measurements. The C library falls back to writing.
-    add(JUMP_IF_EQUAL, 0, 1, number(libc::SYS_fallocate)?);
-    add(RETURN, 0, 0, NOT_SUPPORTED);
-    for request in PREALLOCATING_IOCTLS {
-        add(JUMP_IF_EQUAL, 0, 4, number(libc::SYS_ioctl)?);
-        add(LOAD_WORD, 0, 0, REQUEST_OFFSET);
-        add(JUMP_IF_EQUAL, 0, 1, request);
-        add(RETURN, 0, 0, NOT_SUPPORTED);
-        add(LOAD_WORD, 0, 0, NUMBER_OFFSET);
+    let requests = PREALLOCATING_IOCTLS.map(|request| argument_rule(1, SeccompCmpOp::Eq, request));
+    let preallocation = [
+        (libc::SYS_fallocate, Vec::new()),
+        (
+            libc::SYS_ioctl,
+            requests.into_iter().collect::<Result<_, _>>()?,
+        ),
+    ];
+
+    // In a user namespace of its own, a program would have every capability, and reach kernel code that is meant for root.
+    let flag = u64::from(libc::CLONE_NEWUSER.cast_unsigned());
+    let has_flag = argument_rule(0, SeccompCmpOp::MaskedEq(flag), flag)?;
+    let user_namespace =
+        [libc::SYS_clone, libc::SYS_unshare].map(|call| (call, vec![has_flag.clone()]));
+
+    Ok([
+        compile(libc::ENOSYS, &unavailable)?,
+        compile(libc::EOPNOTSUPP, &preallocation)?,
+        compile(libc::EPERM, &user_namespace)?,
+    ])
+}
+
+/// Compares only the lower half of an argument, because the kernel ignores the upper half of these arguments.
+fn argument_rule(
+    index: u8,
+    comparison: SeccompCmpOp,
+    value: u64,
+) -> Result<SeccompRule, BackendError> {
+    let condition = SeccompCondition::new(index, SeccompCmpArgLen::Dword, comparison, value)?;
+    SeccompRule::new(vec![condition])
+}
+
+/// A filter that fails each call with `errno` if any of the call's rules matches, or if the call has no rules.
+fn compile(errno: i32, calls: &[(c_long, Vec<SeccompRule>)]) -> Result<Vec<u8>, BackendError> {
+    let architecture = TargetArch::try_from(env::consts::ARCH)?;
+
+    let mut rules: BTreeMap<_, _> = calls.iter().cloned().collect();
+    if architecture == TargetArch::x86_64 {
+        if let Some(ioctl) = rules.get(&libc::SYS_ioctl).cloned() {
+            rules.insert(X32_IOCTL, ioctl);
+        }
+        for (call, conditions) in rules.clone() {
+            rules.insert(call | X32_SYSCALL_BIT, conditions);
+        }
     }
 
-    add(JUMP_IF_EQUAL, 1, 0, number(libc::SYS_clone)?);
-    add(JUMP_IF_EQUAL, 0, 3, number(libc::SYS_unshare)?);
-    add(LOAD_WORD, 0, 0, FLAGS_OFFSET);
-    add(JUMP_IF_SET, 0, 1, libc::CLONE_NEWUSER.cast_unsigned());
-    add(RETURN, 0, 0, NOT_PERMITTED);
-    add(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW);
+    let refusal = SeccompAction::Errno(errno.cast_unsigned());
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, refusal, architecture)?;
 
-    Ok(program)
+    // The layout of `struct sock_filter`.
+    let mut bytes = Vec::new();
+    for instruction in BpfProgram::try_from(filter)? {
+        bytes.extend(instruction.code.to_ne_bytes());
+        bytes.extend([instruction.jt, instruction.jf]);
+        bytes.extend(instruction.k.to_ne_bytes());
+    }
+    Ok(bytes)
 }
