@@ -71,7 +71,6 @@ impl Bucket {
                 .unwrap_or(Path::new(SYSTEM_ROOTS)),
         )?;
         let client = anonymous_http_client(&roots)?
-            .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)
             .build()?;

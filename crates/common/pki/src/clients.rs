@@ -123,6 +123,16 @@ impl Connector {
     }
 }
 
+/// The settings of every HTTP client.
+///
+/// No client follows a redirect. A tenant's program or a single host could otherwise make a control server request any
+/// address, with the control server's network access and certificate.
+fn builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+}
+
 /// An HTTP client for servers without TLS. It trusts no certificate.
 pub fn plain_http_client() -> reqwest::ClientBuilder {
     let config = ClientConfig::builder_with_provider(crate::crypto::provider())
@@ -130,18 +140,13 @@ pub fn plain_http_client() -> reqwest::ClientBuilder {
         .expect("the provider has the suites of TLS 1.3")
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
-    reqwest::Client::builder()
-        .no_proxy()
-        .tls_backend_preconfigured(config)
+    builder().tls_backend_preconfigured(config)
 }
 
 /// An HTTPS client without a client certificate that trusts the given CAs (PEM).
 pub fn anonymous_http_client(ca_certificates: &str) -> Result<reqwest::ClientBuilder, Error> {
     let config = anonymous_config(ca_certificates)?;
-    Ok(reqwest::Client::builder()
-        .no_proxy()
-        .https_only(true)
-        .tls_backend_preconfigured(config))
+    Ok(builder().https_only(true).tls_backend_preconfigured(config))
 }
 
 fn anonymous_config(ca_certificates: &str) -> Result<ClientConfig, Error> {
@@ -172,9 +177,7 @@ pub fn external_http_client(
     ca: Option<&str>,
 ) -> Result<reqwest::ClientBuilder, Error> {
     let roots = ca.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
-    Ok(reqwest::Client::builder()
-        .no_proxy()
-        .tls_backend_preconfigured(external_config(identity, roots)))
+    Ok(builder().tls_backend_preconfigured(external_config(identity, roots)))
 }
 
 fn external_config(identity: &Identity, roots: RootCertStore) -> ClientConfig {
@@ -191,8 +194,5 @@ pub fn http_client(
     allowed: AllowedPeers,
 ) -> Result<reqwest::ClientBuilder, Error> {
     let config = crate::tls::client(identity, allowed)?;
-    Ok(reqwest::Client::builder()
-        .no_proxy()
-        .https_only(true)
-        .tls_backend_preconfigured(config))
+    Ok(builder().https_only(true).tls_backend_preconfigured(config))
 }

@@ -85,9 +85,22 @@ fn is_api_path(path: &str) -> bool {
 }
 
 async fn security_headers(request: Request, next: Next) -> Response {
+    let is_api = request
+        .uri()
+        .path()
+        .strip_prefix('/')
+        .is_some_and(is_api_path);
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     headers.extend(HEADERS);
+
+    // The API relays responses of single hosts. If a browser opens such a response as a page, no script may run.
+    if is_api {
+        let policy = HeaderValue::from_static(
+            "default-src 'none'; form-action 'none'; frame-ancestors 'none'",
+        );
+        headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
 
     // API responses are private and must not be cached.
     headers

@@ -255,7 +255,6 @@ pub(crate) async fn report_status(
             .unwrap_or_else(plain_http_client);
         let client = builder
             .https_only(false)
-            .redirect(reqwest::redirect::Policy::none())
             .timeout(STATUS_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;

@@ -281,10 +281,7 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, FetchError> {
         None => plain_http_client().https_only(!is_local),
     };
 
-    let client = client
-        .redirect(reqwest::redirect::Policy::none())
-        .build()
-        .map_err(FetchError::Http)?;
+    let client = client.build().map_err(FetchError::Http)?;
     let url = format!(
         "{}/.well-known/openid-configuration",
         auth.issuer.trim_end_matches('/')

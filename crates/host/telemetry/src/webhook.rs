@@ -14,7 +14,6 @@ use dujiang_api::alerting::{self, ReceiverSpec, TemplateError};
 use dujiang_pki::external_http_client;
 use jiff::Timestamp;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
-use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
 use ring::hmac::{self, HMAC_SHA256};
 use serde_json::Value;
@@ -87,7 +86,6 @@ pub(crate) async fn deliver(
     let client = external_http_client(&options.identity, authorities.as_deref())?
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(TIMEOUT)
-        .redirect(Policy::none())
         .build()?;
 
     let mut request = client

@@ -14,7 +14,6 @@ use dujiang_api::config::OidcConfig;
 use dujiang_pki::{Identity, external_http_client};
 use dujiang_service::lock;
 use jsonwebtoken::jwk::JwkSet;
-use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -256,8 +255,7 @@ impl OidcClient {
     fn client(&self, config: &OidcConfig) -> Result<Client, Error> {
         let ca = config.ca_file.as_deref().map(read).transpose()?;
         let client = external_http_client(&self.identity, ca.as_deref())?;
-        // Following a redirect could leak the client secret.
-        Ok(client.redirect(Policy::none()).timeout(TIMEOUT).build()?)
+        Ok(client.timeout(TIMEOUT).build()?)
     }
 }
 

@@ -2,13 +2,16 @@
 //!
 //! Identical requests are coalesced and cached. The TTL grows with the query's duration, so database load does not
 //! depend on the number of viewers.
+//!
+//! The application is untrusted, and its response is served from the console's origin. Only a parsed and re-encoded report
+//! or problem therefore reaches the caller.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dujiang_api::app_report::{AppReport, ReportsSpec};
@@ -20,7 +23,6 @@ use reqwest::Url;
 
 use super::app_tokens;
 use crate::error::{ApiError, ApiResult, chain};
-use crate::proxy;
 use crate::shares::Activity;
 use crate::state::{App, CONNECT_TIMEOUT};
 
@@ -32,7 +34,6 @@ const TTL_FACTOR: u32 = 20;
 const REPORT_BYTES_MAX: usize = 8 << 20;
 
 type Parameters = BTreeMap<String, String>;
-type Report = (StatusCode, HeaderMap, Bytes);
 /// The holder of the lock fetches the report while the others wait.
 type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedReport>>>;
 
@@ -41,7 +42,8 @@ type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedReport>>>;
 pub(crate) struct ReportCache(Arc<Mutex<BTreeMap<String, CacheSlot>>>);
 
 struct CachedReport {
-    result: ApiResult<Report>,
+    /// The report as JSON.
+    result: ApiResult<Bytes>,
     at: Instant,
     duration: Duration,
 }
@@ -49,11 +51,8 @@ struct CachedReport {
 impl CachedReport {
     /// A failure is only shared with the requests that waited for it.
     fn is_fresh(&self, requested_at: Instant) -> bool {
-        let succeeded = self
-            .result
-            .as_ref()
-            .is_ok_and(|(status, ..)| status.is_success());
-        requested_at <= self.at || succeeded && self.at.elapsed() < self.duration * TTL_FACTOR
+        let is_recent = self.at.elapsed() < self.duration * TTL_FACTOR;
+        requested_at <= self.at || self.result.is_ok() && is_recent
     }
 }
 
@@ -127,6 +126,7 @@ pub(super) async fn get(
 
     Ok((
         [(header::AGE, cached.at.elapsed().as_secs())],
+        [(header::CONTENT_TYPE, "application/json")],
         cached.result.clone()?,
     )
         .into_response())
@@ -167,8 +167,39 @@ async fn read_report(response: reqwest::Response) -> ApiResult<Bytes> {
         })
 }
 
+/// Turns the application's response into a report as JSON, or into an error.
+fn reencode(status: StatusCode, body: &[u8]) -> ApiResult<Bytes> {
+    if status.is_success() {
+        let report: AppReport = serde_json::from_slice(body).map_err(|error| {
+            let detail = format!("the application's response is not a report: {error}");
+            ApiError::new(Code::EngineFailed, detail)
+        })?;
+        let json = serde_json::to_vec(&report).map_err(ApiError::internal)?;
+        return Ok(json.into());
+    }
+
+    let cause = serde_json::from_slice::<Problem>(body)
+        .map(|problem| problem.detail)
+        .unwrap_or_default();
+
+    // The application's own code is not passed on. A 401, for example, would mean that the caller's session has ended.
+    let code = match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            let detail =
+                format!("the application rejected the report token ({cause}); check its spec.auth");
+            return Err(ApiError::new(Code::UnitUnavailable, detail));
+        }
+        StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Code::RequestInvalid,
+        StatusCode::NOT_FOUND => Code::NotFound,
+        StatusCode::SERVICE_UNAVAILABLE => Code::UnitUnavailable,
+        _ => Code::EngineFailed,
+    };
+    let detail = format!("the application responded with {status}: {cause}");
+    Err(ApiError::new(code, detail))
+}
+
 /// Requests the report from the first gateway that accepts a connection.
-async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Report> {
+async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Bytes> {
     let client = anonymous_http_client(app.trust.ca().certificate())
         .map_err(ApiError::internal)?
         .https_only(false);
@@ -193,26 +224,7 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
         }
 
         match client.get(url).bearer_auth(token).send().await {
-            // Passed through, these statuses would mean that the caller's own session is invalid.
-            Ok(response)
-                if matches!(
-                    response.status(),
-                    StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
-                ) =>
-            {
-                let cause = serde_json::from_slice::<Problem>(&read_report(response).await?)
-                    .map(|problem| problem.detail)
-                    .unwrap_or_default();
-                let detail = format!(
-                    "the application rejected the report token ({cause}); check its spec.auth"
-                );
-                return Err(ApiError::new(Code::UnitUnavailable, detail));
-            }
-            Ok(response) => {
-                let status = response.status();
-                let headers = proxy::select(response.headers(), &["content-type"]);
-                return Ok((status, headers, read_report(response).await?));
-            }
+            Ok(response) => return reencode(response.status(), &read_report(response).await?),
             Err(error) if error.is_connect() => {
                 tracing::debug!(error = chain(&error), "gateway unreachable");
             }
@@ -229,6 +241,21 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn passes_only_a_parsed_report() {
+        let report = r#"{"status":"ok","summary":"a","notes":[],"tables":[]}"#;
+        let with_extra_field = report.replace("\"notes\"", "\"script\":1,\"notes\"");
+        let passed = reencode(StatusCode::OK, with_extra_field.as_bytes());
+        assert_eq!(passed.unwrap(), report);
+
+        for status in [200, 302, 500] {
+            let status = StatusCode::from_u16(status).unwrap();
+            let error = reencode(status, b"<script>alert(1)</script>").unwrap_err();
+            assert_eq!(error.0.code, Code::EngineFailed);
+            assert!(!error.0.detail.contains("script"), "{}", error.0);
+        }
+    }
 
     #[tokio::test]
     async fn stops_reading_an_endless_report() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{StatusCode, Uri};
+use axum::response::{Html, IntoResponse as _, Redirect};
 use axum::{Json, Router};
 use dujiang_api::Code;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
@@ -16,6 +17,10 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::server::{TestServer, application, data_center, host, problem};
+
+fn report(summary: &str) -> Value {
+    json!({"status": "ok", "summary": summary, "tables": []})
+}
 
 /// A server with an application, and listeners in place of its gateways.
 async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
@@ -53,14 +58,26 @@ async fn proxies_only_declared_reports() {
     let (server, mut listeners) = with_gateways().await;
     // The first gateway is down.
     drop(listeners.remove(0));
-    let echo =
-        Router::new().fallback(|uri: Uri| async move { Json(json!({"request": uri.to_string()})) });
+    let echo = Router::new().fallback(|uri: Uri| async move {
+        match uri.query() {
+            Some("day=html") => Html("<script src=x></script>").into_response(),
+            Some("day=redirect") => Redirect::to("/v1/sales").into_response(),
+            _ => Json(report(&uri.to_string())).into_response(),
+        }
+    });
     tokio::spawn(axum::serve(listeners.remove(0), echo).into_future());
 
     let report = server
         .get("/v1/applications/shop/reports/sales?day=2026-12-17")
         .await;
-    assert_eq!(report["request"], "/v1/sales?day=2026-12-17");
+    assert_eq!(report["summary"], "/v1/sales?day=2026-12-17");
+
+    for attack in ["html", "redirect"] {
+        let path = format!("/v1/applications/shop/reports/sales?day={attack}");
+        let response = server.request(Method::GET, &path).send().await.unwrap();
+        assert_eq!(problem(response).await.code, Code::EngineFailed, "{attack}");
+    }
+
     let undeclared = server.request(Method::GET, "/v1/applications/shop/reports/sales?all=1");
     assert_eq!(undeclared.send().await.unwrap().status(), 400);
     for path in [
@@ -95,7 +112,7 @@ async fn coalesces_and_caches_reports() {
             (
                 status,
                 [(CONTENT_TYPE, kind)],
-                json!({"number": number}).to_string(),
+                report(&number.to_string()).to_string(),
             )
         }
     });
@@ -104,24 +121,21 @@ async fn coalesces_and_caches_reports() {
     let send = async || {
         let path = "/v1/applications/shop/reports/sales";
         let response = server.request(Method::GET, path).send().await.unwrap();
-        assert!(
-            response.headers()["age"]
-                .to_str()
-                .unwrap()
-                .parse::<u32>()
-                .is_ok()
+        assert_eq!(
+            response.headers().contains_key("age"),
+            response.status().is_success()
         );
 
         (
             response.status().as_u16(),
-            response.json::<Value>().await.unwrap()["number"].clone(),
+            response.json::<Value>().await.unwrap()["summary"].clone(),
         )
     };
     // Failures are not cached.
-    assert_eq!(send().await, (503, json!(0)));
+    assert_eq!(send().await, (503, Value::Null));
     for response in join_all((0..20).map(|_| send())).await {
-        assert_eq!(response, (200, json!(1)));
+        assert_eq!(response, (200, json!("1")));
     }
-    assert_eq!(send().await, (200, json!(1)));
+    assert_eq!(send().await, (200, json!("1")));
     assert_eq!(read.load(Ordering::Relaxed), 2);
 }

@@ -226,7 +226,6 @@ pub(super) async fn probe(
             .map_err(ApiError::internal)?
             .https_only(false);
         let client = client
-            .redirect(reqwest::redirect::Policy::none())
             .timeout(PROBE_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;
