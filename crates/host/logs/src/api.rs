@@ -9,7 +9,7 @@ use axum::extract::{DefaultBodyLimit, Query, State};
 use axum::http::header;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use dujiang_api::error::chain;
 use dujiang_api::telemetry::LogQuery;
 use dujiang_api::{Code, Problem};
@@ -26,7 +26,7 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::line::Line;
-use crate::replication::{AckOffset, BATCH_BYTES_MAX, LogBatch};
+use crate::replication::{AckOffset, BATCH_BYTES_MAX, LogBatch, Sender};
 use crate::search::{Cursor, Page};
 use crate::store::Logs;
 
@@ -59,7 +59,8 @@ struct App {
 }
 
 impl Logs {
-    /// Routes `GET /v1/logs`, `GET /v1/logs/tail` and `POST /v1/logs`. The caller must add authorization.
+    /// Routes `GET /v1/logs`, `GET /v1/logs/tail` and `POST /v1/logs`. The caller must add authorization,
+    /// and a [`Sender`] to each `POST` request.
     pub fn router(&self) -> Router {
         self.routes().split_for_parts().0
     }
@@ -265,9 +266,20 @@ fn event(line: &Line) -> Event {
     responses((status = 200, body = AckOffset), (status = 400, body = Problem)))]
 async fn ingest(
     State(app): State<App>,
+    Extension(sender): Extension<Sender>,
     batch: Result<Json<LogBatch>, JsonRejection>,
 ) -> Result<Json<AckOffset>, ErrorResponse> {
-    let Json(batch) = batch?;
+    let Json(mut batch) = batch?;
+
+    // With a batch in another host's name, a host could advance that host's offset and so silence its logs.
+    if batch.from != sender.host {
+        let detail = format!("{} may not send the logs of {}", sender.host, batch.from);
+        return Err(ErrorResponse::new(Code::Forbidden, detail));
+    }
+    for line in &mut batch.lines {
+        line.dc.clone_from(&sender.dc);
+    }
+
     let result = tokio::task::spawn_blocking(move || app.logs.ingest(batch)).await;
     Ok(Json(result.map_err(|error| {
         ErrorResponse::new(Code::Internal, error.to_string())

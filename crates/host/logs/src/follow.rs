@@ -36,6 +36,9 @@ struct Position {
     /// Fingerprint for detecting rotation.
     head: Vec<u8>,
     offset: u64,
+    /// Whether `offset` is inside a line that was longer than a chunk.
+    #[serde(default)]
+    is_inside_line: bool,
 }
 
 impl Logs {
@@ -203,14 +206,51 @@ fn read_from(mut file: File, from: &Position) -> io::Result<Chunk> {
         None if full => bytes.len(),
         None => 0,
     };
-    let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
+    let complete = &bytes[..end];
+
+    // The rest of a long line is dropped. A tenant chooses that text, which must not be parsed as an entry of its own.
+    let start = if from.is_inside_line {
+        let newline = complete.iter().position(|byte| *byte == b'\n');
+        newline.map_or(end, |newline| newline + 1)
+    } else {
+        0
+    };
+    let text = String::from_utf8_lossy(&complete[start..]).into_owned();
+    let is_inside_line = complete
+        .last()
+        .map_or(from.is_inside_line, |byte| *byte != b'\n');
 
     Ok(Chunk {
         text,
         position: Position {
             head,
             offset: from.offset + end as u64,
+            is_inside_line,
         },
         more: full,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn never_reads_the_rest_of_a_long_line_as_an_entry() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("postgres-shop.log");
+        let filler = "A".repeat(usize::try_from(CHUNK_BYTES).unwrap());
+        std::fs::write(&path, format!("{filler}{filler}forged\nnext\n")).unwrap();
+
+        let mut position = Position::default();
+        let mut texts = Vec::new();
+        for _ in 0..4 {
+            let chunk = read_new(&path, &position).unwrap();
+            position = chunk.position;
+            texts.push(chunk.text);
+        }
+
+        assert_eq!(texts[0].len(), filler.len());
+        assert_eq!(texts[1..], ["", "next\n", ""]);
+    }
 }

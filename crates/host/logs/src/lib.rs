@@ -27,7 +27,7 @@ pub use error::Error;
 pub use filter::{Filter, FilterError};
 pub use line::{Level, LevelError, Line};
 pub use parse::readable;
-pub use replication::{AckOffset, LogBatch};
+pub use replication::{AckOffset, LogBatch, Sender};
 pub use search::{Cursor, CursorError, Page};
 pub use span::Span;
 pub use store::{Counts, Limits, Logs};

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use dujiang_api::scope::{name_of, sibling_id};
 use dujiang_api::{DcId, UnitId};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -45,6 +46,14 @@ impl Origin {
             unit,
             instance,
         }
+    }
+
+    /// Whether the process may attribute a line to `unit`. A tenant's application may name only the units of its own environment.
+    ///
+    /// The ids of the platform's processes and of the built-in environment's applications have no scope tag.
+    fn may_name(&self, unit: &UnitId) -> bool {
+        let has_tag = name_of(&self.process) != self.process;
+        !has_tag || sibling_id(&self.process, name_of(unit.as_str())) == unit.as_str()
     }
 
     fn line(&self, time: Timestamp, level: Level, message: String) -> Line {
@@ -156,12 +165,15 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
 
     match unit.map(UnitId::new) {
         // A tenant chooses text in its database's log, which must not appear as another unit's.
-        Some(Ok(unit)) => line.unit = origin.unit.clone().or(Some(unit)),
+        Some(Ok(unit)) if origin.unit.is_none() && origin.may_name(&unit) => line.unit = Some(unit),
+        Some(Ok(_)) | None => {}
         Some(Err(error)) => drop(fields.insert("unit".to_owned(), error.value.into())),
-        None => {}
     }
 
-    line.fields.extend(fields);
+    // The fields that come from the file's name take precedence.
+    for (name, value) in fields {
+        line.fields.entry(name).or_insert(value);
+    }
     Some(line)
 }
 
@@ -316,6 +328,23 @@ mod tests {
                 .map(|(name, value)| (name.to_owned(), value))
             )
         );
+    }
+
+    #[test]
+    fn tenant_cannot_attribute_a_line_to_another_unit() {
+        let cases = [
+            ("postgres-shop--abc", "unit-1", Some("shop--abc")),
+            ("shop--abc-0", "unit-1", None),
+            ("shop--abc-0", "shop--xyz", None),
+            ("shop--abc-0", "shop-2--abc", Some("shop-2--abc")),
+            ("gateway", "shop--abc", Some("shop--abc")),
+        ];
+
+        for (file, claimed, expected) in cases {
+            let entry = json!({"at": "2026-12-18T19:20:00Z", "unit": claimed});
+            let line = read_one(file, &entry.to_string());
+            assert_eq!(line.unit.as_ref().map(UnitId::as_str), expected, "{file}");
+        }
     }
 
     #[test]

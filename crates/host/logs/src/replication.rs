@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::error::chain;
+use dujiang_api::{DcId, HostId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use utoipa::ToSchema;
@@ -36,6 +36,15 @@ pub struct LogBatch {
     pub to: i64,
     /// The lines.
     pub lines: Vec<Line>,
+}
+
+/// The authenticated sender of a batch. The server adds this extension to a request from the peer's certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sender {
+    /// The host that the certificate names.
+    pub host: HostId,
+    /// The data center that the certificate names.
+    pub dc: DcId,
 }
 
 /// The receiver's offset for one sender.

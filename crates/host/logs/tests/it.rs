@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use axum::routing::post;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use dujiang_api::DcId;
 use dujiang_api::telemetry::LogSources;
-use dujiang_logs::{Cursor, Filter, Limits, Line, Logs, Page};
+use dujiang_logs::{Cursor, Filter, Limits, Line, Logs, Page, Sender};
 use dujiang_pki::plain_http_client;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use serde_json::Value;
@@ -70,7 +70,12 @@ impl Node {
     }
 
     fn serve(&mut self, listener: TcpListener) -> AbortHandle {
-        let router = self.logs.router();
+        let dc: DcId = "chengdu-1".parse().unwrap();
+        let sender = Sender {
+            host: (&dc).into(),
+            dc,
+        };
+        let router = self.logs.router().layer(Extension(sender));
         self.spawn(async move { axum::serve(listener, router).await.unwrap() })
     }
 

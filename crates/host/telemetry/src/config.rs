@@ -95,7 +95,9 @@ pub(crate) fn prometheus(
         job["static_configs"] = targets.into_iter().map(group).collect();
 
         match inventory.scrape_jobs.get(&process) {
-            Some(application) => ownership::label_application_job(&mut job, &application.uid),
+            Some(application) => {
+                ownership::label_application_job(&mut job, &process, &application.uid);
+            }
             None => ownership::label_platform_job(&mut job),
         }
         jobs.push(job);

@@ -1,5 +1,6 @@
 //! Labels every scraped series with its owner, by which the API server filters a tenant's queries.
 
+use dujiang_api::scope::sibling_id;
 use dujiang_api::telemetry::{OWNER_LABEL, PLATFORM_PROCESSES, RESOURCE_LABELS};
 use serde_json::{Value, json};
 
@@ -7,15 +8,26 @@ use serde_json::{Value, json};
 const PLATFORM_METRICS: &str =
     "(unit|platform):.*|ALERTS.*|(node|etcd)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
 
+/// Marks a series for the last relabeling rule. A series that is kept does not have this label.
+const FOREIGN_LABEL: &str = "__tmp_foreign";
+
 /// Extends the scrape job of an application, whose series are its own whatever labels they have.
-pub(crate) fn label_application_job(job: &mut Value, uid: &str) {
+///
+/// The platform's alerts read the metrics `dujiang_app_*` by their label `unit`. A tenant's application may therefore report
+/// these metrics only for the units of its own environment.
+pub(crate) fn label_application_job(job: &mut Value, id: &str, uid: &str) {
     // Without `honor_labels`, a target's label takes precedence over a scraped one.
     for group in job["static_configs"].as_array_mut().into_iter().flatten() {
         group["labels"][OWNER_LABEL] = uid.into();
     }
 
-    job["metric_relabel_configs"] =
-        json!([{"source_labels": ["__name__"], "regex": PLATFORM_METRICS, "action": "drop"}]);
+    // Prometheus' regular expressions have no negation, so one rule marks all series and the next clears the mark.
+    job["metric_relabel_configs"] = json!([
+        {"source_labels": ["__name__"], "regex": PLATFORM_METRICS, "action": "drop"},
+        {"source_labels": ["__name__", "unit"], "regex": "dujiang_app_.*;.+", "target_label": FOREIGN_LABEL, "replacement": "1"},
+        {"source_labels": ["unit"], "regex": sibling_id(id, ".+"), "target_label": FOREIGN_LABEL, "replacement": ""},
+        {"source_labels": [FOREIGN_LABEL], "regex": "1", "action": "drop"},
+    ]);
 }
 
 /// Extends the scrape job of a platform process, whose labels name the resources that it reports on.

@@ -16,7 +16,7 @@ use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use dujiang_api::error::chain;
 use dujiang_api::{Code, DcId, HostId, Problem};
-use dujiang_logs::Logs;
+use dujiang_logs::{Logs, Sender};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics::{self, MetricFamily};
@@ -338,12 +338,13 @@ async fn silences(State(app): State<App>, request: Request) -> Response {
 }
 
 /// Metrics and alerts describe every tenant, so a host may not read them. Control servers authorize users before proxying here.
+/// An operator certificate is refused, because only control servers know whether its holder still has access.
 async fn authorize_queries(
     Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    if ![Role::Control, Role::Operator].contains(&peer.name.role()) {
+    if peer.name.role() != Role::Control {
         return problem_response(&Problem::new(
             Code::Forbidden,
             format!("{} may not access metrics, alerts or silences", peer.name),
@@ -353,16 +354,24 @@ async fn authorize_queries(
     next.run(request).await
 }
 
-/// Logs may contain customer data: only control servers and operators may read them, and only other
+/// Logs may contain customer data: only control servers may read them, and only other
 /// collectors may write.
 async fn authorize_logs(
     State(host): State<HostId>,
     Extension(peer): Extension<Peer>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
+    if let Some(dc) = peer.name.dc() {
+        let sender = Sender {
+            host: peer.name.host().cloned().unwrap_or_else(|| dc.into()),
+            dc: dc.clone(),
+        };
+        request.extensions_mut().insert(sender);
+    }
+
     let allowed = if request.method().is_safe() {
-        [Role::Control, Role::Operator].contains(&peer.name.role())
+        peer.name.role() == Role::Control
     } else {
         peer.name.role() == Role::Telemetry && peer.name.host() != Some(&host)
     };

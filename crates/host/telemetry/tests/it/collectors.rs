@@ -146,15 +146,20 @@ async fn authorizes_reads_and_remote_write() {
     }
 
     assert_eq!(
-        status("operator/li", "GET", "query?query=1%2B").await,
+        status("dc/b/control", "GET", "query?query=1%2B").await,
         StatusCode::BAD_REQUEST
     );
     assert_eq!(
-        status("operator/li", "GET", "status/config").await,
+        status("dc/b/control", "GET", "status/config").await,
         StatusCode::NOT_FOUND
     );
 
-    for subject in ["dc/b/agent", "dc/b/gateway", "dc/b/telemetry"] {
+    for subject in [
+        "operator/li",
+        "dc/b/agent",
+        "dc/b/gateway",
+        "dc/b/telemetry",
+    ] {
         assert_eq!(
             status(subject, "GET", "labels").await,
             StatusCode::FORBIDDEN,
@@ -327,6 +332,16 @@ async fn replicates_logs() {
     let rejected = fixture
         .client("dc/b/agent")
         .get(url(0))
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
+
+    // A collector may send only its own logs.
+    let rejected = fixture
+        .client("dc/b/telemetry")
+        .post(url(0))
+        .json(&json!({"from": "c", "after": 0, "to": 1_i64 << 62, "lines": []}))
         .send()
         .await
         .unwrap();

@@ -213,7 +213,7 @@ impl Fixture {
     pub(crate) async fn query(&self, index: usize, expression: &str) -> Vec<Value> {
         let url = format!("https://{}", self.address(index));
         query_api(
-            &self.client("operator/li"),
+            &self.client("control"),
             &url,
             "query",
             &[("query", expression)],
@@ -238,7 +238,7 @@ impl Fixture {
         ];
 
         let url = format!("https://{}", self.address(index));
-        let result = query_api(&self.client("operator/li"), &url, "query_range", &range).await;
+        let result = query_api(&self.client("control"), &url, "query_range", &range).await;
         result.first()?["values"].as_array()?.last()?[1]
             .as_str()?
             .parse()
