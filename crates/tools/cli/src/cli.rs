@@ -11,6 +11,7 @@ use dujiang_install::Failure;
 use crate::commands;
 use crate::context::{Context, Globals};
 use crate::output::{self, Paint};
+use crate::terminal;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -225,10 +226,11 @@ pub fn main() -> ExitCode {
     let paint = Paint::stderr();
     let mut stderr = std::io::stderr();
     if !failure.message().is_empty() {
-        let _ = writeln!(stderr, "{} {failure}", paint.red("error:"));
+        let message = terminal::escape(&failure.to_string());
+        let _ = writeln!(stderr, "{} {message}", paint.red("error:"));
     }
     if let Some(hint) = &failure.hint {
-        let _ = writeln!(stderr, "{} {hint}", paint.cyan("hint:"));
+        let _ = writeln!(stderr, "{} {}", paint.cyan("hint:"), terminal::escape(hint));
     }
 
     ExitCode::from(failure.exit_code)

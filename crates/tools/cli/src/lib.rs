@@ -23,4 +23,5 @@ mod provision;
 pub mod resources;
 mod scopes;
 pub mod table;
+mod terminal;
 pub mod token;

@@ -7,6 +7,8 @@ use clap::builder::styling::{AnsiColor, Style};
 use dujiang_install::Failure;
 use serde::Serialize;
 
+use crate::terminal;
+
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 #[expect(
@@ -19,7 +21,7 @@ pub enum Format {
     Json,
 }
 
-/// Writes bytes. A closed pipe ends the command with exit code 0.
+/// Writes bytes unchanged; use [`text`] for anything that a person reads. A closed pipe ends the command with exit code 0.
 pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout
@@ -43,9 +45,26 @@ pub async fn response(mut response: reqwest::Response) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Writes text, and escapes the control characters with which a tenant's program could attack the reader's terminal.
+pub fn text(content: &str) -> Result<(), Failure> {
+    bytes(terminal::escape(content).as_bytes())
+}
+
 /// Writes a line.
-pub fn line(text: impl Display) -> Result<(), Failure> {
-    bytes(format!("{text}\n").as_bytes())
+pub fn line(content: impl Display) -> Result<(), Failure> {
+    text(&format!("{content}\n"))
+}
+
+/// Writes a log entry. Every line of the entry begins with `label`, so that no line can pose as the entry of another process.
+pub fn log_entry(label: impl Display, entry: &str) -> Result<(), Failure> {
+    let label = Paint::stdout().cyan(label);
+    let mut lines = entry.split('\n');
+    line(format_args!(
+        "{label} | {}",
+        lines.next().unwrap_or_default()
+    ))?;
+
+    lines.try_for_each(|continuation| line(format_args!("{label} |   {continuation}")))
 }
 
 /// Writes indented JSON.
@@ -66,11 +85,9 @@ pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
 
 /// Writes a YAML document.
 pub fn yaml(value: &impl Serialize) -> Result<(), Failure> {
-    bytes(
-        serde_saphyr::to_string(value)
-            .map_err(|error| Failure::because("cannot encode YAML", &error))?
-            .as_bytes(),
-    )
+    let document = serde_saphyr::to_string(value)
+        .map_err(|error| Failure::because("cannot encode YAML", &error))?;
+    text(&document)
 }
 
 /// Applies ANSI styles if the stream is a capable terminal and `NO_COLOR` is not set.
@@ -135,5 +152,23 @@ impl Paint {
     /// Styles a heading.
     pub fn bold(self, text: impl Display) -> String {
         self.apply(Style::new().bold(), text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaping_keeps_every_style() {
+        let paint = Paint { enabled: true };
+        let styles = [
+            paint.red(1),
+            paint.green(1),
+            paint.yellow(1),
+            paint.cyan(1),
+            paint.bold(1),
+        ];
+        assert_eq!(terminal::escape(&styles.concat()), styles.concat());
     }
 }

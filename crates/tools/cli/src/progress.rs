@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use dujiang_install::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
 
+use crate::terminal;
+
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum time before and between progress lines when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
@@ -34,7 +36,7 @@ impl Progress {
 
     /// Replaces the message.
     pub fn update(&self, message: impl Display) {
-        let message = message.to_string();
+        let message = terminal::escape(&message.to_string());
         let mut last = self.last_logged.borrow_mut();
         if io::stderr().is_terminal() {
             let mut spinner = self.spinner.borrow_mut();

@@ -91,7 +91,7 @@ impl Table {
 
     /// Writes the table to standard output.
     pub fn print(self) -> Result<(), Failure> {
-        output::bytes(self.render(Paint::stdout()).as_bytes())
+        output::text(&self.render(Paint::stdout()))
     }
 }
 

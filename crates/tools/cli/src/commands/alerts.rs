@@ -102,7 +102,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
             let alerts: Vec<Alert> = serde_json::from_value(response)
                 .map_err(|error| Failure::because("cannot decode the alerts", &error))?;
-            output::bytes(render(alerts, Timestamp::now()).as_bytes())
+            output::text(&render(alerts, Timestamp::now()))
         }
         Command::Silence {
             alert,

@@ -126,7 +126,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
 
             let Some(file) = file else {
-                return output::bytes(text.as_bytes());
+                return output::text(&text);
             };
 
             std::path::absolute(file)

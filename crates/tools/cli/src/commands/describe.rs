@@ -41,7 +41,7 @@ pub fn run(Args { selection }: &Args, context: &Context) -> Result<(), Failure> 
         .into_iter()
         .map(|item| describe(item, Paint::stdout()))
         .collect();
-    output::bytes(descriptions.join("\n").as_bytes())
+    output::text(&descriptions.join("\n"))
 }
 
 fn describe(mut resource: Value, paint: Paint) -> String {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use crate::argument_error::ArgumentError;
 use crate::context::Context;
-use crate::output::{self, Format, Paint};
+use crate::output::{self, Format};
 use crate::scopes;
 
 const PAGE_SIZE: usize = 1_000;
@@ -139,9 +139,8 @@ fn show(line: &Line, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => output::json_line(line),
         Format::Table => {
-            let label =
-                Paint::stdout().cyan(format_args!("{}/{}", line.dc, name_of(&line.process)));
-            output::line(format_args!("{label} | {line}"))
+            let label = format!("{}/{}", line.dc, name_of(&line.process));
+            output::log_entry(label, &line.to_string())
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::log_search::{self, Search};
 use crate::context::Context;
-use crate::output::{self, Format, Paint};
+use crate::output::{self, Format};
 use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -144,14 +144,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn show(log: &LogFile, text: &str, format: Format) -> Result<(), Failure> {
-    let label = Paint::stdout().cyan(log.label());
     text.lines().try_for_each(|line| match format {
         Format::Json => output::json_line(&Entry {
             dc: log.dc.as_deref(),
             process: &log.process,
             line,
         }),
-        Format::Table => output::line(format_args!("{label} | {}", dujiang_logs::readable(line))),
+        Format::Table => output::log_entry(log.label(), &dujiang_logs::readable(line)),
     })
 }
 

@@ -318,8 +318,8 @@ async fn exec(
     if format == Format::Json {
         output::json(&response)?;
     } else {
-        output::bytes(response.stdout.as_bytes())?;
-        eprint!("{}", response.stderr);
+        output::text(&response.stdout)?;
+        eprint!("{}", crate::terminal::escape(&response.stderr));
     }
 
     match response.exit_code {

@@ -187,16 +187,7 @@ pub(super) async fn follow(
 
         if log.next > offset {
             progress.clear();
-            output::bytes(
-                log.text
-                    .replace(
-                        |character: char| {
-                            character.is_control() && !character.is_ascii_whitespace()
-                        },
-                        "",
-                    )
-                    .as_bytes(),
-            )?;
+            output::text(&log.text)?;
             offset = log.next;
         } else if let Some(last) = run
             .status

@@ -99,7 +99,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
     let response: QueryResponse = serde_json::from_value(response)
         .map_err(|error| Failure::because("cannot decode the query result", &error))?;
-    output::bytes(render(response.data).as_bytes())
+    output::text(&render(response.data))
 }
 
 /// The time parameters of a range query, in seconds.

@@ -145,7 +145,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             if *output == Format::Json {
                 output::json(&json!({"public_key": key}))
             } else {
-                output::bytes(key.as_bytes())
+                output::text(&key)
             }
         }),
     }

@@ -72,7 +72,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if args.output == Format::Json {
         output::json(&statuses)
     } else {
-        output::bytes(render(&statuses).as_bytes())
+        output::text(&render(&statuses))
     }
 }
 

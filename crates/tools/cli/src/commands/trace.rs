@@ -64,7 +64,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }));
     }
 
-    output::bytes(render(&spans, Paint::stdout()).as_bytes())
+    output::text(&render(&spans, Paint::stdout()))
 }
 
 fn lines(context: &Context, filters: &[(&'static str, &str)]) -> Result<Vec<Line>, Failure> {

@@ -184,7 +184,7 @@ fn key(context: &Context, format: Format) -> Result<(), Failure> {
             ("key", &list.key),
             ("fingerprint", &list.fingerprint),
         ])),
-        Format::Table => output::bytes(list.key.as_bytes()),
+        Format::Table => output::text(&list.key),
     }
 }
 

@@ -64,7 +64,7 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
             ]);
         }
 
-        output::bytes(table.render(paint).as_bytes())?;
+        output::text(&table.render(paint))?;
         for (layer, ms) in &unit.recovery_ms {
             output::line(format_args!(
                 "{} recovered after {} ms",
@@ -137,5 +137,5 @@ fn print_measurements(report: &Report, paint: Paint) -> Result<(), Failure> {
         ]);
     }
 
-    output::bytes(table.render(paint).as_bytes())
+    output::text(&table.render(paint))
 }
