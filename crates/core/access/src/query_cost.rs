@@ -4,7 +4,8 @@
 //!
 //! * It allocates a point for every step of a subquery before it counts any sample. `vector(1)[200d:1ms]` has 17 billion steps.
 //! * `label_replace` and `label_join` can copy a label value several times, so nested calls make the value grow exponentially.
-//! * `count_values` can create a new series at every step, and each series gets a point for every step.
+//! * `count_values` can create a new series for every sample, and each series gets a point for every step. The text of a
+//!   query does not tell how many samples there are, so this operator is refused.
 //!
 //! The scanner estimates them from the text alone. It reads only strings, comments, parentheses, braces and brackets, and
 //! therefore accepts any function. Prometheus reports syntax errors.
@@ -17,8 +18,6 @@ const DEPTH_MAX: usize = 64;
 const RANGE_STEPS_MAX: f64 = 11_000.0;
 /// The steps of all subqueries together. A month at a resolution of one minute fits.
 const SUBQUERY_STEPS_MAX: f64 = 50_000.0;
-/// The steps of the range, and of all subqueries, in an expression with `count_values`.
-const COUNT_VALUES_STEPS_MAX: f64 = 1_000.0;
 /// The step of `[1h:]` in seconds, which is the collectors' evaluation interval.
 const DEFAULT_STEP_S: f64 = 10.0;
 /// The assumed length of a stored label value.
@@ -46,8 +45,10 @@ pub enum CostError {
     TooManyRangeSteps,
     #[error("the subqueries have more than 50,000 steps; choose a larger step or a shorter range")]
     TooManySubquerySteps,
-    #[error("count_values allows at most 1,000 steps; choose a larger step or a shorter range")]
-    TooManyCountValuesSteps,
+    #[error(
+        "count_values is not supported, because its memory has no bound; use count with a comparison"
+    )]
+    CountValues,
     #[error("label_replace and label_join would create too long label values; use fewer calls")]
     LabelsTooLong,
     #[error("a range must look like [5m], and a subquery like [1h:1m]")]
@@ -86,9 +87,6 @@ pub fn check_request(parameters: &[(String, String)]) -> Result<(), CostError> {
     if range_steps > RANGE_STEPS_MAX {
         return Err(CostError::TooManyRangeSteps);
     }
-    if range_steps > COUNT_VALUES_STEPS_MAX && values("query").any(has_count_values) {
-        return Err(CostError::TooManyCountValuesSteps);
-    }
 
     values("query").try_for_each(|expression| check_expression(expression, span_s))
 }
@@ -126,19 +124,15 @@ pub fn check_expression(expression: &str, span_s: f64) -> Result<(), CostError> 
     if subquery_steps > SUBQUERY_STEPS_MAX {
         return Err(CostError::TooManySubquerySteps);
     }
-    if subquery_steps > COUNT_VALUES_STEPS_MAX && has_count_values(expression) {
-        return Err(CostError::TooManyCountValuesSteps);
+    // Prometheus accepts the name of an aggregation operator in any case.
+    if expression.to_lowercase().contains("count_values") {
+        return Err(CostError::CountValues);
     }
     if estimate.created_label_bytes > CREATED_LABEL_BYTES_MAX {
         return Err(CostError::LabelsTooLong);
     }
 
     Ok(())
-}
-
-/// Prometheus accepts the name of an aggregation operator in any case.
-fn has_count_values(expression: &str) -> bool {
-    expression.to_lowercase().contains("count_values")
 }
 
 /// The state of a scan.
@@ -308,20 +302,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn count_values_gets_few_steps() {
-        let refused = Err(CostError::TooManyCountValuesSteps);
-        let subquery = |range| format!(r#"max_over_time(COUNT_VALUES("v", up)[{range}:1s])"#);
-        assert_eq!(check_expression(&subquery("10m"), 0.0), Ok(()));
-        assert_eq!(check_expression(&subquery("1h"), 0.0), refused);
-
-        let range = [
-            ("query", r#"count_values("v", up)"#),
-            ("start", "0"),
-            ("end", "3600"),
-            ("step", "1"),
-        ];
-        let range = range.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(check_request(&range), refused);
+    fn refuses_count_values() {
+        let result = check_expression(r#"COUNT_VALUES("v", up)"#, 0.0);
+        assert_eq!(result, Err(CostError::CountValues));
     }
 
     /// Checks parameters in the form `name=value&name=value`, without any encoding.
