@@ -191,13 +191,17 @@ impl Observed {
                 .unwrap_or_default();
 
             // Counters that have decreased belong to a restarted gateway, or to a report that was overtaken.
-            if totals.total > before.total && cache.units.contains_key(unit) {
+            if totals.total >= before.total && cache.units.contains_key(unit) {
                 let succeeded = totals.succeeded().saturating_sub(before.succeeded());
+
+                // A request that waits for a lock is retried until its hold ends. Its 5xx response would come too late.
+                let retried = totals.retried.saturating_sub(before.retried);
                 let failed = totals.failed.saturating_sub(before.failed);
-                self.responses
-                    .entry(unit.clone())
-                    .or_default()
-                    .record(succeeded, failed, now_ms);
+                self.responses.entry(unit.clone()).or_default().record(
+                    succeeded,
+                    failed.saturating_add(retried),
+                    now_ms,
+                );
             }
         }
     }

@@ -297,6 +297,9 @@ pub struct RequestTotals {
     /// Responses with a 4xx status, which show neither success nor failure.
     #[serde(default)]
     pub rejected: u64,
+    /// Attempts that have failed, and after which the gateway has held the request for a retry. `total` does not include them.
+    #[serde(default)]
+    pub retried: u64,
 }
 
 impl RequestTotals {

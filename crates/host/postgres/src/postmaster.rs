@@ -3,8 +3,8 @@
 //! The agent's other checks use sessions that stay open. Those sessions keep working while the postmaster is hung, although
 //! no client can connect any more.
 //!
-//! A stopped WAL sender blocks commits, and keeps its replication slot from the standby's next connection. Only that process is
-//! terminated, and the standby then connects again.
+//! A stopped WAL sender or WAL receiver blocks commits, and a stopped backend keeps its locks. Each of these processes serves one
+//! connection. Only that process is terminated, and the standby or the client then connects again.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -24,8 +24,8 @@ use crate::replica::Replica;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each connection costs the postmaster a fork, so connections are rarer than samples.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(5);
-/// A WAL sender is terminated if two scans in a row find it stopped.
-const WAL_SENDER_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// A connection's process is terminated if two scans in a row find it stopped.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What [`Replica::watch_postmaster`] has found.
@@ -69,21 +69,21 @@ impl Replica {
                     lock(&watch.findings).hang = Some(hang);
                     kill_server(&run.process);
                 }
-                () = self.terminate_stopped_wal_senders(&run.process) => {}
+                () = self.terminate_stopped_connections(&run.process) => {}
             }
             lock(&watch.findings).is_unresponsive = false;
         }
     }
 
     /// Runs until the future is dropped.
-    async fn terminate_stopped_wal_senders(&self, guard: &Process) {
+    async fn terminate_stopped_connections(&self, guard: &Process) {
         let mut suspects = Vec::new();
         loop {
-            sleep(WAL_SENDER_SCAN_INTERVAL).await;
+            sleep(SCAN_INTERVAL).await;
 
-            let stopped = stopped_wal_senders(guard);
+            let stopped = stopped_connections(guard);
             for &pid in stopped.iter().filter(|pid| suspects.contains(*pid)) {
-                tracing::error!(unit = %self.settings.unit, pid, "terminating a stopped WAL sender");
+                tracing::error!(unit = %self.settings.unit, pid, "terminating the stopped process of a connection");
                 // SIGKILL would crash the whole server. A stopped process handles SIGTERM once it continues.
                 for signal in [Signal::SIGTERM, Signal::SIGCONT] {
                     // This fails only if the process has exited.
@@ -95,12 +95,19 @@ impl Replica {
     }
 }
 
-/// The process IDs of the server's WAL senders that a signal has stopped.
-fn stopped_wal_senders(guard: &Process) -> Vec<i32> {
+/// The IDs of the processes that serve a connection, and that a signal has stopped.
+fn stopped_connections(guard: &Process) -> Vec<i32> {
     let backends = children_of(guard.pid()).into_iter().flat_map(children_of);
     backends
-        .filter(|&pid| is_stopped(pid) && proc::cmdline(pid).concat().contains(": walsender "))
+        .filter(|&pid| is_stopped(pid) && serves_connection(&proc::cmdline(pid).concat()))
         .collect()
+}
+
+/// The title of a backend or a WAL sender names its client, as in `postgres: unit-1: app shop 10.0.0.1(4711) idle`.
+fn serves_connection(title: &str) -> bool {
+    [": walreceiver", "(", "[local]"]
+        .iter()
+        .any(|mark| title.contains(mark))
 }
 
 /// Samples the guard and its postmaster until one of them is hung.

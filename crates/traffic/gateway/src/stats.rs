@@ -266,6 +266,7 @@ impl UnitCounts {
             total: sum(|shard| &shard.client_responses),
             failed: sum(|shard| &shard.client_errors),
             rejected: sum(|shard| &shard.client_rejections),
+            retried: sum(|shard| &shard.retries),
         }
     }
 
@@ -318,7 +319,8 @@ mod tests {
             RequestTotals {
                 total: 3,
                 failed: 1,
-                rejected: 1
+                rejected: 1,
+                retried: 0
             }
         );
     }

@@ -341,7 +341,7 @@ fn failing_requests(view: &View) -> Option<Finding> {
     let phase_age_ms = u64::try_from(phase_age.as_millis()).unwrap_or(u64::MAX);
     let within_ms = phase_age_ms.checked_sub(view.timing.gateway_alive_ms())?;
 
-    let message = "the gateways have answered every recent request with an error";
+    let message = "every recent request has failed";
     let responses = &view.context.path.responses;
     responses
         .is_failing(view.now_ms, within_ms)

@@ -37,16 +37,18 @@ async fn reports_sync_override_without_losing_payments() {
             .await
             .unwrap();
     };
-    let mut receivers = Vec::new();
+    // Only the startup process starts a WAL receiver, so a standby cannot connect again while that process is stopped.
+    let startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+    let mut startups = Vec::new();
     for number in [1, 2] {
         let row = superuser(&cluster, number)
             .await
-            .query_one("SELECT pid FROM pg_stat_wal_receiver", &[])
+            .query_one(startup, &[])
             .await;
-        receivers.push(Pid::from_raw(row.unwrap().get(0)));
+        startups.push(Pid::from_raw(row.unwrap().get(0)));
     }
-    let signal_receivers = |signal: Signal| {
-        receivers
+    let signal_startups = |signal: Signal| {
+        startups
             .iter()
             .try_for_each(|pid| kill(*pid, signal))
             .unwrap();
@@ -72,8 +74,7 @@ async fn reports_sync_override_without_losing_payments() {
         .status
         .epoch;
 
-    signal_receivers(Signal::SIGSTOP);
-    // WAL in a socket buffer would still reach a standby later.
+    signal_startups(Signal::SIGSTOP);
     admin
         .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
         .await
@@ -91,7 +92,7 @@ async fn reports_sync_override_without_losing_payments() {
         .join(format!("dc/{}/units/unit-1/pgdata", dc(0)));
     std::fs::rename(data, cluster.data().join("lost")).unwrap();
     postmaster.kill().unwrap();
-    signal_receivers(Signal::SIGCONT);
+    signal_startups(Signal::SIGCONT);
 
     let failover = format!("failover-unit-1-{}", epoch.next());
     wait_for_output(

@@ -78,7 +78,7 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 19] = [
+    let cases: [Case; 20] = [
         (
             "reserved space in use",
             |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
