@@ -13,21 +13,19 @@ ALTER TABLE loan_state
     -- Whether written-off debt remains. End-of-day processing then collects it, although the loan's account is closed.
     ADD COLUMN is_recoverable boolean NOT NULL DEFAULT false;
 
--- Version 0.1 only posts a write-off and closes the account. This function adds the record, if the loan has such a posting.
-CREATE FUNCTION record_write_off(loan text) RETURNS void LANGUAGE sql AS $$
-    UPDATE public.loan_state SET written_off_on = until, is_recoverable = true
-    WHERE account = loan AND written_off_on IS NULL AND EXISTS (
-        SELECT FROM public.entries WHERE entries.account = loan AND booking_day = loan_state.until
-            AND (SELECT kind FROM public.postings WHERE postings.posting = entries.posting) = 'write_off')
-$$;
-SELECT count(record_write_off(account)) FROM (
-    SELECT account FROM loan_state JOIN accounts USING (account) WHERE state = 'closed' OFFSET 0
-) AS closed;
+-- Version 0.1 only posts a write-off and closes the account. A loan with such a posting gets the record.
+UPDATE loan_state SET written_off_on = until, is_recoverable = true
+WHERE account IN (SELECT account FROM accounts WHERE state = 'closed') AND EXISTS (
+    SELECT FROM entries WHERE entries.account = loan_state.account AND booking_day = loan_state.until
+        AND (SELECT kind FROM postings WHERE postings.posting = entries.posting) = 'write_off');
 
 -- An instance of version 0.1 can still write a loan off during the upgrade.
 CREATE FUNCTION record_write_off_on_closure() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM record_write_off(NEW.account);
+    UPDATE public.loan_state SET written_off_on = until, is_recoverable = true
+    WHERE account = NEW.account AND written_off_on IS NULL AND EXISTS (
+        SELECT FROM public.entries WHERE entries.account = NEW.account AND booking_day = loan_state.until
+            AND (SELECT kind FROM public.postings WHERE postings.posting = entries.posting) = 'write_off');
     RETURN NULL;
 END
 $$;

@@ -17,7 +17,7 @@ use crate::support::{ApiResponse, World, amount, fresh_key};
 const BACK_TO_VERSION_0_1: &str = "
     UPDATE loan_state SET until = written_off_on WHERE written_off_on IS NOT NULL;
     DROP TABLE waivers, set_aside_accounts CASCADE;
-    DROP FUNCTION record_write_off, record_write_off_on_closure CASCADE;
+    DROP FUNCTION record_write_off_on_closure CASCADE;
     ALTER TABLE loan_state DROP penalty_waived_minor, DROP written_off_on, DROP recovered_principal_minor,
         DROP recovered_interest_minor, DROP recovered_penalty_minor, DROP is_recoverable";
 
