@@ -3,7 +3,7 @@
 mod commands;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -40,6 +40,11 @@ enum Command {
     ///
     /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings.
     Audit(commands::audit::Args),
+    /// Writes this version's schema migrations into a directory, for `dujiang db migrate --dir`.
+    Migrations {
+        /// The directory; it is created if necessary.
+        dir: PathBuf,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -133,9 +138,20 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
         (Some(Command::Seed(args)), _) => commands::seed::run(args).await,
         (Some(Command::Journal(command)), _) => commands::journal::run(command).await,
         (Some(Command::Audit(args)), _) => commands::audit::run(args).await,
+        (Some(Command::Migrations { dir }), _) => Ok(write_migrations(&dir)?),
         (None, Some(args)) => serve(args).await,
         (None, None) => Err(Cli::command().render_usage().to_string().into()),
     }
+}
+
+fn write_migrations(dir: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    for migration in dujiang_bank::MIGRATIONS {
+        let file = dir.join(format!("{:03}.sql", migration.version));
+        std::fs::write(file, migration.sql)?;
+    }
+
+    Ok(())
 }
 
 async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {

@@ -4,7 +4,7 @@ use dujiang_sdk::Migration;
 use jiff::civil::Date;
 
 /// The baseline schema. Applied migrations are checksummed: add a new file instead of editing one.
-pub(crate) const MIGRATIONS: &[Migration] = &[
+pub const MIGRATIONS: &[Migration] = &[
     Migration {
         component: "bank",
         version: 1,
@@ -74,6 +74,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         component: "bank",
         version: 14,
         sql: include_str!("../migrations/014_cancelled_notices.sql"),
+    },
+    Migration {
+        component: "bank",
+        version: 15,
+        sql: include_str!("../migrations/015_forfeiture_differences.sql"),
     },
 ];
 

@@ -175,12 +175,65 @@ pub fn rate_of_term(
     tier.ok_or(RuleError::NoTier(months))?.rate.on(on, posted)
 }
 
+/// How a day counts that several lapsed notices cover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Overlap {
+    /// The day is forfeited once.
+    Once,
+    /// Each notice forfeits the day, as in version 0.1.
+    Summed,
+}
+
+/// Returns the *forfeiture difference* at the end of `day`, in minor units: the accrued interest, less what version 0.1 accrues for
+/// the same holding. It is zero unless lapsed notices overlap.
+pub fn forfeiture_difference(
+    holding: &Holding,
+    kind: &ProductKind,
+    day: Date,
+    posted: &PostedRates,
+) -> Result<i64, ProcessingError> {
+    if !matches!(holding, Holding::Notice { deposit, .. } if !deposit.lapsed.is_empty()) {
+        return Ok(0);
+    }
+
+    let once = accrued(holding, kind, day, posted, Overlap::Once)?;
+    let summed = accrued(holding, kind, day, posted, Overlap::Summed)?;
+    once.checked_sub(summed).ok_or(ProcessingError::OutOfRange)
+}
+
+/// Builds the end-of-day posting that adds `amount` to a deposit's interest payable. Builds none for an amount of zero.
+pub fn correct_accrual(
+    day: Date,
+    account_ref: &AccountRef,
+    amount: Money,
+    ledger: PostingRules<'_>,
+) -> Result<Vec<Posting>, ProcessingError> {
+    let account = account_ref.account;
+    let mut accruals = AccrualTotals::default();
+    accruals.add(
+        AccrualKind::DepositInterest,
+        account_ref,
+        amount.currency,
+        amount.minor,
+    );
+
+    let mut postings = accruals.postings(ledger, day, account)?;
+    for posting in &mut postings {
+        // The slice's daily accruals can have the same account in their keys, and count their parts from zero.
+        posting.key.part = u32::MAX;
+        posting.text = Some(format!("corrects the accrual of version 0.1 for {account}"));
+    }
+
+    Ok(postings)
+}
+
 /// Returns the rounded interest accrued at the end of `day`.
 fn accrued(
     holding: &Holding,
     kind: &ProductKind,
     day: Date,
     posted: &PostedRates,
+    overlap: Overlap,
 ) -> Result<i64, ProcessingError> {
     let next = tomorrow(day)?;
     match (holding.on(next), kind) {
@@ -215,6 +268,10 @@ fn accrued(
                 current: current_rate.on(day, posted)?,
             };
             let (earned, _) = deposit.withdraw(terms, minor, next, Some(&notice), rates)?;
+            let earned = match overlap {
+                Overlap::Once => earned,
+                Overlap::Summed => deposit.sum_forfeitures(terms, &earned)?,
+            };
             Ok(earned.interest_minor()?)
         }
         _ => Err(ProcessingError::ProductMismatch),
@@ -234,11 +291,12 @@ impl TimeDeposit<'_> {
             self.kind_before,
             day.yesterday().map_err(|_| ProcessingError::OutOfRange)?,
             posted,
+            Overlap::Once,
         )
     }
 
     fn daily_accrual(&self, day: Date, posted: &PostedRates) -> Result<i64, ProcessingError> {
-        let now = accrued(&self.holding, self.kind, day, posted)?;
+        let now = accrued(&self.holding, self.kind, day, posted, Overlap::Once)?;
         now.checked_sub(self.accrued_before(&self.holding, day, posted)?)
             .ok_or(ProcessingError::OutOfRange)
     }

@@ -162,6 +162,26 @@ impl NoticeDeposit {
         Ok((earned, rest))
     }
 
+    /// Recomputes `earned`, the interest on the whole principal, as version 0.1 did: every lapsed notice forfeits its own days.
+    pub(crate) fn sum_forfeitures(
+        &self,
+        terms: &NoticeTerms,
+        earned: &InterestBreakdown,
+    ) -> Result<InterestBreakdown, RuleError> {
+        let basis = (terms.balance_basis, self.principal.currency);
+        let mut summed = InterestBreakdown::default();
+        for part in earned.parts.iter().filter(|part| part.minor > 0) {
+            let span = (part.from, part.to);
+            summed.add_days(part.reason, part.minor, part.rate, span)?;
+
+            for notice in take_lapsed(&mut self.lapsed.clone(), self.principal.minor) {
+                add_forfeitures(&mut summed, &[notice], part.rate, span, basis)?;
+            }
+        }
+
+        Ok(summed)
+    }
+
     /// Lapses the unused part of `notice`, capped at the remaining principal.
     fn lapse_unused(&mut self, notice: Option<&Notice>, minor: i64) {
         if let Some(notice) = notice {

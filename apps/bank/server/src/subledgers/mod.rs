@@ -3,6 +3,7 @@
 mod available_funds;
 pub(crate) mod deposits;
 pub(crate) mod final_interest;
+mod forfeitures;
 pub(crate) mod loan_corrections;
 pub(crate) mod loans;
 pub(crate) mod locked_loan;

@@ -14,6 +14,7 @@ use jiff::civil::Date;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 
+use super::forfeitures;
 use super::posting::{account_ref, account_refs, post_end_of_day, post_instruction};
 use super::set_aside::require_caught_up;
 use super::slice::bounds_of;
@@ -62,6 +63,7 @@ pub(crate) async fn accrue_day(
         .flat_map(|deposit| [&deposit.account_ref, &deposit.paid_to]);
     let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
     post_end_of_day(tx, &slice.postings, &ends).await?;
+    forfeitures::reconcile(tx, day, (after, through), &deposits, &catalog.rates).await?;
 
     let matured = slice
         .matured
@@ -274,6 +276,8 @@ impl<'c> CurrentContract<'c> {
             text,
         )
         .await?;
+        forfeitures::record_change(tx, self.day, &self.deposit, contract, &self.catalog.rates)
+            .await?;
         save(
             tx,
             self.day,

@@ -19,6 +19,7 @@ mod set_aside;
 pub(crate) mod teller;
 mod time_deposits;
 mod units;
+mod upgrade;
 mod year_end;
 
 use dujiang_bank_auditor::audit;
