@@ -19,6 +19,9 @@ use crate::output::{self, Format};
 use crate::scopes;
 use crate::table::{Cell, Table, Tone};
 
+/// How long a migration waits for a lock, unless the user says otherwise.
+pub(crate) const LOCK_TIMEOUT_MS: u32 = 500;
+
 /// Apply an application's pending schema migrations
 ///
 /// Each runs in one transaction. All selected units are checked first: a migration that was edited after a unit applied it
@@ -35,7 +38,7 @@ pub(super) struct MigrateArgs {
     #[arg(long, conflicts_with = "dry_run")]
     dir: Option<PathBuf>,
     /// How long each of five attempts may wait for a lock; requests queue behind it meanwhile
-    #[arg(long, value_name = "MS", default_value_t = 500)]
+    #[arg(long, value_name = "MS", default_value_t = LOCK_TIMEOUT_MS)]
     lock_timeout_ms: u32,
     #[command(flatten)]
     selection: Selection,
@@ -54,7 +57,8 @@ pub(super) struct DriftArgs {
     output: Format,
 }
 
-fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
+/// Reads the numbered `.sql` files of a directory, in the order of their versions.
+pub(crate) fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
     let mut migrations = Vec::new();
     for entry in dir.read_dir().map_err(Failure::file("list", dir))? {
         let path = entry.map_err(Failure::file("list", dir))?.path();

@@ -3,7 +3,7 @@
 mod dump;
 mod import;
 mod list;
-mod migrate;
+pub(super) mod migrate;
 mod psql;
 mod rebuild;
 mod restore;

@@ -1,6 +1,7 @@
 //! `dujiang up`: runs the local platform's supervisor in the foreground or as a background process.
 
 mod report;
+mod schema;
 
 use std::convert::Infallible;
 use std::io::{BufRead as _, BufReader};
@@ -136,31 +137,34 @@ async fn serve(
     output: &Output,
 ) -> Result<Infallible, Failure> {
     let platform = supervisor.start(output).await?;
-    let report = async {
-        output.send(
-            &match supervisor.wait_until_serving(&platform, output).await {
-                Ok(()) => {
-                    let summary = summarize(&platform, &supervisor.data, started, output).await;
-                    for project in projects {
-                        output.send(&Message::Note(
-                            match super::app::install(&platform.client, project).await {
-                                Ok(urls) => format!(
-                                    "{} is starting at {}",
-                                    project.display(),
-                                    urls.join(" ")
-                                ),
-                                Err(failure) => {
-                                    format!("cannot deploy {}: {failure}", project.display())
-                                }
-                            },
-                        ));
-                    }
+    let prepare = async {
+        let serving = supervisor.wait_until_serving(&platform, output).await;
+        serving.map_err(|error| error.to_string())?;
 
-                    Message::Ready(Box::new(summary))
+        let migrated = Box::pin(schema::migrate(&platform, output)).await;
+        migrated.map_err(|failure| format!("cannot migrate the schema: {failure}"))
+    };
+    let report = async {
+        output.send(&match prepare.await {
+            Ok(()) => {
+                let summary = summarize(&platform, &supervisor.data, started, output).await;
+                for project in projects {
+                    output.send(&Message::Note(
+                        match super::app::install(&platform.client, project).await {
+                            Ok(urls) => {
+                                format!("{} is starting at {}", project.display(), urls.join(" "))
+                            }
+                            Err(failure) => {
+                                format!("cannot deploy {}: {failure}", project.display())
+                            }
+                        },
+                    ));
                 }
-                Err(error) => Message::NotReady(error.to_string()),
-            },
-        );
+
+                Message::Ready(Box::new(summary))
+            }
+            Err(reason) => Message::NotReady(reason),
+        });
         output.show_status(&platform.client).await
     };
 

@@ -1,0 +1,163 @@
+//! Applies the migrations that a new version of an application brings to the data of an earlier `up`.
+//!
+//! An SDK application of the manifest takes part if `COMMAND migrations DIR` writes its migrations into `DIR`.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::time::Duration;
+
+use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::{AppId, UnitId};
+use dujiang_client::Client;
+use dujiang_database::operation::{FleetJob, MigrationPlan};
+use dujiang_database::schema::SchemaDrift;
+use dujiang_install::supervisor::Started;
+use dujiang_install::{Failure, Reporter as _};
+use tokio::process::Command;
+
+use super::report::Output;
+use crate::commands::db::migrate::{LOCK_TIMEOUT_MS, read_migrations};
+use crate::edit::edit;
+use crate::operations::{self, FollowOptions};
+use crate::output::Format;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// With JSON output, the wait for an operation prints nothing.
+const WAIT: FollowOptions = FollowOptions {
+    timeout: Duration::from_secs(600),
+    output: Format::Json,
+};
+
+/// Migrates the units whose schema is older than their application. Fails if a migration fails or awaits approval.
+pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), Failure> {
+    let client = &platform.client;
+    let applications = platform.manifest.applications.iter();
+    for (application, spec) in applications.filter(|(_, spec)| spec.sdk) {
+        let migrations = shipped_migrations(&spec.command).await?;
+        let Some(latest) = migrations.last().map(|migration| migration.version) else {
+            continue;
+        };
+
+        let path = format!("/v1/applications/{application}/schema");
+        let schemas: BTreeMap<UnitId, SchemaDrift> = client.get(&path).await?;
+        for (unit, schema) in &schemas {
+            if let Some(error) = &schema.error {
+                output.note(&format!("cannot check the schema of {unit}: {error}"));
+            }
+        }
+
+        let units = outdated_units(&schemas, latest);
+        if !units.is_empty() {
+            output.progress(&format!("migrating the schema of {application}"));
+            apply(client, application, MigrationSetSpec { migrations }, &units).await?;
+            output.note(&format!(
+                "{application}: migrated to schema version {latest}"
+            ));
+        }
+    }
+
+    Ok(())
+}
+
+/// Asks an application's executable for its migrations. An executable that rejects the subcommand has none.
+async fn shipped_migrations(command: &str) -> Result<Vec<Migration>, Failure> {
+    let dir = tempfile::tempdir()
+        .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+
+    // Like an agent, prefer the directory of `dujiang` to PATH.
+    let sibling = std::env::current_exe().map(|exe| exe.with_file_name(command));
+    let program = sibling.ok().filter(|path| path.is_file());
+    let status = Command::new(program.unwrap_or_else(|| command.into()))
+        .arg("migrations")
+        .arg(dir.path())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .status();
+
+    match tokio::time::timeout(COMMAND_TIMEOUT, status).await {
+        Ok(Ok(status)) if status.success() => read_migrations(dir.path()),
+        outcome => {
+            tracing::info!(command, ?outcome, "the application lists no migrations");
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// The units whose schema precedes the version `latest`. A unit without a version is new, and its instance creates the schema.
+fn outdated_units(schemas: &BTreeMap<UnitId, SchemaDrift>, latest: i32) -> Vec<&UnitId> {
+    schemas
+        .iter()
+        .filter(|(_, schema)| schema.version.is_some_and(|version| version < latest))
+        .map(|(unit, _)| unit)
+        .collect()
+}
+
+/// Does what `dujiang db migrate --dir` does, one unit at a time.
+async fn apply(
+    client: &Client,
+    application: &AppId,
+    set: MigrationSetSpec,
+    units: &[&UnitId],
+) -> Result<(), Failure> {
+    let name = application.as_str();
+    edit::<MigrationSetSpec>(client, name, |_| Ok(set.clone())).await?;
+    let stored = client.resources::<MigrationSetSpec>().get(name).await?;
+    let job = FleetJob::Migrate(MigrationPlan {
+        application: application.clone(),
+        revision: stored.metadata.revision,
+        lock_timeout_ms: LOCK_TIMEOUT_MS,
+    });
+
+    let mut awaiting = Vec::new();
+    for unit in units {
+        let operation: Operation = client.post("/v1/operations", &job.for_unit(unit)).await?;
+        if operation.status.state == OperationState::Awaiting {
+            awaiting.push(operation.name().to_owned());
+        } else {
+            operations::outcome(&operations::wait(client, operation, &WAIT).await?)?;
+        }
+    }
+
+    if awaiting.is_empty() {
+        return Ok(());
+    }
+
+    Err(Failure::rejected(format!(
+        "another user must run `dujiang approve` for each of {}",
+        awaiting.join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selects_only_units_with_an_older_schema() {
+        let versions = [
+            ("new", None),
+            ("old", Some(12)),
+            ("current", Some(15)),
+            ("later", Some(16)),
+        ];
+        let schemas = versions.map(|(unit, version)| {
+            let schema = SchemaDrift {
+                version,
+                ..SchemaDrift::default()
+            };
+            (unit.parse().unwrap(), schema)
+        });
+
+        let schemas = BTreeMap::from(schemas);
+        let old: UnitId = "old".parse().unwrap();
+        assert_eq!(outdated_units(&schemas, 15), [&old]);
+    }
+
+    #[tokio::test]
+    async fn executable_without_the_subcommand_has_no_migrations() {
+        assert_eq!(shipped_migrations("false").await.unwrap(), []);
+    }
+}
