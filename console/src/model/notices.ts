@@ -42,7 +42,7 @@ export interface Notice {
 }
 
 /** The conditions that a unit has only while something is wrong with its database. */
-const DATABASE_FAULTS = ['DataIntact', 'FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored', 'SpaceAvailable', 'VersionsMatch', 'WavesMatch'];
+const DATABASE_FAULTS = ['BackupsIntact', 'DataIntact', 'FenceMatches', 'LineageRecorded', 'LogicalReplication', 'Reconciled', 'Restored', 'SpaceAvailable', 'VersionsMatch', 'WavesMatch'];
 
 /** The server names the remedy if flap protection is what prevents a failover. */
 const FLAP_REMEDY = /`dujiang unit allow-failover /;

@@ -23,6 +23,7 @@ impl Database {
         Series {
             name: self.series.clone(),
             backups: self.backups.clone(),
+            gaps: self.gaps.clone(),
             ..Series::default()
         }
     }

@@ -16,7 +16,7 @@ use dujiang_assignment::Work;
 use dujiang_database::fence::FenceState;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
-use dujiang_database::series::BackupSet;
+use dujiang_database::series::{BackupSet, WalGap};
 use dujiang_service::lock;
 use dujiang_tasks::TaskError;
 use jiff::Timestamp;
@@ -302,6 +302,8 @@ pub struct Database {
     pub(crate) wal: Vec<Snapshot>,
     /// The time up to which the repository has them.
     pub archived_until: Option<Timestamp>,
+    /// The known gaps in its archive.
+    pub gaps: Vec<WalGap>,
     /// The data of its copies, by name.
     pub(crate) restored: BTreeMap<String, Snapshot>,
 }

@@ -27,6 +27,7 @@ use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
+use crate::conditions::BACKUPS_INTACT;
 use crate::{conditions, dependencies, import_adoption, lineage, reconciliation};
 
 pub(crate) const NAME: &str = "database-catalog";
@@ -87,6 +88,7 @@ impl Controller for Catalog {
         fence_senders(cluster, id).await?;
         let is_reconciling = reconciliation::track(cluster, id).await?;
         show_write_restrictions(cluster, id).await?;
+        show_backup_damage(cluster, id).await?;
         dependencies::track(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
@@ -296,6 +298,32 @@ async fn show_write_restrictions(cluster: &Cluster, application: &str) -> ApiRes
         if let Some(reason) = restriction {
             conditions::set_fault(cluster, &unit, SPACE_AVAILABLE, reason.as_deref()).await?;
         }
+    }
+
+    Ok(())
+}
+
+/// Sets the condition `BackupsIntact` of an application's units from the reports of their primaries.
+async fn show_backup_damage(cluster: &Cluster, application: &str) -> ApiResult<()> {
+    for unit in lineage::units(&cluster.cache(), application) {
+        // A workflow or a failover is writing the records of the other units.
+        if unit.status.phase != Phase::Serving || unit.status.holds() {
+            continue;
+        }
+
+        let view = agents::view(cluster, &unit);
+        let damage = match view.backups().and_then(|status| status.series.as_ref()) {
+            Some(series) if series.error.is_none() => series.damage(),
+            _ if view.repository.is_none() => Vec::new(),
+            // Known damage does not end because the primary cannot read the repository.
+            _ => continue,
+        };
+
+        // The list has no upper bound, so the record keeps only its first entry.
+        let reason = damage.first().map(|first| {
+            format!("the backup repository is damaged: {first}; follow the runbook BackupDamaged")
+        });
+        conditions::set_fault(cluster, &unit, BACKUPS_INTACT, reason.as_deref()).await?;
     }
 
     Ok(())

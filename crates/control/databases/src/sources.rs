@@ -3,7 +3,7 @@
 use dujiang_api::DcId;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
 use dujiang_database::kinds::{DatabaseSpec, DatabaseState};
@@ -50,6 +50,90 @@ fn covers(status: &BackupStatus, time: Timestamp) -> bool {
     windows.any(|window| (window.from..=window.until).contains(&time))
 }
 
+/// Explains why a time that may precede a gap is refused. `None` if `target` is not such a time.
+fn explain_period_end(series: &Series, target: &RecoveryTarget) -> Option<&'static str> {
+    let RecoveryTarget::Time(time) = target else {
+        return None;
+    };
+
+    let mut backups = series.backups.iter();
+    let previous = backups.rfind(|backup| backup.started_at < *time)?;
+    (previous.later_gaps > 0).then_some(
+        "a period before a gap ends at its last backup, because the time at which the gap begins is unknown",
+    )
+}
+
+/// The refusal of a target that is outside the restorable periods which a primary has reported.
+fn refusal(
+    status: &BackupStatus,
+    target: &RecoveryTarget,
+    archive_error: Option<&str>,
+) -> ApiError {
+    let mut details = vec![describe_windows(&status.windows)];
+    if let Some(series) = &status.series {
+        details.extend(series.damage());
+        details.extend(explain_period_end(series, target).map(str::to_owned));
+    }
+
+    let cause = archive_error.map(|error| format!("; WAL cannot be archived: {error}"));
+    rejected(format!(
+        "{target} cannot be reached; {}{}",
+        details.join("; "),
+        cause.unwrap_or_default()
+    ))
+}
+
+/// The backup of `series` from which recovery reaches `target`, if the archive extends that far.
+fn base_backup(series: &Series, target: &RecoveryTarget) -> ApiResult<BackupSet> {
+    series.base_backup(target).cloned().map_err(|error| {
+        let mut details = vec![error.to_string()];
+        details.extend(explain_period_end(series, target).map(str::to_owned));
+        rejected(details.join("; "))
+    })
+}
+
+/// Fails if the primary that writes `source` has reported damage, and no backup can be restored to `target`.
+///
+/// It asks no host, so the admission of a request can call it. Its errors are those of [`check_reachable`].
+pub(crate) fn check_reported_damage(
+    app: &App,
+    source: &BackupSource,
+    target: &RecoveryTarget,
+) -> ApiResult<()> {
+    let Some(unit) = writer(app, source) else {
+        return Ok(());
+    };
+    let view = agents::view(app, &unit);
+    let Some(status) = view.backups() else {
+        return Ok(());
+    };
+    let Some(series) = &status.series else {
+        return Ok(());
+    };
+    if series.name != source.series || series.error.is_some() || series.damage().is_empty() {
+        return Ok(());
+    }
+
+    match (base_backup(series, target), target) {
+        (Ok(_), _) => Ok(()),
+        (Err(_), RecoveryTarget::Time(_)) => Err(refusal(status, target, None)),
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// The part of [`check_reachable`] that a dry run performs: it reads the repository, but archives no WAL.
+pub(crate) async fn check_repository(
+    app: &App,
+    (unit, dc): (&Unit, &DcId),
+    source: &BackupSource,
+    target: &RecoveryTarget,
+) -> ApiResult<BackupSet> {
+    let source = Box::new(source.clone());
+    let series: Series = agents::call(app, unit, dc, Command::ReadSeries { source }).await?;
+
+    base_backup(&series, target)
+}
+
 /// Makes a primary archive its WAL up to `target`. `None` means that it has not finished.
 async fn archive(
     app: &App,
@@ -78,14 +162,7 @@ async fn archive(
         return Ok(Some(status));
     }
 
-    let cause = error.map(|error| format!("; WAL cannot be archived: {error}"));
-    let mut details = vec![describe_windows(&status.windows)];
-    details.extend(status.series.iter().flat_map(Series::damage));
-    Err(rejected(format!(
-        "{target} cannot be reached; {}{}",
-        details.join("; "),
-        cause.unwrap_or_default()
-    )))
+    Err(refusal(&status, target, error.as_deref()))
 }
 
 /// The backup from which the replica of `unit` in `dc` would restore `source`. `None` means that the step must wait.
@@ -118,13 +195,9 @@ pub(crate) async fn check_reachable(
         }
     }
 
-    let series: Series = if let Some(series) = reported.filter(|own| own.name == source.series) {
-        series
-    } else {
-        let source = Box::new(source.clone());
-        agents::call(app, unit, dc, Command::ReadSeries { source }).await?
+    let backup = match reported.filter(|own| own.name == source.series) {
+        Some(series) => base_backup(&series, target)?,
+        None => check_repository(app, (unit, dc), source, target).await?,
     };
-
-    let backup = series.base_backup(target).map_err(rejected)?;
-    Ok(Some(backup.clone()))
+    Ok(Some(backup))
 }

@@ -98,9 +98,23 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
+        // The preflight explains a source that cannot be found.
+        if let Ok(source) = find_source(&ctx.app, &unit, params) {
+            sources::check_reported_damage(&ctx.app, &source, to)?;
+        }
+
         Ok(Admission::harmless(format!(
             "restore {database} to {to}, into the copy {copy}"
         )))
+    }
+
+    async fn dry_run(app: &App, params: &RestoreDatabase) -> ApiResult<Vec<String>> {
+        let unit = require_repository(app, &params.database).await?;
+        let RestorePlan { dc, source } = place(app, &unit, params)?;
+
+        let check = sources::check_repository(app, (&unit, &dc), &source, &params.to);
+        Box::pin(check).await?;
+        Ok(Vec::new())
     }
 
     async fn run(
@@ -185,13 +199,8 @@ fn find_source(
     }
 }
 
-/// Checks that the target is reachable, and stores a [`RestorePlan`].
-async fn plan(
-    app: &App,
-    operation: &mut Operation,
-    unit: &Unit,
-    params: &RestoreDatabase,
-) -> ApiResult<Progress> {
+/// Chooses the source and the destination from the store and the reports, without asking a host.
+fn place(app: &App, unit: &Unit, params: &RestoreDatabase) -> ApiResult<RestorePlan> {
     let target = &params.to;
     let view = agents::view(app, unit);
     let dc = params
@@ -208,8 +217,19 @@ async fn plan(
         ))
     })?;
 
+    Ok(RestorePlan { dc, source })
+}
+
+/// Checks that the target is reachable, and stores a [`RestorePlan`].
+async fn plan(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    params: &RestoreDatabase,
+) -> ApiResult<Progress> {
+    let RestorePlan { dc, source } = place(app, unit, params)?;
     let Some(backup) =
-        sources::check_reachable(app, operation, (unit, &dc), &source, target).await?
+        sources::check_reachable(app, operation, (unit, &dc), &source, &params.to).await?
     else {
         return Ok(Progress::Waiting);
     };

@@ -6,6 +6,7 @@ use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
 use dujiang_database::kinds::derived_name;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_workflow::{Progress, Step};
@@ -83,9 +84,15 @@ impl Workflow for RestoreApplicationWorkflow {
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
         let request = Box::pin(restore_checks::validate(&ctx.app, params, None)).await?;
-        request.place(&ctx.app)?;
+        request.check_reports(&ctx.app)?;
 
         Ok(Admission::new(restore_checks::summary(params)).approval(APPROVAL_TTL))
+    }
+
+    async fn dry_run(app: &App, params: &RestoreApplication) -> ApiResult<Vec<String>> {
+        let request = Box::pin(restore_checks::validate(app, params, None)).await?;
+        Box::pin(request.check_repositories(app)).await?;
+        Ok(Vec::new())
     }
 
     async fn run(

@@ -17,6 +17,7 @@ use dujiang_api::unit::{
 use dujiang_api::unit::{Durability, Phase, Unit};
 use dujiang_api::verdict::{Health, Part};
 use dujiang_api::{ConditionStatus, DcId};
+use dujiang_databases::BACKUPS_INTACT;
 use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
 
@@ -416,8 +417,9 @@ fn notes(status: &Status) -> Vec<Cell> {
                     Tone::Bad,
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
-                DATA_INTACT | FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION
-                | RECONCILED | RESTORED | SPACE_AVAILABLE | VERSIONS_MATCH | WAVES_MATCH => {
+                BACKUPS_INTACT | DATA_INTACT | FENCE_MATCHES | LINEAGE_RECORDED
+                | LOGICAL_REPLICATION | RECONCILED | RESTORED | SPACE_AVAILABLE
+                | VERSIONS_MATCH | WAVES_MATCH => {
                     add(Tone::Bad, format!("{unit}: {reason}"));
                 }
                 _ => {}

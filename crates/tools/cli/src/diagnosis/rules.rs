@@ -8,9 +8,10 @@ use dujiang_api::controller::ControllerView;
 use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
 use dujiang_api::keys::{KeyList, RotationReason};
 use dujiang_api::status::{HostView, Status, UnitView};
-use dujiang_api::unit::{DATA_INTACT, VERSIONS_MATCH};
+use dujiang_api::unit::{DATA_INTACT, Unit, VERSIONS_MATCH};
 use dujiang_api::validation::join;
 use dujiang_api::{ConditionStatus, HostId};
+use dujiang_databases::BACKUPS_INTACT;
 
 pub(super) const ARCHIVE: Check = Check("archive");
 pub(super) const CONTROLLERS: Check = Check("controllers");
@@ -172,7 +173,8 @@ fn check_units(status: &Status) -> Vec<Finding> {
         ));
     }
 
-    findings.extend(check_integrity(status));
+    let units: Vec<&Unit> = status.units.values().map(|view| &view.unit).collect();
+    findings.extend(check_integrity(&units));
 
     // Developers break their applications every day, which says nothing about the platform.
     if !down_in_dev_test.is_empty() {
@@ -190,14 +192,14 @@ fn check_units(status: &Status) -> Vec<Finding> {
     findings
 }
 
-/// The units that serve, but whose queries may return wrong results.
-fn check_integrity(status: &Status) -> Vec<Finding> {
+/// The units that serve, but whose queries may return wrong results, or whose backups are damaged.
+fn check_integrity(units: &[&Unit]) -> Vec<Finding> {
     let units_with = |kind: &str| {
-        let affected = status.units.values().filter(|view| {
-            let conditions = &view.unit.status.conditions;
+        let affected = units.iter().filter(|unit| {
+            let conditions = &unit.status.conditions;
             conditions.iter().any(|condition| condition.kind == kind)
         });
-        join(affected.map(|view| view.unit.path()))
+        join(affected.map(|unit| unit.path()))
     };
 
     let mut findings = Vec::new();
@@ -214,6 +216,15 @@ fn check_integrity(status: &Status) -> Vec<Finding> {
         findings.push(UNITS.failed(
             format!("a table or an index is corrupt: {corrupt}"),
             "follow the runbook DatabaseCorrupt",
+        ));
+    }
+
+    // Only a warning: without a copy of the repository, the damage remains until the affected backups expire.
+    let damaged = units_with(BACKUPS_INTACT);
+    if !damaged.is_empty() {
+        findings.push(UNITS.warning(
+            format!("a backup or a WAL segment is damaged or missing: {damaged}"),
+            "follow the runbook BackupDamaged",
         ));
     }
 
@@ -379,4 +390,40 @@ pub(super) fn check_archive(archive: &ArchiveStatus) -> Vec<Finding> {
     });
 
     findings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Condition;
+    use dujiang_api::diagnosis::Outcome;
+
+    use super::*;
+
+    const UNIT: &str = r#"{"apiVersion": "dujiang/v1", "kind": "Unit",
+        "metadata": {"name": "unit-1", "scope": "union/core/production"},
+        "spec": {"application": "shop", "home": "a", "replicas": ["a"], "slots": ["0-16383"], "durability": "synchronous"},
+        "status": {"epoch": 1, "home": "a", "phase": {"name": "serving"}, "timing": "fast", "claims": [], "reason": "",
+            "since": "2026-01-05T10:00:00Z"}}"#;
+
+    #[test]
+    fn warns_of_damaged_backups() {
+        let mut unit: Unit = serde_json::from_str(UNIT).unwrap();
+        assert_eq!(check_integrity(&[&unit]), []);
+
+        unit.status.conditions.push(Condition {
+            kind: BACKUPS_INTACT.to_owned(),
+            status: ConditionStatus::False,
+            reason: String::new(),
+            since: jiff::Timestamp::UNIX_EPOCH,
+        });
+        let findings = check_integrity(&[&unit]);
+
+        assert_eq!(findings.len(), 1);
+        assert_eq!(findings[0].outcome, Outcome::Warning);
+        assert!(findings[0].detail.ends_with("unit-1"), "{findings:?}");
+        assert_eq!(
+            findings[0].remedy.as_deref(),
+            Some("follow the runbook BackupDamaged")
+        );
+    }
 }

@@ -1,5 +1,7 @@
 //! Fault injection into the workflows of the database service, on fake hosts.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
@@ -8,6 +10,8 @@ use dujiang_assignment::Work;
 use dujiang_cache::TASKS_PREFIX;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::kinds::{DatabaseOrigin, DatabaseSpec, DatabaseState};
+use dujiang_database::series::WalGap;
+use dujiang_databases::BACKUPS_INTACT;
 use dujiang_fleet::{Database, SESSION_PID, VERSIONS};
 use dujiang_pki::SigningRequest;
 use reqwest::Method;
@@ -391,6 +395,39 @@ impl DatabaseCase {
         format!("{status:?}")
     }
 
+    /// Submits a request while the hosts answer. Returns the HTTP status and the body.
+    async fn submit(&self, kind: &str, params: &Value, is_dry_run: bool) -> (u16, String) {
+        let path = format!("/v1/operations?dry_run={is_dry_run}");
+        let request = self
+            .server
+            .request_as("operator/tester", Method::POST, &path);
+        let response = request
+            .json(&json!({"type": kind, "params": params}))
+            .send();
+        let serve = async {
+            loop {
+                self.hosts.tick(&self.server).await;
+                self.server.pass(Duration::from_millis(20)).await;
+            }
+        };
+
+        let response = tokio::select! {
+            response = response => response.unwrap(),
+            never = serve => never,
+        };
+        (response.status().as_u16(), response.text().await.unwrap())
+    }
+
+    /// Waits until the unit has the condition `BackupsIntact`, or no longer has it.
+    async fn until_damage_is_shown(&self, is_shown: bool) {
+        self.hosts
+            .until(&self.server, "with the expected condition", &|cache| {
+                let mut conditions = cache.units[&unit_id()].status.conditions.iter();
+                conditions.any(|condition| condition.kind == BACKUPS_INTACT) == is_shown
+            })
+            .await;
+    }
+
     fn repository_verifications(&self) -> usize {
         let executed = self.hosts.world.state().executed.clone();
         let is_verification = |work: &Work| matches!(work, Work::Database { command, .. } if *command == Command::VerifyRepository);
@@ -423,4 +460,61 @@ async fn damage_fails_a_test_restore_and_a_failed_restore_verifies_the_repositor
     assert_eq!(case.repository_verifications(), 1);
     case.failure("verify-backup", unit).await;
     assert_eq!(case.repository_verifications(), 2);
+}
+
+#[tokio::test]
+async fn known_gap_is_shown_and_refuses_restores_and_their_dry_runs() {
+    const SEGMENT: &str = "000000010000000000000007";
+
+    let case = setup("restore").await;
+    case.server.pass(Duration::from_secs(1)).await;
+    let in_gap = case.server.app().now();
+    case.server.pass(Duration::from_secs(1)).await;
+    let unit = json!({"database": UNIT});
+    case.hosts.run(&case.server, "backup", unit).await;
+    let after_gap = case.server.app().now();
+
+    case.database(|database| {
+        database.backups[0].later_gaps = 1;
+        database.gaps.push(WalGap {
+            first_segment: SEGMENT.to_owned(),
+            last_segment: SEGMENT.to_owned(),
+        });
+    });
+    case.until_damage_is_shown(true).await;
+    assert!(format!("{:?}", case.unit().status.conditions).contains(SEGMENT));
+
+    let requests = |time: jiff::Timestamp| {
+        let copy = json!({"database": UNIT, "copy": COPY, "to": {"time": time}});
+        let application = json!({"application": "shop", "time": time});
+        [("restore", copy), ("restore-application", application)]
+    };
+    for (kind, params) in requests(in_gap) {
+        for is_dry_run in [true, false] {
+            let (status, body) = case.submit(kind, &params, is_dry_run).await;
+            assert!((400..500).contains(&status), "{kind}: {body}");
+            for expected in ["cannot be reached", SEGMENT, "ends at its last backup"] {
+                assert!(body.contains(expected), "{kind}: {body}");
+            }
+        }
+    }
+    for (kind, params) in requests(after_gap) {
+        let (status, body) = case.submit(kind, &params, true).await;
+        assert!(status < 300, "{kind}: {body}");
+    }
+
+    // Only the repository can tell a dry run that a backup does not exist.
+    case.database(|database| {
+        database.backups[0].later_gaps = 0;
+        database.gaps.clear();
+    });
+    case.until_damage_is_shown(false).await;
+    let unknown = json!({"database": UNIT, "copy": COPY, "to": {"backup": "9F"}});
+    let (_, body) = case.submit("restore", &unknown, true).await;
+    assert!(body.contains("no backup can be restored"), "{body}");
+
+    for (kind, params) in requests(in_gap) {
+        let (status, body) = case.submit(kind, &params, true).await;
+        assert!(status < 300, "{kind}: {body}");
+    }
 }

@@ -6,7 +6,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
 use dujiang_api::{AppId, DcId, UnitId};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
 use dujiang_cache::ResourceCache;
@@ -50,11 +50,46 @@ pub(crate) struct Request {
 
 impl Request {
     /// Plans each unit's part from the store and the reports, without asking a host.
-    pub(crate) fn place(&self, app: &App) -> ApiResult<BTreeMap<UnitId, RestoredUnit>> {
+    fn place(&self, app: &App) -> ApiResult<BTreeMap<UnitId, RestoredUnit>> {
         self.units
             .iter()
             .map(|(id, unit)| Ok((id.clone(), self.place_unit(app, unit)?)))
             .collect()
+    }
+
+    fn target(&self) -> RecoveryTarget {
+        self.time
+            .map_or(RecoveryTarget::Latest, RecoveryTarget::Time)
+    }
+
+    /// Fails if a unit cannot be placed, or if reported damage makes its target unreachable. It asks no host.
+    pub(crate) fn check_reports(&self, app: &App) -> ApiResult<()> {
+        for unit in self.units.values() {
+            let restored = self.place_unit(app, unit)?;
+            sources::check_reported_damage(app, &restored.source, &self.target())
+                .map_err(|error| name_unit(unit, error))?;
+        }
+
+        Ok(())
+    }
+
+    /// Fails unless the repository has a backup for each unit's target. It changes nothing.
+    pub(crate) async fn check_repositories(&self, app: &App) -> ApiResult<()> {
+        let placed = self.place(app)?;
+        let target = self.target();
+        let mut checks = Vec::new();
+        for (unit, restored) in self.units.values().zip(placed.values()) {
+            let replica = (unit, &restored.dc);
+            let check = sources::check_repository(app, replica, &restored.source, &target);
+            checks.push(Box::pin(check));
+        }
+
+        let outcomes = join_all(checks).await;
+        for (unit, outcome) in self.units.values().zip(outcomes) {
+            outcome.map_err(|error| name_unit(unit, error))?;
+        }
+
+        Ok(())
     }
 
     fn place_unit(&self, app: &App, unit: &Unit) -> ApiResult<RestoredUnit> {
@@ -131,11 +166,7 @@ impl Request {
         let mut events = Vec::new();
         let outcomes = join_all(checks).await;
         for (unit, outcome) in self.units.values().zip(outcomes) {
-            let outcome = outcome.map_err(|mut error| {
-                error.0.detail = format!("{}: {}", unit.name(), error.0.detail);
-                error
-            });
-            let Some(reason) = outcome? else {
+            let Some(reason) = outcome.map_err(|error| name_unit(unit, error))? else {
                 ctx.retry_after = Some(CALL_INTERVAL);
                 return Ok(Progress::Waiting);
             };
@@ -190,6 +221,12 @@ impl Request {
 
         Ok(Some(parts.join("; ")))
     }
+}
+
+/// Prefixes an error with the name of the unit that it concerns.
+fn name_unit(unit: &Unit, mut error: ApiError) -> ApiError {
+    error.0.detail = format!("{}: {}", unit.name(), error.0.detail);
+    error
 }
 
 /// Fails unless a copy in `dc` may replace the unit's database now.
