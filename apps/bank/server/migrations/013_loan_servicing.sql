@@ -13,13 +13,7 @@ ALTER TABLE loan_state
     -- Whether written-off debt remains. End-of-day processing then collects it, although the loan's account is closed.
     ADD COLUMN is_recoverable boolean NOT NULL DEFAULT false;
 
--- Version 0.1 only posts a write-off and closes the account. A loan with such a posting gets the record.
-UPDATE loan_state SET written_off_on = until, is_recoverable = true
-WHERE account IN (SELECT account FROM accounts WHERE state = 'closed') AND EXISTS (
-    SELECT FROM entries WHERE entries.account = loan_state.account AND booking_day = loan_state.until
-        AND (SELECT kind FROM postings WHERE postings.posting = entries.posting) = 'write_off');
-
--- An instance of version 0.1 can still write a loan off during the upgrade.
+-- An instance of version 0.1 can still write a loan off during the upgrade. That version only posts the write-off and closes the account.
 CREATE FUNCTION record_write_off_on_closure() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE public.loan_state SET written_off_on = until, is_recoverable = true

@@ -80,6 +80,11 @@ pub const MIGRATIONS: &[Migration] = &[
         version: 15,
         sql: include_str!("../migrations/015_forfeiture_differences.sql"),
     },
+    Migration {
+        component: "bank",
+        version: 16,
+        sql: include_str!("../migrations/016_earlier_write_offs.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

@@ -86,7 +86,7 @@ pub struct Reconciliation {
     /// The amounts that must be zero.
     pub residuals: Fields,
     /// The amounts by which the application's own calculation differs from the records, under a label such as
-    /// `loan accrual_difference CNY`.
+    /// `loan accrual_difference EUR`.
     pub differences: BTreeMap<String, DifferenceTotal>,
     /// The breaks that the mapping accepts.
     pub explained: u64,

@@ -8,12 +8,15 @@ use dujiang_bank_auditor::{Currency, audit};
 
 use crate::fixtures::{END, EntryBuilder, Mutation, account, report_trial};
 
-/// A 500 fen deposit, a 200 fen transfer to another member, and the intermember settlement.
-fn between_members() -> AuditInput {
-    let entity = |member: &str, branch: &str| BookingEntity {
+fn entity(member: &str, branch: &str) -> BookingEntity {
+    BookingEntity {
         member: member.into(),
         branch: branch.into(),
-    };
+    }
+}
+
+/// A 500 fen deposit, a 200 fen transfer to another member, and the intermember settlement.
+fn between_members() -> AuditInput {
     let mut entries = Vec::new();
     let mut trial = Vec::new();
     let mut post = |posting: &str, lines: &[(&str, &str, &str, i64)]| {

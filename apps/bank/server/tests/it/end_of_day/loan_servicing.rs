@@ -110,7 +110,10 @@ async fn reverse_repayment(
 /// Takes the database back to the schema of version 0.1, and migrates its data again.
 async fn migrate_again(world: &mut World, admin: &Client) {
     world.units[0].bank.stop().await;
-    let migration = include_str!("../../../migrations/013_loan_servicing.sql");
+    let migration = concat!(
+        include_str!("../../../migrations/013_loan_servicing.sql"),
+        include_str!("../../../migrations/016_earlier_write_offs.sql"),
+    );
     let sql =
         format!("BEGIN; SET LOCAL ROLE {DATABASE}; {BACK_TO_VERSION_0_1}; {migration} COMMIT");
     admin.batch_execute(&sql).await.unwrap();
