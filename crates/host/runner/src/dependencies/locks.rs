@@ -23,18 +23,49 @@ const PYTHON_LOCKS: [(&str, &str, &str); 5] = [
     ("pylock.toml", "uv", "pip freeze"),
 ];
 
-/// Whether the `build` command runs the tool, as in `npx pnpm@10 install`.
-fn runs_tool(build: &str, tool: &str) -> bool {
+/// The words that can precede a tool's name in a command that runs the tool.
+const LAUNCHERS: [&str; 9] = [
+    "corepack", "env", "exec", "npx", "pipx", "python", "python3", "run", "uvx",
+];
+
+/// The simple commands of a shell script, each as its program and the arguments. `npx --yes pnpm@10 install` is `pnpm install`.
+fn commands(build: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
     build
-        .split(|character: char| character.is_whitespace() || "@;&|()/".contains(character))
-        .any(|word| word == tool)
+        .split([';', '&', '|', '(', ')', '\n'])
+        .filter_map(|command| {
+            let mut words = command.split_whitespace().skip_while(|word| {
+                word.starts_with('-')
+                    || word.contains('=')
+                    || LAUNCHERS.contains(&program_name(word))
+            });
+            Some((program_name(words.next()?), words.collect()))
+        })
+}
+
+/// A program's name without its directory and version.
+fn program_name(word: &str) -> &str {
+    let file = word.rsplit_once('/').map_or(word, |(_, file)| file);
+    file.split_once('@').map_or(file, |(name, _)| name)
+}
+
+fn runs_tool(build: &str, tool: &str) -> bool {
+    commands(build).any(|(program, _)| program == tool)
+}
+
+/// Whether npm installs the project's dependencies. `npm install -g pnpm` only installs a tool.
+fn installs_with_npm(build: &str) -> bool {
+    commands(build).any(|(program, arguments)| {
+        let has_any = |words: &[&str]| arguments.iter().any(|argument| words.contains(argument));
+        program == "npm" && has_any(&["install", "i", "ci"]) && !has_any(&["-g", "--global"])
+    })
 }
 
 /// Whether the `build` command installs `node_modules` from another lock file than npm's, so that npm must not run.
 pub(super) fn replaces_npm(dir: &Path, build: &str) -> bool {
-    NODE_LOCKS
-        .iter()
-        .any(|(file, tool, _)| dir.join(file).is_file() && runs_tool(build, tool))
+    !installs_with_npm(build)
+        && NODE_LOCKS
+            .iter()
+            .any(|(file, tool, _)| dir.join(file).is_file() && runs_tool(build, tool))
 }
 
 /// Fails if a lock file in `dir` would be ignored. `build` is the project's build command, or empty.

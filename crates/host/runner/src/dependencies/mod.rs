@@ -142,6 +142,8 @@ mod tests {
             ),
             (&pnpm, "", "npm does not install from pnpm-lock.yaml"),
             (&pnpm, "build: cat pnpm-lock.yaml", "npx --yes pnpm@10"),
+            (&pnpm, "build: echo pnpm is missing", "npx --yes pnpm@10"),
+            (&pnpm, "build: pnpm -v; npm install", "npx --yes pnpm@10"),
             (&pnpm, "build: npx pnpm@9 install", "steps: build."),
             (&pnpm, "image: registry.example/a", "steps: ."),
             (
