@@ -5,8 +5,9 @@ use dujiang_api::telemetry::{OWNER_LABEL, PLATFORM_PROCESSES, RESOURCE_LABELS};
 use serde_json::{Value, json};
 
 /// Names with which an application could falsify the charts, objectives and alerts of others.
-const PLATFORM_METRICS: &str =
-    "(unit|platform):.*|ALERTS.*|(node|etcd)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
+///
+/// Prometheus adds a target's real `up` series after the relabeling, so only a scraped series of that name is dropped.
+const PLATFORM_METRICS: &str = "up|(unit|platform):.*|ALERTS.*|(alertmanager|etcd|node|prometheus)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
 
 /// Marks a series for the last relabeling rule. A series that is kept does not have this label.
 const FOREIGN_LABEL: &str = "__tmp_foreign";
