@@ -23,5 +23,5 @@ violations contains {"message": sprintf("%s holds a secret", [property.path]), "
 
 violations contains {"message": sprintf("%s contains a password", [property.path]), "path": property.path, "line": property.line} if {
 	some property in input.properties
-	regex.match(`://[^/:@]*:[^/@]+@|(^|[?&;, ])(password|pwd|(client)?secret|access_token)=["']?[^&;,"' ]`, lower(property.value))
+	regex.match(`://[^/:@]*:[^/@]+@|^jdbc:oracle:[a-z0-9]+:[^/@]+/[^@]+@|(^|[?&;, ])(password|pwd|(client)?secret|access_token)=["']?[^&;,"' ]`, lower(property.value))
 }
