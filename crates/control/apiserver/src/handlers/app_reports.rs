@@ -15,7 +15,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dujiang_api::app_report::{AppReport, ReportsSpec};
-use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
 use dujiang_api::{Code, Problem};
 use dujiang_pki::{anonymous_http_client, read_token_file};
 use dujiang_service::lock;
@@ -116,7 +116,7 @@ pub(super) async fn get(
         let _turn = Activity::Report.start(&app, application.scope()).await?;
         let token = token(&app, &application, reports).await?;
         let started = Instant::now();
-        let result = fetch(&app, &token, &item.path, &parameters).await;
+        let result = fetch(&app, &application, &token, &item.path, &parameters).await;
         slot.insert(CachedReport {
             result,
             at: Instant::now(),
@@ -199,7 +199,22 @@ fn reencode(status: StatusCode, body: &[u8]) -> ApiResult<Bytes> {
 }
 
 /// Requests the report from the first gateway that accepts a connection.
-async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Bytes> {
+async fn fetch(
+    app: &App,
+    application: &Application,
+    token: &str,
+    path: &str,
+    parameters: &Parameters,
+) -> ApiResult<Bytes> {
+    // Without the application's own hostname, the gateway would pass the request to the application that has the shared hostnames.
+    let spec = &application.spec;
+    let hostname = spec.hostnames.iter().find(|name| *name != ANY_HOST);
+    if spec.hostnames.is_empty() && !spec.sdk {
+        let detail =
+            "the application has no hostname at which to read its reports; set spec.hostnames";
+        return Err(ApiError::new(Code::UnitUnavailable, detail));
+    }
+
     let client = anonymous_http_client(app.trust.ca().certificate())
         .map_err(ApiError::internal)?
         .https_only(false);
@@ -223,7 +238,12 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
             url.query_pairs_mut().append_pair(name, value);
         }
 
-        match client.get(url).bearer_auth(token).send().await {
+        let mut request = client.get(url).bearer_auth(token);
+        if let Some(hostname) = hostname {
+            request = request.header(header::HOST, hostname);
+        }
+
+        match request.send().await {
             Ok(response) => return reencode(response.status(), &read_report(response).await?),
             Err(error) if error.is_connect() => {
                 tracing::debug!(error = chain(&error), "gateway unreachable");

@@ -53,7 +53,7 @@ fn value(text: &str) -> Value {
 #[test]
 fn down_reports_stopped_and_removed() {
     let (_dir, data) = scratch();
-    let nothing = json!({"data": data, "stopped": false, "removed": false});
+    let nothing = json!({"data": data, "stopped": false, "removed": false, "unarchived": {}});
     let (code, text) = dujiang(&data, None, &["down", "-o", "json"]);
     assert_eq!(
         (code, value(&text)),
@@ -74,7 +74,7 @@ fn down_reports_stopped_and_removed() {
         (code, value(&text)),
         (
             Some(0),
-            json!({"data": data, "stopped": false, "removed": true})
+            json!({"data": data, "stopped": false, "removed": true, "unarchived": {}})
         )
     );
     assert!(!data.exists());
