@@ -65,6 +65,11 @@ fn ends_shifted(bytes: &[u8]) -> bool {
 
 /// Whether the bytes have double-byte codes after a shift-out, up to a shift-in or up to the end of a text that was cut.
 pub(crate) fn has_shifted_pairs(bytes: &[u8]) -> bool {
+    // The binary number 14 also ends with a shift-out. Unlike text, it has other control bytes, such as leading zeros.
+    let is_text = bytes
+        .iter()
+        .all(|byte| *byte >= SPACE || matches!(*byte, SHIFT_OUT | SHIFT_IN));
+
     let mut runs = without_padding(bytes)
         .split_inclusive(|byte| *byte == SHIFT_OUT)
         .skip(1);
@@ -75,7 +80,7 @@ pub(crate) fn has_shifted_pairs(bytes: &[u8]) -> bool {
             .count();
         let is_closed = length.is_multiple_of(2) && run.get(length) == Some(&SHIFT_IN);
 
-        length >= 2 && (is_closed || length == run.len())
+        length >= 2 && (is_closed || is_text && length == run.len())
     })
 }
 
@@ -297,5 +302,16 @@ impl CodePage {
 
         bytes.extend((is_shifted != is_graphic).then_some(SHIFT_IN));
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_fourteen_before_text_is_no_cut_text() {
+        assert!(has_shifted_pairs(b"\xC1\x0E\xC3\x88\x40"));
+        assert!(!has_shifted_pairs(b"\x00\x0E\xC3\x88\x40"));
     }
 }
