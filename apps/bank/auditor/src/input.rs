@@ -260,7 +260,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// True for a payment on a loan, whoever initiated it.
+    /// True for a payment on a loan, by the borrower or by automatic collection.
     pub fn is_repayment(self) -> bool {
         matches!(self, Self::Repayment | Self::LoanCollection)
     }

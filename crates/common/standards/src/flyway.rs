@@ -43,7 +43,7 @@ fn substitute(text: &str) -> Substituted {
     result
 }
 
-/// The subject of the migration at `path`. `constraints` are those of the earlier migrations.
+/// The subject of the migration at `path`. `constraints` come from the earlier migrations.
 pub(crate) fn subject(
     name: &str,
     path: &str,

@@ -329,7 +329,7 @@ impl Caller {
     }
 }
 
-/// Whether a user name is that of a service account, and so does not say which person acted.
+/// Whether a user name belongs to a service account, and so does not say which person acted.
 pub async fn names_service_account(app: &App, name: &str) -> ApiResult<bool> {
     let person = persons::read(&**app.store(), name).await?;
     Ok(person.has(|account| account.is_service))

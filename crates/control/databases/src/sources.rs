@@ -94,7 +94,7 @@ fn base_backup(series: &Series, target: &RecoveryTarget) -> ApiResult<BackupSet>
 
 /// Fails if the primary that writes `source` has reported damage, and no backup can be restored to `target`.
 ///
-/// It asks no host, so the admission of a request can call it. Its errors are those of [`check_reachable`].
+/// It asks no host, so the admission of a request can call it. It returns the same errors as [`check_reachable`].
 pub(crate) fn check_reported_damage(
     app: &App,
     source: &BackupSource,

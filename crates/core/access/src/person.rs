@@ -1,7 +1,7 @@
 //! Whether the person behind a credential or a request still has the access on which it rests (ADR 0137).
 //!
 //! Every credential names a person and has a time of issue. A [`Person`] has the times at which access was taken away, so
-//! nothing has to be found and deleted when somebody leaves. For example, Li gets a certificate on Monday, is disabled on
+//! nothing has to be found and deleted when a user leaves. For example, Li gets a certificate on Monday, is disabled on
 //! Tuesday, and is enabled again on Wednesday. The certificate stays void, because it is older than the revocation.
 //!
 //! A name without an account belongs to the holder of a *break-glass* certificate, which root on a control host issues.
@@ -112,7 +112,7 @@ impl Person {
         }
     }
 
-    /// Checks that the current account existed at `issued_at`, so that a credential is not that of an earlier person with
+    /// Checks that the current account existed at `issued_at`, so that a credential cannot belong to an earlier person with
     /// the same name. It compares whole seconds, because certificates have no fractions.
     pub fn check_account(&self, issued_at: Timestamp) -> Result<&Account, AccessEnded> {
         self.account
@@ -121,7 +121,7 @@ impl Person {
             .ok_or_else(|| AccessEnded::NoAccount(self.name.clone()))
     }
 
-    /// The current roles of an operator certificate: those of the [`Role::CERTIFICATE_ROLES`] that the account has outside
+    /// The current roles of an operator certificate: the [`Role::CERTIFICATE_ROLES`] that the account has outside
     /// tenants, or all three if there is no account.
     pub fn certificate_roles(
         &self,

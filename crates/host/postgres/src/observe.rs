@@ -297,7 +297,7 @@ impl ControlData {
         self.checkpoint.timeline.max(self.min_recovery_timeline)
     }
 
-    /// The shutdown checkpoint, if the data is that of a primary which has shut down cleanly.
+    /// The shutdown checkpoint, if the data belongs to a primary that has shut down cleanly.
     pub(crate) fn sealed(&self) -> Option<Position> {
         (self.state == "shut down").then_some(self.checkpoint)
     }

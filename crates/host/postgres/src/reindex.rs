@@ -1,6 +1,6 @@
 //! Repairs a database after its collation library has changed (ADR 0135).
 //!
-//! The steps are those of the PostgreSQL manual, "ALTER COLLATION", section "Notes": rebuild what depends on the collation, and
+//! The steps follow the PostgreSQL manual, "ALTER COLLATION", section "Notes": rebuild what depends on the collation, and
 //! then refresh the recorded version. The version stays mismatched until every object is in order.
 
 use std::time::Duration;

@@ -44,7 +44,7 @@ pub(crate) fn rule_failure(why: &ProcessingError) -> Failure {
     }
 }
 
-/// Reads a loan whose amounts are those of the open day. Fails retryably while its end-of-day processing is pending, and is
+/// Reads a loan with its amounts on the open day. Fails retryably while its end-of-day processing is pending, and is
 /// rejected while the loan is set aside.
 pub(crate) async fn read_current(
     tx: &Transaction,

@@ -1,4 +1,4 @@
-//! Reads the manifests and lock files that are in TOML: those of Cargo, Poetry, uv and Pipenv, and Gradle's version catalog.
+//! Reads the manifests and lock files in TOML of Cargo, Poetry, uv and Pipenv, and Gradle's version catalog.
 
 use std::collections::BTreeMap;
 

@@ -31,7 +31,7 @@ struct StatementFacts {
 
 /// `docs/reference/standards.md` lists the fields. Fails with the first syntax error.
 ///
-/// `constraints` are those of the earlier migrations, and gain the changes of this one.
+/// `constraints` come from the earlier migrations, and gain the changes of this migration.
 pub(crate) fn facts(
     migration: &Migration,
     constraints: &mut Constraints,

@@ -186,7 +186,7 @@ impl Stanza {
         gaps
     }
 
-    /// Keeps the backups that lie on `history`, which must be that of the archive's end, and whose own WAL is archived.
+    /// Keeps the backups that lie on `history`, which must be the history at the archive's end, and whose own WAL is archived.
     pub(super) fn to_series(&self, history: &History) -> Series {
         // The annotation of a gap can outlive all backups that the gap affects.
         let oldest = self.backup.iter().map(|backup| backup.lsn.start).min();

@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .find_map(|report| report.version.as_deref())
         .unwrap_or(&version);
 
-    // A major upgrade builds all indexes anew in any case.
+    // A major upgrade rebuilds all indexes in any case.
     let mut job = FleetJob::upgrade(running, &version);
     if let FleetJob::Update(change) = &mut job {
         change.reindex = args.reindex;
