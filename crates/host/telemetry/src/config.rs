@@ -187,13 +187,10 @@ pub(crate) fn tls(identity: &Path) -> Value {
 }
 
 fn job(dc: &DcId, process: &str, addresses: &[String], identity: &Path) -> Value {
-    // Agents and collectors expose metrics on behalf of other processes.
-    let honor_labels = ["agent", "telemetry"].contains(&process);
-    json!({
+    let mut job = json!({
         "job_name": process,
         "scheme": "https",
         "tls_config": tls(identity),
-        "honor_labels": honor_labels,
         "sample_limit": SERIES_MAX,
         "body_size_limit": BYTES_MAX,
         "static_configs": [{"targets": addresses, "labels": {"dc": dc, "process": process}}],
@@ -203,7 +200,18 @@ fn job(dc: &DcId, process: &str, addresses: &[String], identity: &Path) -> Value
             // Control servers label units with `name`.
             {"source_labels": ["__name__", "name"], "regex": format!("{UNIT_METRICS};(.+)"), "target_label": "unit"},
             {"source_labels": ["__name__"], "regex": UNIT_METRICS, "target_label": "name", "replacement": ""}],
-    })
+    });
+
+    // Agents and collectors expose metrics on behalf of other processes of their host. Unlike `honor_labels`, these rules
+    // do not let a host replace the labels `dc` and `host`.
+    if ["agent", "telemetry"].contains(&process)
+        && let Some(rules) = job["metric_relabel_configs"].as_array_mut()
+    {
+        let exported = "exported_(process|instance|job|revision)";
+        rules.insert(0, json!({"regex": exported, "action": "labelmap"}));
+        rules.insert(1, json!({"regex": exported, "action": "labeldrop"}));
+    }
+    job
 }
 
 /// Scrape job for one of the collector's child processes.
@@ -386,5 +394,18 @@ mod tests {
         assert_eq!(sent.as_array().unwrap().len(), 1);
         assert_eq!(sent[0]["url"], "https://127.0.12.1:7300/api/v1/write");
         assert_eq!(sent[0]["write_relabel_configs"][0]["regex"], "a");
+    }
+
+    #[test]
+    fn a_host_cannot_replace_its_origin_labels() {
+        for process in ["agent", "telemetry", "gateway"] {
+            let job = job(
+                &DcId::new("a").unwrap(),
+                process,
+                &[],
+                Path::new("identity"),
+            );
+            assert!(job["honor_labels"].is_null(), "{process}");
+        }
     }
 }

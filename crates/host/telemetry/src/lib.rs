@@ -15,6 +15,7 @@ mod options;
 mod ownership;
 mod private_ca;
 mod processes;
+mod remote_write;
 mod server;
 mod slo;
 mod takeover;

@@ -32,7 +32,7 @@ use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
 use crate::takeover::COLLECTING_PATH;
 use crate::webhook::{self, RELAY_PATH};
-use crate::{host, logs, slo};
+use crate::{host, logs, remote_write, slo};
 
 /// Connections are closed after an hour, so that peers present a current certificate.
 const LIMITS: Limits = Limits {
@@ -385,23 +385,36 @@ async fn authorize_logs(
     }
 }
 
-fn is_peer_collector(peer: &Peer, dc: &DcId) -> bool {
-    peer.name.role() == Role::Telemetry && peer.name.dc() != Some(dc)
-}
-
-/// Accepts remote write from other data centers' collectors only.
+/// Accepts remote write only from a collector of another data center, and only for series of that data center.
 async fn write(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
     request: Request,
 ) -> Response {
-    if !is_peer_collector(&peer, &app.dc) {
+    // The reconcile loop logs read errors. The sender retries after a 5xx status.
+    let Ok(inventory) = Inventory::read(&app.cache) else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let origin = peer.name.dc().filter(|dc| {
+        let host = peer.name.host().cloned().unwrap_or_else(|| (*dc).into());
+        peer.name.role() == Role::Telemetry && **dc != app.dc && inventory.is_collector(dc, &host)
+    });
+    let Some(origin) = origin else {
         return problem_response(&Problem::new(
             Code::Forbidden,
             format!("{} may not write metrics", peer.name),
         ));
+    };
+
+    let (parts, body) = match buffer(request).await {
+        Ok(request) => request,
+        Err(rejection) => return rejection,
+    };
+    if let Err(error) = remote_write::check(&body, origin) {
+        return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
     }
-    proxy(app.servers.local.metrics, request).await
+
+    proxy_with_fallback(vec![app.servers.local.metrics], parts, body).await
 }
 
 async fn proxy(server: Backend, request: Request) -> Response {
