@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use dujiang_release::project::{NODE_DIR, PYTHON_DIR};
 use dujiang_sbom::manifests::{self, Manifest, read_npm_lock, read_python_metadata};
-use dujiang_sbom::{Ecosystem, Inventory, jar};
+use dujiang_sbom::{Ecosystem, Inventory, ReadError, jar};
 
 use crate::error::{ArtifactError, file_error};
 use crate::files::{check_inside, read_text};
@@ -38,16 +38,15 @@ pub(crate) fn inventory(
             .metadata()
             .is_ok_and(|metadata| metadata.len() > jar::BYTES_MAX)
         {
-            inventory
-                .gaps
-                .insert(format!("{name}: it exceeds 256 MiB; set pipeline.sbom"));
-        } else {
-            let archive = fs::read(&path).map_err(file_error("read", &path))?;
-            inventory.add(name, jar::read(name, &archive));
+            let error = ReadError::Format("a readable file of at most 256 MiB");
+            return Err(unreadable(&path)(error));
         }
+
+        let archive = fs::read(&path).map_err(file_error("read", &path))?;
+        inventory.add(name, jar::read(name, &archive).map_err(unreadable(&path))?);
     }
 
-    add_declared(&mut inventory, dir, packaged);
+    add_declared(&mut inventory, dir, packaged)?;
     if !dir.join("Cargo.lock").exists()
         && let Some(name) = packaged.iter().find(|name| is_native(&dir.join(name)))
     {
@@ -66,6 +65,14 @@ pub(crate) fn inventory(
         ))
     });
     Ok(inventory)
+}
+
+/// An unreadable file fails the build. As a mere gap, it would hide its libraries from every standard.
+fn unreadable(path: &Path) -> impl FnOnce(ReadError) -> ArtifactError {
+    move |error| {
+        let cause = format!("{error}; repair the file, or set pipeline.sbom");
+        file_error("read", path)(io::Error::other(cause))
+    }
 }
 
 fn installed(dir: &Path) -> Result<Inventory, ArtifactError> {
@@ -87,7 +94,10 @@ fn installed(dir: &Path) -> Result<Inventory, ArtifactError> {
 
     let lock = dir.join(NODE_DIR).join(NPM_INVENTORY);
     if lock.exists() {
-        inventory.add(NPM_INVENTORY, read_npm_lock(&read(&lock)?));
+        inventory.add(
+            NPM_INVENTORY,
+            read_npm_lock(&read(&lock)?).map_err(unreadable(&lock))?,
+        );
     } else if dir.join(NODE_DIR).exists() {
         inventory.gaps.insert(format!(
             "{NODE_DIR}: npm has not installed it; set pipeline.sbom"
@@ -98,7 +108,11 @@ fn installed(dir: &Path) -> Result<Inventory, ArtifactError> {
 }
 
 /// Adds the manifests in the package and at the project's root, except those whose result was found.
-fn add_declared(inventory: &mut Inventory, dir: &Path, packaged: &BTreeSet<String>) {
+fn add_declared(
+    inventory: &mut Inventory,
+    dir: &Path,
+    packaged: &BTreeSet<String>,
+) -> Result<(), ArtifactError> {
     let at_root = children(dir)
         .into_iter()
         .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
@@ -124,22 +138,29 @@ fn add_declared(inventory: &mut Inventory, dir: &Path, packaged: &BTreeSet<Strin
             continue;
         }
 
-        if check_inside(dir, &name).is_ok()
-            && let Ok(text) = read_text(&dir.join(&name))
-        {
-            texts.insert(name, text);
-        } else {
-            inventory
-                .gaps
-                .insert(format!("{name}: it is not a UTF-8 file within the project"));
-        }
+        check_inside(dir, &name)?;
+        let path = dir.join(&name);
+        let text = match read_text(&path) {
+            // Manifests are often in GBK or Latin-1, but the names of libraries are ASCII.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let bytes = fs::read(&path).map_err(file_error("read", &path))?;
+                if bytes.contains(&0) {
+                    return Err(file_error("read", &path)(error));
+                }
+                String::from_utf8_lossy(&bytes).into_owned()
+            }
+            other => other.map_err(file_error("read", &path))?,
+        };
+        texts.insert(name, text);
     }
 
     for name in texts.keys() {
         if let Some(found) = manifests::read(&texts, name) {
-            inventory.add(name, found);
+            inventory.add(name, found.map_err(unreadable(&dir.join(name)))?);
         }
     }
+
+    Ok(())
 }
 
 fn is_native(path: &Path) -> bool {
@@ -186,7 +207,7 @@ mod tests {
             license: Some(license.to_owned()),
             ..Component::new(ecosystem, name, Some(version))
         };
-        let found = inventory(dir.path(), &["broken.jar".to_owned()].into(), false).unwrap();
+        let found = inventory(dir.path(), &BTreeSet::new(), false).unwrap();
         assert_eq!(
             found.components,
             [
@@ -194,6 +215,15 @@ mod tests {
                 component(Ecosystem::Npm, "@scope/b", "2.0.0", "SSPL-1.0")
             ]
         );
-        assert_eq!(found.gaps.len(), 1, "{:?}", found.gaps);
+        assert!(found.gaps.is_empty(), "{:?}", found.gaps);
+
+        write("lib/Cargo.lock", "[[");
+        for name in ["broken.jar", "lib/Cargo.lock"] {
+            let error = inventory(dir.path(), &[name.to_owned()].into(), false).unwrap_err();
+            assert!(
+                format!("{error:?}").contains("repair the file"),
+                "{error:?}"
+            );
+        }
     }
 }

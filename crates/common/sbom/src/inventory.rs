@@ -112,8 +112,7 @@ impl Inventory {
     }
 
     /// Adds what was found in the file at `path`.
-    pub fn add(&mut self, path: &str, found: Result<Self, ReadError>) {
-        let found = found.unwrap_or_else(|error| Self::incomplete(Vec::new(), &error.to_string()));
+    pub fn add(&mut self, path: &str, found: Self) {
         self.components.extend(found.components);
         self.gaps
             .extend(found.gaps.iter().map(|gap| format!("{path}: {gap}")));

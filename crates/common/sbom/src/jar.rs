@@ -20,7 +20,9 @@ pub fn is_archive(path: &str) -> bool {
     })
 }
 
-/// A library without Maven's metadata is identified by its file name, and has no group. Fails if the archive is damaged.
+/// A library without Maven's metadata is identified by its file name, and has no group.
+///
+/// Fails if the archive, or one nested in it, is damaged, too large or has hidden entries.
 pub fn read(path: &str, archive: &[u8]) -> Result<Inventory, ReadError> {
     let mut budget = EXTRACTED_BYTES_MAX;
     read_nested(path, archive, 0, &mut budget)
@@ -38,13 +40,13 @@ fn read_nested(
     let mut archive = Archive::open(archive).ok_or(UNREADABLE)?;
     let names = std::mem::take(&mut archive.names);
 
-    let mut inventory = Inventory::default();
     if archive.has_hidden_entries {
-        inventory.gaps.insert(
-            "it has repeated or unlisted entries, which are not read; supply the build's own SBOM"
-                .to_owned(),
-        );
+        return Err(ReadError::Format(
+            "a ZIP archive without repeated or unlisted entries",
+        ));
     }
+
+    let mut inventory = Inventory::default();
     for (index, name) in names.iter().enumerate() {
         if let Some(dir) = name.strip_suffix("/pom.properties") {
             let properties = archive.content(index, budget).ok_or(UNREADABLE)?;
@@ -81,9 +83,8 @@ fn read_nested(
     inventory.components.extend(named);
 
     for (index, name) in nested {
-        let content = archive.content(index, budget).ok_or(UNREADABLE);
-        let found = content.and_then(|content| read_nested(name, &content, depth + 1, budget));
-        inventory.add(name, found);
+        let content = archive.content(index, budget).ok_or(UNREADABLE)?;
+        inventory.add(name, read_nested(name, &content, depth + 1, budget)?);
     }
 
     Ok(inventory)
@@ -182,6 +183,25 @@ sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.jar': re
             let mut damaged = archive.clone();
             damaged[offset] ^= 0xFF;
             drop(read("app.jar", &damaged));
+        }
+    }
+
+    #[test]
+    fn refuses_hidden_entries_and_damaged_nested_archives() {
+        for entries in [
+            "z.writestr('a', '1'); z.writestr('a', '2')",
+            "z.writestr('lib/a-1.0.jar', 'damaged')",
+        ] {
+            let script = format!(
+                "import io, sys, zipfile; out = io.BytesIO(); z = zipfile.ZipFile(out, 'w'); {entries}; z.close(); sys.stdout.buffer.write(out.getvalue())"
+            );
+            let written = Command::new("python3")
+                .args(["-c", &script])
+                .output()
+                .unwrap();
+
+            assert!(written.status.success());
+            assert!(read("app-1.0.jar", &written.stdout).is_err(), "{entries}");
         }
     }
 }

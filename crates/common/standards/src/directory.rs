@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use dujiang_release::openapi::bundle;
 use dujiang_sbom::osv::Database;
-use dujiang_sbom::{Inventory, ReadError, cyclonedx, jar};
+use dujiang_sbom::{ReadError, cyclonedx, jar};
 
 use crate::files::{FileKind, document};
 use crate::kinds::{Enforcement, StandardSpec};
@@ -104,7 +104,7 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
     Ok(files)
 }
 
-/// An archive that cannot be read is a gap, as it is in a release.
+/// The archive's SBOM as a JSON object, or in plain text the reason why the archive cannot be read.
 fn sbom_of_archive(path: &Path, name: &str) -> String {
     let metadata = path
         .metadata()
@@ -114,10 +114,10 @@ fn sbom_of_archive(path: &Path, name: &str) -> String {
         .and_then(|_| fs::read(path).ok())
         .ok_or(ReadError::Format("a readable file of at most 256 MiB"));
 
-    let inventory = archive
-        .and_then(|archive| jar::read(name, &archive))
-        .unwrap_or_else(|error| Inventory::incomplete(Vec::new(), &error.to_string()));
-    cyclonedx::write(&inventory, &[])
+    match archive.and_then(|archive| jar::read(name, &archive)) {
+        Ok(inventory) => cyclonedx::write(&inventory, &[]),
+        Err(error) => error.to_string(),
+    }
 }
 
 /// Properties and manifests are often in GBK or Latin-1, but what rules read of them is ASCII.

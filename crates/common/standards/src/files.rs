@@ -43,7 +43,7 @@ pub(crate) enum FileKind {
     Sbom,
     /// The dependencies of a package manager.
     Manifest,
-    /// A Java archive, whose text is its SBOM.
+    /// A Java archive, whose text is its SBOM, or the reason why the archive cannot be read.
     Archive,
     /// A migration in Flyway's layout.
     Flyway,
@@ -217,6 +217,7 @@ pub(crate) fn subjects_of_file(
                 ..Subject::openapi(name, &current, previous.as_ref())
             }]
         }),
+        FileKind::Archive if !text.starts_with('{') => Err((None, text.to_owned())),
         FileKind::Sbom | FileKind::Archive => sbom(name, &source(false)),
         FileKind::Manifest => match manifests::read(files, path) {
             Some(Ok(inventory)) => Ok(dependencies::subjects(name, inventory)),

@@ -641,3 +641,17 @@ proptest! {
         prop_assert!(check(&custom("Application", &text), "dujiang.yaml", PROJECT).len() == 1);
     }
 }
+
+#[test]
+fn a_damaged_archive_is_an_unreadable_input() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("damaged-archive");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("log-1.0.jar"), "damaged").unwrap();
+
+    let subjects = subjects_of_files(&read_project(&dir).unwrap(), &SourceOptions::default());
+    let report = shipped().check_project(&subjects, Timestamp::UNIX_EPOCH);
+
+    let finding = &report.findings[0];
+    assert!(finding.is_about_input());
+    assert_eq!(finding.file.as_deref(), Some("log-1.0.jar"));
+}
