@@ -38,6 +38,11 @@ impl AdmissionStep for ApplicationAdmission {
             return Ok(());
         };
 
+        if new.kind == ApplicationSpec::KIND && !request.approved {
+            let old = old.map(typed).transpose()?.map(|old| old.spec);
+            check_routes(&typed::<ApplicationSpec>(new)?.spec, old.as_ref())?;
+        }
+
         let changes_exposure = match &*new.kind {
             // An approved change passed this check when it was requested.
             ApplicationSpec::KIND if !caller.has_certificate() && !request.approved => {
@@ -91,6 +96,22 @@ impl AdmissionStep for ApplicationAdmission {
         }
         Ok(())
     }
+}
+
+/// Refuses hostnames without routes, because the gateway would answer every request with 404.
+///
+/// An application that is already stored like that, as version 0.1 allowed, can still be changed if `old` is given.
+pub fn check_routes(new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> ApiResult<()> {
+    let lacks_routes =
+        |spec: &ApplicationSpec| !spec.hostnames.is_empty() && spec.routes.is_empty();
+    if lacks_routes(new) && !old.is_some_and(lacks_routes) {
+        return Err(ApiError::new(
+            Code::Rejected,
+            "the application has hostnames but no routes, so no request would reach it; add a route with the prefix /, or remove the hostnames",
+        ));
+    }
+
+    Ok(())
 }
 
 /// Refuses to declare a bucket without an object store, and to delete one that its application declares.
@@ -323,5 +344,21 @@ mod tests {
             let result = check_privileges(&spec(new.clone()), Some(&spec(old)), has_own_user);
             assert_eq!(result.is_ok(), is_allowed, "{new}");
         }
+    }
+
+    #[test]
+    fn refuses_new_hostnames_without_routes() {
+        let spec = |hostnames: &[&str], routes| -> ApplicationSpec {
+            let spec = json!({"command": "shop", "data_centers": ["a"], "instances": 1, "hostnames": hostnames, "routes": routes});
+            serde_json::from_value(spec).unwrap()
+        };
+        let unreachable = spec(&["shop.test"], json!([]));
+        let routed = spec(&["shop.test"], json!([{"prefix": "/"}]));
+
+        assert!(check_routes(&unreachable, None).is_err());
+        assert!(check_routes(&unreachable, Some(&routed)).is_err());
+        assert!(check_routes(&unreachable, Some(&unreachable)).is_ok());
+        assert!(check_routes(&routed, None).is_ok());
+        assert!(check_routes(&spec(&[], json!([])), None).is_ok());
     }
 }

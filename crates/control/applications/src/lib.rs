@@ -12,7 +12,9 @@ mod restart;
 mod rollout;
 mod scheduler;
 
-pub use admission::{Privilege, check_privileges, encrypt_values, required_privileges, zones};
+pub use admission::{
+    Privilege, check_privileges, check_routes, encrypt_values, required_privileges, zones,
+};
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
 

@@ -28,7 +28,7 @@ const SECRET: &str = "/v1/secrets/web?scope=emei/web/dev";
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) fn web(hostname: &str) -> Value {
-    json!({"spec": {"command": "web", "data_centers": ["a", "b"], "instances": 1, "routes": [],
+    json!({"spec": {"command": "web", "data_centers": ["a", "b"], "instances": 1, "routes": [{"prefix": "/"}],
         "hostnames": [hostname], "database": true, "cpu_millis": 10, "memory_mib": 16}})
 }
 

@@ -93,7 +93,7 @@ fn put(server: &TestServer, path: &str, body: &Value) -> RequestBuilder {
 
 /// Creates an application that takes one CPU.
 fn deploy(server: &TestServer, tenant: &str, name: &str, hostname: &str) -> RequestBuilder {
-    let spec = json!({"command": "web", "data_centers": ["a"], "instances": 1, "routes": [], "cpu_millis": 1000,
+    let spec = json!({"command": "web", "data_centers": ["a"], "instances": 1, "routes": [{"prefix": "/"}], "cpu_millis": 1000,
         "memory_mib": 64, "hostnames": [format!("{hostname}.localhost")]});
     put(
         server,

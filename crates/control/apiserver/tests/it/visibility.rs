@@ -39,6 +39,7 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
         "data_centers": ["a"], "instances": 1, "routes": []}});
     server.put(path, &application).await;
     application["spec"]["hostnames"] = json!(["payroll.localhost"]);
+    application["spec"]["routes"] = json!([{"prefix": "/"}]);
     assert_eq!(
         team.request(Method::PUT, path)
             .json(&application)

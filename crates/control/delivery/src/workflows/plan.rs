@@ -278,6 +278,8 @@ impl Plan {
             decode("spec", &with_fields(base, &project.fields(&template)))
                 .map_err(|error| vec![error])?;
 
+        dujiang_applications::check_routes(&spec, None)?;
+
         // A release that declares no size limit for its database keeps the current one.
         let current = application
             .as_ref()

@@ -56,7 +56,7 @@ async fn write(
         "configs" => json!({"values": values}),
         "secrets" => json!({"secrets": {"TOKEN": "bench"}}),
         _ => {
-            json!({"command": "web", "data_centers": ["a"], "instances": 1, "routes": [], "cpu_millis": 100,
+            json!({"command": "web", "data_centers": ["a"], "instances": 1, "routes": [{"prefix": "/"}], "cpu_millis": 100,
             "memory_mib": 64, "hostnames": [format!("a{number}.t{tenant}.localhost")], "env": values})
         }
     };

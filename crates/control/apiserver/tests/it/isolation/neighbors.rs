@@ -10,7 +10,7 @@ use crate::tenants::{id, make_cloud, put, send};
 
 fn application(tenant: &str) -> Value {
     json!({"command": "web", "image": "web:1", "data_centers": ["a", "b"], "instances": 1,
-        "routes": [], "hostnames": [format!("{tenant}.localhost")],
+        "routes": [{"prefix": "/"}], "hostnames": [format!("{tenant}.localhost")],
         "database": true, "cpu_millis": 10, "memory_mib": 16})
 }
 
