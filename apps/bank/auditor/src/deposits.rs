@@ -42,8 +42,14 @@ impl<'b> Rates<'b> {
     }
 }
 
+/// A spread lowers a rate to zero at most. A rate that is itself negative, which version 0.1 accepted, keeps its effect.
 pub(crate) fn parse_rate((rate, spread): RateText<'_>) -> Option<Fraction> {
-    Some(Fraction::percent(rate)?.plus(&Fraction::percent(spread)?))
+    let sum = Fraction::percent(rate)?.plus(&Fraction::percent(spread)?);
+    Some(if rate.starts_with('-') {
+        sum
+    } else {
+        sum.floor_at_zero()
+    })
 }
 
 /// An expected interest settlement.

@@ -157,6 +157,9 @@ mod tests {
                 && !percent("1%").equals(&percent("1.01%"))
         );
         assert!(percent("-1%").floor_at_zero().equals(&Fraction::zero()));
+
+        let with_spread = crate::deposits::parse_rate(("0.1%", "-0.3%")).unwrap();
+        assert!(with_spread.equals(&Fraction::zero()));
         assert_eq!(Fraction::new(-70, 20).reduced().denom, BigInt::from(2));
         assert_eq!(Fraction::new(0, 20).reduced().denom, BigInt::from(1));
         assert_eq!(

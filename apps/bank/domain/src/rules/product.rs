@@ -208,6 +208,20 @@ impl ProductKind {
         }
     }
 
+    /// Whether any fixed rate is below zero, in any tier. Only versions that release 0.1 stored may have one.
+    pub fn has_negative_rate(&self) -> bool {
+        let mut sources = self.sources();
+        if let Some(terms) = self.interest() {
+            // Only tiers by term fail here, and validation refuses them for daily accrual.
+            sources.extend(terms.rate.sources(None).unwrap_or_default());
+            sources.extend(&terms.overdraft);
+        }
+
+        sources.iter().any(
+            |source| matches!(source, RateSource::Fixed(rate) if *rate < crate::rules::Rate::ZERO),
+        )
+    }
+
     /// Returns the daily accrual terms, if the product type has them.
     pub fn interest(&self) -> Option<&InterestTerms> {
         match self {

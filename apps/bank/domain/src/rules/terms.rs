@@ -27,11 +27,21 @@ fn no_spread() -> Rate {
 }
 
 impl RateSource {
-    /// Returns the rate effective on a date.
+    /// Returns the rate effective on a date. A negative spread lowers a posted rate to zero at most.
     pub fn on(&self, day: Date, posted: &PostedRates) -> Result<Rate, RuleError> {
         match self {
             Self::Fixed(rate) => Ok(*rate),
-            Self::Posted { name, spread } => posted.at(name, day)?.plus(*spread),
+            Self::Posted { name, spread } => {
+                let base = posted.at(name, day)?;
+                let rate = base.plus(*spread)?;
+
+                // Only version 0.1 accepted negative posted rates. They keep their effect.
+                Ok(if base < Rate::ZERO {
+                    rate
+                } else {
+                    rate.max(Rate::ZERO)
+                })
+            }
         }
     }
 
@@ -241,7 +251,7 @@ fn by_day(
 }
 
 impl RateRule {
-    fn sources(&self, months: Option<u16>) -> Result<Vec<&RateSource>, RuleError> {
+    pub(crate) fn sources(&self, months: Option<u16>) -> Result<Vec<&RateSource>, RuleError> {
         Ok(match self {
             Self::Single(source) => vec![source],
             Self::WholeBalance(tiers) | Self::Marginal(tiers) => {

@@ -38,6 +38,11 @@ pub(crate) struct AddVersion<'a> {
 impl TransactionBody for AddVersion<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        // Not a part of `add_version`, because units must still copy the versions that release 0.1 accepted.
+        if self.product.kind.has_negative_rate() {
+            return Err(negative_rate());
+        }
+
         let previous = lock_counts(tx, self.code).await?.last_version;
         let version: i32 = tx.query_one(NEXT_VERSION, &[&previous]).await?.try_get(0)?;
         add_version(tx, self.code, version, self.product).await?;
@@ -109,6 +114,13 @@ impl TransactionBody for AddLaunch<'_> {
     }
 }
 
+fn negative_rate() -> Failure {
+    Failure::rejected(
+        BankCode::ProductInvalid,
+        "a rate must not be negative; use 0% or more",
+    )
+}
+
 pub(crate) fn product_not_found(code: &str) -> Failure {
     Failure::rejected(
         BankCode::ProductNotFound,
@@ -139,6 +151,10 @@ impl TransactionBody for AnnounceRate<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let RateRequest { from, rate } = *self.request;
+        if rate < Rate::ZERO {
+            return Err(negative_rate());
+        }
+
         add_rate(tx, self.name, from, rate).await?;
         self.peers
             .broadcast(tx, CATALOG_MESSAGE, &rate_item(tx, self.name).await?)

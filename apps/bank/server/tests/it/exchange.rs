@@ -159,3 +159,13 @@ async fn exchanges_at_effective_rate_in_all_units() {
         }
     }
 }
+
+#[tokio::test]
+async fn refuses_a_negative_posted_rate() {
+    let world = World::new(1).await;
+    for (rate, status) in [("-0.1%", 422), ("0%", 201)] {
+        let request = json!({"from": "2999-01-01", "rate": rate});
+        let response = world.post("/v1/rates/savings", &fresh_key(), request).await;
+        assert_eq!(response.status, status, "{response:?}");
+    }
+}

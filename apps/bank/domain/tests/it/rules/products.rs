@@ -619,3 +619,28 @@ fn tier_change_requires_period_boundary() {
     let loan = product(example("mortgage.json"));
     assert!(matches!(loan.kind, ProductKind::TermLoan(_)));
 }
+
+#[test]
+fn finds_negative_rates_and_floors_spreads() {
+    use dujiang_bank_domain::rules::RateSource;
+
+    let tiers = |rate| json!({"marginal": [{"from_minor": 0, "rate": {"fixed": "1%"}}, {"from_minor": 9, "rate": {"fixed": rate}}]});
+    for (rate, is_negative) in [("0%", false), ("-0.01%", true)] {
+        let product = with(
+            "corporate-current-tiered.json",
+            &[("/kind/interest/rate", tiers(rate))],
+        );
+        assert_eq!(product.kind.has_negative_rate(), is_negative);
+    }
+
+    let day = date(2024, 1, 1);
+    let source = RateSource::Posted {
+        name: "base".to_owned(),
+        spread: "-0.3%".parse().unwrap(),
+    };
+    for (base, expected) in [("0.5%", "0.2%"), ("0.1%", "0%"), ("-0.1%", "-0.4%")] {
+        let mut posted = PostedRates::default();
+        posted.publish("base", day, base.parse().unwrap()).unwrap();
+        assert_eq!(source.on(day, &posted).unwrap(), expected.parse().unwrap());
+    }
+}
