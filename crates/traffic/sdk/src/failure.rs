@@ -165,7 +165,8 @@ impl Failure {
                 problem: problem.clone(),
                 source: None,
             },
-            Self::Conflict(_) | Self::LockTimeout(_) => Self::contended(),
+            Self::Conflict(_) => Self::contended(),
+            Self::LockTimeout(_) => Self::lock_timed_out(),
             Self::Unknown { reason, .. } => Self::Unknown {
                 reason,
                 source: None,
@@ -185,11 +186,20 @@ impl Failure {
         )
     }
 
+    /// Not executed because one other transaction, such as a migration, may have held a lock for long.
+    fn lock_timed_out() -> Self {
+        Self::not_executed(
+            Code::Overloaded,
+            "timed out waiting for a database lock that another transaction holds; retry later",
+        )
+    }
+
     /// Converts the failure into the client's response, hiding internal details.
     pub fn into_problem(self) -> Problem {
         match self {
             Self::Rejected(problem) | Self::NotExecuted { problem, .. } => problem,
-            Self::Conflict(_) | Self::LockTimeout(_) => Self::contended().into_problem(),
+            Self::Conflict(_) => Self::contended().into_problem(),
+            Self::LockTimeout(_) => Self::lock_timed_out().into_problem(),
             Self::Unknown { reason, .. } => Problem::new(Code::OutcomeUnknown, reason),
             Self::Internal { .. } => Problem::new(Code::Internal, "retry to learn the outcome"),
         }
