@@ -15,7 +15,8 @@ use crate::terminal::escape;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Also stops the processes that a killed `up` has left running.
-Each primary archives its last WAL. A warning names each unit whose primary could not.
+Each primary archives its last WAL. A warning names each unit whose primary could not,
+and the exit code is then 1, except with --purge.
 
 Examples:
   dujiang down
@@ -88,13 +89,19 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         "its data remains in"
     };
 
+    let is_incomplete = !args.purge && !unarchived.is_empty();
     print(
         data.path(),
         stopped,
         args.purge,
         unarchived,
         &format!("{state}; {outcome}"),
-    )
+    )?;
+
+    if is_incomplete {
+        return Err(Failure::silent(1));
+    }
+    Ok(())
 }
 
 /// Prints a warning for each unit of a stopped platform whose last WAL is not archived. Returns those units with the causes.

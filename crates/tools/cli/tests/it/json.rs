@@ -69,6 +69,15 @@ fn down_reports_stopped_and_removed() {
         "the platform exists and is stopped"
     );
 
+    let host = DataDir::open(&data)
+        .unwrap()
+        .host_dir(&"a".parse().unwrap());
+    let unit = host.join("units/behind");
+    std::fs::create_dir_all(&unit).unwrap();
+    std::fs::write(unit.join("unarchived-wal.txt"), "full").unwrap();
+    assert_eq!(dujiang(&data, None, &["down"]).0, Some(1));
+    std::fs::remove_dir_all(unit).unwrap();
+
     let (code, text) = dujiang(&data, None, &["down", "--purge", "--yes", "-o", "json"]);
     assert_eq!(
         (code, value(&text)),
