@@ -87,6 +87,8 @@ pub struct WorldState {
     pub is_repository_full: bool,
     /// The version of ICU that each release of PostgreSQL is built with. While it is empty, no database uses ICU.
     pub icu_versions: BTreeMap<String, String>,
+    /// The block size in bytes with which a release is built. The data has 8192.
+    pub block_sizes: BTreeMap<String, u32>,
     /// The version of ICU by which the indexes of all databases are sorted.
     pub indexed_with: String,
     /// Whether a unique index has duplicate keys, so that it cannot be rebuilt.
@@ -154,7 +156,13 @@ impl WorldState {
             recorded: self.indexed_with.clone(),
             provided: icu.clone(),
         });
-        collation.into_iter().collect()
+        let build = self.block_sizes.get(release).map(|size| DataDependency {
+            kind: DependencyKind::Build,
+            name: "options".to_owned(),
+            recorded: "8192".to_owned(),
+            provided: size.to_string(),
+        });
+        build.into_iter().chain(collation).collect()
     }
 
     /// The dependencies of a unit's replica on a host.

@@ -1,15 +1,20 @@
-//! Maintains the condition `VersionsMatch` from the dependencies that replicas report, and exports the conditions that say
-//! whether a unit's data can be trusted (ADR 0135).
+//! Maintains the condition `VersionsMatch` from the dependencies that replicas report, starts the repair of a unit that a
+//! mismatch has closed, and exports the conditions that say whether a unit's data can be trusted (ADR 0135).
 
 use std::time::Duration;
 
 use dujiang_api::dependency::{DataDependency, DependencyKind};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
-use dujiang_api::{DcId, Kind as _};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_api::{DcId, Kind as _, OperationId, UnitId};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_database::operation::ReindexDatabase;
+use dujiang_store::Txn;
+use dujiang_unit::controller::mismatch;
 
 use crate::{conditions, lineage};
 
@@ -31,12 +36,20 @@ pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<()>
             continue;
         }
 
+        // The write causes another pass, which sets the condition.
+        let closure = unit.status.closed.as_ref();
+        if closure.is_some_and(|closed| mismatch::is_cause_of(closed) && closed.operation.is_none())
+        {
+            start_repair(cluster, &unit).await?;
+            continue;
+        }
+
         let reason = {
             let observed = ObservedState::of(cluster, &unit);
             if reported(&observed, &unit.status.home).is_empty() {
                 continue;
             }
-            mismatch(&unit, &observed)
+            describe_mismatch(&unit, &observed)
         };
         conditions::set_fault(cluster, &unit, VERSIONS_MATCH, reason.as_deref()).await?;
     }
@@ -44,8 +57,26 @@ pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<()>
     Ok(())
 }
 
+/// Starts the reindex of a unit that a mismatch has closed. The closure names the operation, so it is started only once.
+async fn start_repair(cluster: &Cluster, unit: &Unit) -> ApiResult<()> {
+    let database = UnitId::new(unit.id()).map_err(ApiError::internal)?;
+    let summary = format!("reindex {database}");
+    let spec = OperationSpec::new(&ReindexDatabase { database, to: None });
+    let operation = controller_operation(spec, &summary, unit.scope(), cluster.now());
+
+    let mut unit = unit.clone();
+    if let Some(closure) = &mut unit.status.closed {
+        closure.operation = Some(OperationId::new(operation.name()).map_err(ApiError::internal)?);
+    }
+
+    let mut txn = Txn::default();
+    txn.save(&operation)?;
+    txn.save(&unit)?;
+    cluster.commit(txn).await.map(drop)
+}
+
 /// The most urgent mismatch: the primary's, or else the first standby's.
-fn mismatch(unit: &Unit, observed: &ObservedState) -> Option<String> {
+fn describe_mismatch(unit: &Unit, observed: &ObservedState) -> Option<String> {
     let home = &unit.status.home;
     let primary = reported(observed, home);
     if let Some(dependency) = primary.iter().find(|entry| entry.is_mismatched()) {

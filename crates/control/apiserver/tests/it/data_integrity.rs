@@ -112,7 +112,26 @@ async fn minor_upgrade_to_another_icu_is_refused_or_reindexes_a_closed_unit() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: starts a control plane"]
-async fn upgraded_hosts_raise_a_condition_until_the_unit_is_reindexed() {
+async fn minor_upgrade_to_other_build_options_is_refused() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    hosts.world.state().block_sizes = [(VERSIONS[0], 8192), (VERSIONS[1], 16384)]
+        .map(|(release, size)| (release.to_owned(), size))
+        .into();
+    hosts.tick(&server).await;
+
+    let params = json!({"database": UNIT, "change": {"version": VERSIONS[1], "reindex": true}});
+    let reasons = run_failing(&server, &hosts, "update-database", params).await;
+    assert!(
+        reasons.contains("build options has version 16384 instead of 8192"),
+        "{reasons}"
+    );
+    assert_eq!(unit(&server.app().cache()).version(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn upgraded_hosts_close_the_unit_until_it_is_reindexed() {
     let server = TestServer::paused().await;
     let hosts = unit_with_icu(&server).await;
     let has_mismatch = |cache: &ResourceCache| condition(cache, VERSIONS_MATCH).is_some();
@@ -128,15 +147,38 @@ async fn upgraded_hosts_raise_a_condition_until_the_unit_is_reindexed() {
     let reason = condition(&server.app().cache(), VERSIONS_MATCH).unwrap();
     assert!(reason.contains("dujiang db reindex"), "{reason}");
 
+    hosts
+        .until(&server, "the automatic reindex", &|cache| {
+            cache.list::<OperationSpec>().any(|operation| {
+                operation.spec.kind == "reindex-database"
+                    && operation.status.state == OperationState::Failed
+            })
+        })
+        .await;
+
     let params = json!({"database": UNIT});
     let reasons = run_failing(&server, &hosts, "reindex-database", params.clone()).await;
     assert!(reasons.contains("payee_pkey has duplicate"), "{reasons}");
     assert!(has_mismatch(&server.app().cache()));
+    assert!(unit(&server.app().cache()).status.closed.is_some());
 
     hosts.world.state().has_duplicates = false;
     hosts.run(&server, "reindex-database", params).await;
     hosts
         .until(&server, "matching", &|cache| !has_mismatch(cache))
+        .await;
+    assert_eq!(unit(&server.app().cache()).status.closed, None);
+
+    // Without duplicate keys, the next change of the library needs no operator.
+    hosts
+        .world
+        .state()
+        .icu_versions
+        .insert(VERSIONS[0].to_owned(), "79".to_owned());
+    hosts
+        .until(&server, "repaired", &|cache| {
+            hosts.world.state().indexed_with == "79" && unit(cache).status.closed.is_none()
+        })
         .await;
 }
 

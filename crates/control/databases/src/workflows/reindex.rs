@@ -1,10 +1,12 @@
 //! The `reindex-database` workflow: rebuilds the indexes of a unit whose collation library has changed (ADR 0135).
 //!
-//! Without `to`, it repairs the current primary while the unit serves, for example after a failover to an upgraded host.
+//! Without `to`, it repairs the current primary, and reopens the unit that the mismatch has closed. The platform starts it
+//! by itself, for example after a failover to an upgraded host.
 //! With `to`, it changes the library on purpose: it closes the unit, moves it, reindexes and reopens. The application then
 //! never uses an index that is sorted in the old order.
 
 use dujiang_access::Action;
+use dujiang_api::dependency::DependencyKind;
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::unit::{Closure, Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
@@ -17,7 +19,7 @@ use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_database::report::ReindexOutcome;
-use dujiang_unit::controller::{closure, move_rejection};
+use dujiang_unit::controller::{closure, mismatch, move_rejection};
 use dujiang_unit::safety::RuleViolation;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
@@ -98,21 +100,17 @@ impl Workflow for ReindexWorkflow {
     ) -> ApiResult<Progress> {
         match (step, to) {
             (ReindexStep::Reindex, _) => reindex(&ctx.app, database, operation).await,
+            (ReindexStep::Reopen, _) => reopen(ctx, database, operation).await,
             (_, None) => Ok(Progress::Done),
             (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation).await,
             (ReindexStep::Seal, Some(_)) => {
                 retry_on_primary(&ctx.app, operation, database, TransferCommand::Close).await
             }
             (ReindexStep::Move, Some(to)) => move_to(ctx, database, to, operation).await,
-            (ReindexStep::Reopen, Some(_)) => {
-                let progress: ReindexProgress = stored(operation)?;
-                reopen(ctx, database, &progress.operation).await?;
-                Ok(Progress::Done)
-            }
         }
     }
 
-    /// A unit that has moved stays where it is, and has the condition `VersionsMatch` until it is reindexed.
+    /// A unit that has moved stays where it is, and stays closed until it is reindexed.
     async fn undo(ctx: &mut Context, params: &ReindexDatabase, step: ReindexStep) -> ApiResult<()> {
         let result = ctx.operation_result.as_ref();
         let progress: Option<ReindexProgress> =
@@ -120,7 +118,7 @@ impl Workflow for ReindexWorkflow {
 
         match (step, progress) {
             (ReindexStep::Close, Some(progress)) => {
-                reopen(ctx, &params.database, &progress.operation).await
+                undo_close(ctx, &params.database, &progress.operation).await
             }
             _ => Ok(()),
         }
@@ -186,10 +184,46 @@ async fn close(
     Ok(Progress::Done)
 }
 
-async fn reopen(ctx: &mut Context, id: &UnitId, operation: &OperationId) -> ApiResult<()> {
+/// Ends the operation's own closure, or the closure for a mismatch, once the primary reports that everything matches.
+async fn reopen(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let name = OperationId::new(operation.name()).map_err(ApiError::internal)?;
+    let mut unit = ctx.lock_unit(id).await?;
+    let home = &unit.status.home;
+    let remaining = mismatch::find(&ObservedState::of(&ctx.app, &unit).view(&unit, None), home);
+
+    if let Some(dependency) = remaining {
+        let reason =
+            format!("on the primary in {home}, {dependency}; follow the runbook VersionMismatch");
+
+        // The report about a repaired collation arrives a moment later. No reindex repairs an extension.
+        return if dependency.kind == DependencyKind::Collation {
+            Ok(wait(operation, reason, ctx.app.now()))
+        } else {
+            Err(rejected(reason))
+        };
+    }
+
+    let closed = unit.status.closed.as_ref();
+    if is_closed_by(&unit, &name) || closed.is_some_and(mismatch::is_cause_of) {
+        closure::reopen(&mut unit.status);
+        ctx.txn.save(&unit)?;
+    }
+
+    Ok(Progress::Done)
+}
+
+async fn undo_close(ctx: &mut Context, id: &UnitId, operation: &OperationId) -> ApiResult<()> {
     let mut unit = ctx.lock_unit(id).await?;
     if is_closed_by(&unit, operation) {
-        closure::reopen(&mut unit.status);
+        let mut status = unit.status.clone();
+        closure::reopen(&mut status);
+
+        // A unit that has already moved must not serve, not even for a moment.
+        mismatch::close_if_found(
+            &ObservedState::of(&ctx.app, &unit).view(&unit, None),
+            &mut status,
+        );
+        unit.status = status;
         ctx.txn.save(&unit)?;
     }
 

@@ -28,7 +28,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::reindex::closed_move_rejection;
-use super::steps::{CALL_INTERVAL, EXCLUSIVE, change_approval, check_exclusive, stored, wait};
+use super::steps::{
+    CALL_INTERVAL, EXCLUSIVE, change_approval, check_exclusive, is_platform_upgrading, stored, wait,
+};
 use crate::agents::{self, rejected};
 use crate::dependencies::reported;
 
@@ -200,11 +202,8 @@ async fn check_dependencies(
 ) -> ApiResult<()> {
     let primary = reported(&ObservedState::of(app, unit), &unit.status.home).to_vec();
 
-    // A probe takes seconds. Other build options alone need none: the first standby would refuse to start with them.
-    if primary
-        .iter()
-        .all(|dependency| dependency.kind == DependencyKind::Build)
-    {
+    // Hosts of the platform's previous version neither report dependencies nor probe them.
+    if primary.is_empty() && is_platform_upgrading(app) {
         return Ok(());
     }
 

@@ -11,7 +11,7 @@ use super::change::{Decision, change, keep};
 use super::health::is_unusable;
 use super::promotion::{Proof, claims_to_prove, promote};
 use super::restored::{UNKNOWN_EPOCH, skips_unknown_epochs};
-use super::unverified;
+use super::{mismatch, unverified};
 use crate::election::{Detached, Unproven, complete, winner};
 use crate::path::HostPath;
 use crate::safety::{Rule, RuleViolation, flapping, may_take_over, reject};
@@ -538,8 +538,8 @@ fn is_restarting(view: &View) -> bool {
         && !observed(&view.unit.status.home).is_some_and(is_unusable)
 }
 
-/// The winner among `candidates`. A replica that is damaged, restarting or behind a failed gateway or application wins only
-/// if no healthier one is proven complete.
+/// The winner among `candidates`. A replica that is damaged, restarting, behind a failed gateway or application, or has
+/// other libraries than the data needs, wins only if no healthier one is proven complete.
 fn healthiest_winner(
     view: &View,
     detached: &BTreeMap<DcId, Detached>,
@@ -573,12 +573,16 @@ fn healthiest_winner(
     let mut reachable = running.clone();
     reachable.retain(|dc| unverified == Some(dc) || !has_failed_path(view, dc));
 
+    let mut matching = reachable.clone();
+    matching.retain(|dc| unverified == Some(dc) || mismatch::find(view, dc).is_none());
+
     let among = |candidates| {
         winner(&claims, detached, candidates, home, |dc| {
             view.unit.status.is_in_home_region(dc)
         })
     };
-    Ok(among(&reachable)?
+    Ok(among(&matching)?
+        .or(among(&reachable)?)
         .or(among(&running)?)
         .or(among(&undamaged)?)
         .or(among(candidates)?))

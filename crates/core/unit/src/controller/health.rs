@@ -44,7 +44,7 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
     ))
 }
 
-/// Why the data would be wrong under the libraries of the standby in `to` (ADR 0135). Elections never ask this.
+/// Why the data would be wrong under the libraries of the standby in `to` (ADR 0135).
 fn changed_dependency(view: &View, to: &DcId, target: &[DataDependency]) -> Option<String> {
     let status = &view.unit.status;
     let home = view.fresh(&status.home);

@@ -11,6 +11,7 @@ pub mod exchange;
 mod failover;
 pub mod handover;
 mod health;
+pub mod mismatch;
 mod moves;
 mod promotion;
 mod readiness;
@@ -90,6 +91,7 @@ fn transition(view: &View, memory: &ControllerState, relocation: Option<Relocati
                 keep(format!("{home} is initializing the unit: {activity}"))
             }),
         Phase::Serving => lost_home(view, memory)
+            .or_else(|| mismatch::close_serving_unit(view))
             .or_else(|| cancel_forced_promotion(view))
             .or_else(|| handover::expire(view))
             .or_else(|| cutover::drain(view, memory))

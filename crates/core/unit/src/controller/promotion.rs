@@ -8,7 +8,7 @@ use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 
 use super::change::{Decision, change, is_relocation};
-use super::unverified;
+use super::{mismatch, unverified};
 use crate::durability::may_acknowledge;
 use crate::election::Detached;
 use crate::safety::record_failover;
@@ -91,7 +91,7 @@ pub(super) fn promote(
         Proof::Waived => unverified::waived_claims(view, to),
     };
     let unverified = unverified::after_promotion(view, to, unproven);
-    let status = UnitStatus {
+    let mut status = UnitStatus {
         epoch,
         home: to.clone(),
         phase,
@@ -103,6 +103,7 @@ pub(super) fn promote(
         unverified,
         ..before
     };
+    mismatch::close_if_found(view, &mut status);
 
     change(view, status, reason)
         .update_operation(OperationState::Running)

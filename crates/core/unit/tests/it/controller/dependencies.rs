@@ -1,7 +1,8 @@
-//! Another version of a collation or an extension stops a move, but never a failover.
+//! Another version of a collation or an extension stops a move, and closes a unit that would serve with it.
 
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::unit::Closure;
+use dujiang_unit::controller::mismatch;
 
 use super::*;
 
@@ -58,15 +59,42 @@ fn rejects_a_move_that_would_change_a_dependency() {
 }
 
 #[test]
-fn fails_over_to_a_standby_with_another_collation() {
-    let mut harness = unit_with(DependencyKind::Collation, ("75", "75"), ("75", "78"));
-    let mut ahead = detached(2, None, at(2, 90));
-    ahead.health = harness.reports[&dc("b")].report.health.clone();
+fn failover_prefers_an_equal_library_and_otherwise_closes_the_unit() {
+    // The versions in b, the end of the WAL in c, the winner, and whether the unit is closed. The WAL in b ends at 90.
+    for (in_b, end_in_c, winner, is_closed) in [
+        (("75", "75"), 90, "b", false),
+        (("75", "78"), 90, "c", false),
+        // Only b holds every commit.
+        (("75", "78"), 80, "b", true),
+        // When b was last inspected, it had not replayed the primary's version yet.
+        (("72", "72"), 80, "b", true),
+    ] {
+        let mut harness = unit_with(DependencyKind::Collation, ("75", "75"), in_b);
+        let mut from_a = stopped(1, None);
+        from_a.health = harness.reports[&dc("a")].report.health.clone();
+        let mut from_b = detached(2, None, at(2, 90));
+        from_b.health = harness.reports[&dc("b")].report.health.clone();
 
-    harness.receive("a", stopped(1, None));
-    harness.assert_enters(&Phase::Electing);
-    harness.receive("b", ahead);
-    harness.receive("c", detached(2, None, at(2, 80)));
-    harness.assert_enters(&Phase::Promoting { from: dc("a") });
-    assert_eq!(harness.unit.status.home, dc("b"));
+        harness.receive("a", from_a);
+        harness.assert_enters(&Phase::Electing);
+        harness.receive("b", from_b);
+        harness.receive("c", detached(2, None, at(2, end_in_c)));
+        harness.assert_enters(&Phase::Promoting { from: dc("a") });
+
+        let status = &harness.unit.status;
+        let closure = status.closed.as_ref().map(mismatch::is_cause_of);
+        assert_eq!(status.home, dc(winner), "{in_b:?} {end_in_c}");
+        assert_eq!(closure, is_closed.then_some(true), "{in_b:?} {end_in_c}");
+    }
+}
+
+#[test]
+fn closes_a_unit_whose_primary_reports_a_mismatch() {
+    for kind in [DependencyKind::Collation, DependencyKind::Extension] {
+        let mut harness = unit_with(kind, ("75", "none"), ("75", "75"));
+        harness.assert_enters(&Phase::Serving);
+
+        let reason = harness.unit.status.closed.unwrap().reason;
+        assert!(reason.starts_with("VersionMismatch: in a,"), "{reason}");
+    }
 }

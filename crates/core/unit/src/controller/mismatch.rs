@@ -1,0 +1,72 @@
+//! Keeps an application away from a primary whose libraries do not match the data (ADR 0135).
+//!
+//! A standby may have another collation library than its primary, because hosts are upgraded one by one. If only such a
+//! standby holds every commit, an election must promote it. The same transition then closes the unit, so that no request
+//! uses an index in the wrong order. The workflow `reindex-database` repairs the indexes and reopens the unit.
+
+use dujiang_api::DcId;
+use dujiang_api::dependency::DataDependency;
+use dujiang_api::unit::{Closure, UnitStatus};
+
+use super::change::{Decision, change_within_phase};
+use super::closure;
+use crate::view::View;
+
+/// The stable code with which the reason of such a closure begins. It is also the name of the alert and its runbook.
+const CODE: &str = "VersionMismatch";
+
+/// Whether a unit was closed because its primary's libraries do not match the data.
+pub fn is_cause_of(closure: &Closure) -> bool {
+    closure.reason.starts_with(CODE)
+}
+
+/// A dependency that would not match the data if the replica in `dc` were the primary.
+///
+/// Old reports count too, because the home no longer reports during a failover.
+pub fn find(view: &View, dc: &DcId) -> Option<DataDependency> {
+    let reported = |dc: &DcId| match view.reports.get(dc) {
+        Some(seen) => seen.report.health.dependencies.as_slice(),
+        None => &[],
+    };
+    let primary = reported(&view.unit.status.home);
+
+    match primary.iter().find(|entry| entry.is_mismatched()) {
+        Some(dependency) => Some(dependency.clone()),
+        None => DataDependency::changes(primary, reported(dc)).pop(),
+    }
+}
+
+/// Closes the unit in `status` if the home that `status` names has a mismatched dependency.
+pub fn close_if_found(view: &View, status: &mut UnitStatus) {
+    let Some(dependency) = find(view, &status.home) else {
+        return;
+    };
+
+    let reason = format!(
+        "{CODE}: in {}, {dependency}; the unit reopens when `dujiang db reindex {}` succeeds, which starts automatically",
+        status.home,
+        view.unit.name()
+    );
+    let closed = Closure {
+        reason,
+        operation: None,
+        since: view.wall,
+    };
+    closure::close(status, closed);
+}
+
+/// Closes an open unit whose primary reports a mismatch, for example after an upgrade of the primary's own host.
+pub(super) fn close_serving_unit(view: &View) -> Option<Decision> {
+    if view.unit.status.closed.is_some() {
+        return None;
+    }
+
+    // The primary must be reporting, so that this change never delays the other reactions to its loss.
+    view.fresh(&view.unit.status.home)?;
+    find(view, &view.unit.status.home)?;
+
+    let mut status = view.unit.status.clone();
+    close_if_found(view, &mut status);
+    let reason = status.reason.clone();
+    Some(change_within_phase(status, reason))
+}
