@@ -7,10 +7,13 @@ ADD_ON = $(or $(shell grep -Ls '^kind: Settings' $(MANIFEST)),/dev/null)
 # The data center that `make drill` kills.
 DC ?= chengdu-1
 ARGS ?=
+# For `make verify`: a duration such as 60m, and names or groups of parts.
+BUDGET ?=
+PARTS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
 RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
 
-.PHONY: help up down build release package provider test test-extended test-engines test-full guide reference drill chaos bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
+.PHONY: help up down build release release-tools package provider test test-engines verify guide reference drill bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -42,7 +45,13 @@ release: ## build optimized binaries
 	@scripts/build-console
 	$(RELEASE) --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
-package: release ## build a Debian package with a systemd unit and an SBOM
+# Adds the fault injector and the other programs that `make verify` runs.
+release-tools: release
+	$(RELEASE) --bins --example dujiang-next
+
+package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
+	@scripts/verify status --brief || { echo "hint: run make verify. For an unverified package: make release && scripts/package $(TARGET)/release $(TARGET)/debian" >&2; exit 1; }
+	@$(MAKE) --no-print-directory release
 	@scripts/package $(TARGET)/release $(TARGET)/debian
 
 provider: ## build the OpenTofu provider into target/opentofu
@@ -50,11 +59,7 @@ provider: ## build the OpenTofu provider into target/opentofu
 
 test: ## unit tests, the main integration tests, the browser and a data-center loss; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
-	@scripts/test default $(ARGS)
-
-test-extended: ## the other integration tests, with a fault at every step of every workflow
-	@scripts/install-deps test
-	@scripts/test extended $(ARGS)
+	@scripts/verify test $(ARGS)
 
 test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test
@@ -62,35 +67,22 @@ test-engines: ## short tests that need root or Incus
 	@scripts/install-deps kubernetes
 	@scripts/install-deps nginx
 	@scripts/install-deps storage
-	@scripts/test engines $(ARGS)
+	@scripts/verify test --tier engines $(ARGS)
 
-test-full: ## all remaining tests: test-extended, long whole-platform scenarios, API fuzzing and the guides
-	@scripts/install-deps test
-	@scripts/install-deps databases
-	@scripts/install-deps delivery
-	@scripts/install-deps storage
-	@scripts/install-deps spring
-	@[ "$$(id -u)" -ne 0 ] || { scripts/install-deps incus && scripts/install-deps kubernetes; }
-	@scripts/test full $(ARGS)
-	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)
+# Make reports every failure as status 2. For a status that tells "failed" from "not run", call scripts/verify directly.
+verify: ## all tests, guides, the package proof and the fault matrix; resumable: BUDGET=60m, PARTS="guide matrix"
+	@set -f; exec scripts/verify run $(if $(BUDGET),--budget $(BUDGET)) $(ARGS) $(PARTS)
 
 guide: build ## run the shell blocks of docs/guides/NAME.md on a temporary platform; all guides without NAME=
 	@TARGET=$(TARGET) scripts/guide $(NAME)
 
 reference: ## regenerate docs/reference from the sources
-	UPDATE=1 scripts/test default reference_is_current
+	UPDATE=1 scripts/verify test reference_is_current
 
 # With --strict, an outage longer than its limit fails the drill.
 # At this rate, a debug build on two shared CPUs quickly catches up with the requests that the outage has delayed.
 drill: build ## kill a data center under load and prove that nothing acknowledged is lost
 	TARGET=$(TARGET) scripts/drill dc-loss $(DC) --strict $(if $(findstring --rate,$(ARGS)),,--rate 8) $(ARGS)
-
-# Uses a release build, because the matrix records outage durations.
-chaos: ## inject network, disk, clock and process faults; writes docs/reference/fault-matrix.md
-	@scripts/install-deps chaos
-	@scripts/build-console
-	$(RELEASE) --bins
-	DUJIANG_BUILT=$(abspath $(TARGET))/release $(TARGET)/release/chaos $(ARGS)
 
 bench: ## failover, gateway and cloud benchmarks against their peers; ARGS=build measures a first build
 ifneq ($(ARGS),build)

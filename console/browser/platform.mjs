@@ -34,7 +34,7 @@ async function hostCommand(command) {
   await once(host, 'line');
 }
 
-/** These saturate the CPUs for a minute, so they belong to `make test-full`. */
+/** These saturate the CPUs for a minute, so they belong to `make verify`. */
 const stressSteps = {
   async 'works in many tabs'() {
     const others = [];

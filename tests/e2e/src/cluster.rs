@@ -11,17 +11,17 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::load::{Load, Options};
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::{self, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_client::Client;
-use dujiang_drill::environment::Environment;
-use dujiang_drill::health::{self, ClientExt as _, Goal};
-use dujiang_drill::processes::{self, Kind, Process};
-use dujiang_drill::{Failure, LoadSpec, faults, violations};
+use dujiang_drill::health::{ClientExt as _, Goal};
+use dujiang_drill::{LoadSpec, faults, violations};
+use dujiang_hooks::environment::Environment;
+use dujiang_local::processes::{self, Kind, Process};
+use dujiang_types::{DcId, Failure, UnitId};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -295,7 +295,7 @@ impl Cluster {
 
     /// An API client with the operator's certificate.
     pub fn control(&self) -> Result<Client, Failure> {
-        health::connect(&self.data, None)
+        dujiang_hooks::connect(&self.data, None)
     }
 
     /// Removes the data directory and the shared memory segments of killed databases.

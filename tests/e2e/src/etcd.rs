@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;
 
-use dujiang_api::DcId;
+use dujiang_types::DcId;
 use serde::Deserialize;
 use serde_json::Value;
 

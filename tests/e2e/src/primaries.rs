@@ -10,12 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use dujiang_api::{DcId, UnitId};
+use dujiang_hooks::environment::subdirs;
 use dujiang_install::host::HostConfig;
 use dujiang_service::{lock, proc};
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
-
-use dujiang_drill::environment::subdirs;
 
 /// The fastest cutover takes several times as long.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);

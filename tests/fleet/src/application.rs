@@ -1,9 +1,9 @@
 //! The model application's requests, and what migrations and transfers do to its data.
 
 use dujiang_api::migration::Migration;
-use dujiang_api::{Slot, UnitId};
+use dujiang_client::tasks::TaskError;
 use dujiang_database::schema::checksum;
-use dujiang_tasks::TaskError;
+use dujiang_types::{Slot, UnitId};
 
 use crate::content::{Row, contains};
 use crate::world::{WorldState, require};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::cache::{CacheReport, EpochMarker};
-use dujiang_api::{AppId, HostId};
 use dujiang_assignment::Assignment;
+use dujiang_types::{AppId, HostId};
 
 use crate::world::WorldState;
 

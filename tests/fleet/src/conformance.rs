@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::Application;
 use dujiang_api::readiness::{PreflightRequest, PreflightStatus};
@@ -16,6 +15,7 @@ use dujiang_database::operation::{BackupDatabase, CancelSession, DeleteCopy, Res
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::SchemaDrift;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
+use dujiang_types::UnitId;
 use serde_json::{Value, from_value};
 use tokio::time::{Instant, sleep};
 

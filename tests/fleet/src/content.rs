@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::{Slot, SlotRange};
+use dujiang_types::{Slot, SlotRange};
 use jiff::Timestamp;
 
 /// One side of a write.

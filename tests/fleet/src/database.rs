@@ -1,8 +1,8 @@
 //! A model of the commands on a replica. It refuses what the real ones refuse, and steps that come in an unsafe order.
 
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::Assignment;
+use dujiang_client::tasks::TaskError;
 use dujiang_database::command::{
     Command, CopyEndpoint, CopyProgress, TransferCommand, WritableCopy,
 };
@@ -11,7 +11,7 @@ use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{BackupStatus, DatabaseReport, ReindexOutcome};
 use dujiang_database::series::Series;
-use dujiang_tasks::TaskError;
+use dujiang_types::{DcId, HostId, UnitId};
 use serde_json::{Value, json};
 
 use crate::world::{Database, SESSION_PID, VERSIONS, WorldState, require};

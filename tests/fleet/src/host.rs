@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use dujiang_api::command::CommandOutput;
 use dujiang_api::instances::FIRST_WORKER;
-use dujiang_api::keys::KeyReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::rpo::HostStats;
-use dujiang_api::version::COMPONENT;
-use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
 };
+use dujiang_client::tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
 use dujiang_client::{Client, Error, Event, Method};
 use dujiang_database::import::DumpReport;
 use dujiang_database::report::DatabaseReport;
 use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
 use dujiang_service::lock;
-use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
+use dujiang_types::keys::KeyReport;
+use dujiang_types::version::COMPONENT;
+use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Value, json};

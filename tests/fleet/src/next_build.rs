@@ -1,6 +1,6 @@
 //! The version and the store format of a pretended next release. The example `dujiang-next` includes this file.
 
-use dujiang_api::version::{Build, Conversion};
+use dujiang_types::version::{Build, Conversion};
 use serde_json::Value;
 
 /// Its format renames required fields of the records that routes and leases depend on.

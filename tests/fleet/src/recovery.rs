@@ -3,15 +3,15 @@
 //! WAL is archived only on request, so a workflow that does not ask for it loses commits.
 
 use dujiang_api::migration::Migration;
-use dujiang_api::ownership::principal_id;
 use dujiang_api::parameters::major_version;
-use dujiang_api::{SlotRange, UnitId};
+use dujiang_client::tasks::TaskError;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Peer, PeerRole, Reconciliation};
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::checksum;
 use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
-use dujiang_tasks::TaskError;
+use dujiang_types::shadow::principal_id;
+use dujiang_types::{SlotRange, UnitId};
 
 use crate::content::Content;
 use crate::world::{Database, Snapshot, WorldState, require};

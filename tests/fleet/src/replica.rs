@@ -3,7 +3,7 @@
 use dujiang_api::health::ReplicaHealth;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, Epoch, Lsn, Position};
+use dujiang_types::{DcId, Epoch, Lsn, Position};
 
 const SHUTDOWN_CHECKPOINT: Position = Position {
     timeline: 1,

@@ -7,18 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
-use dujiang_api::ownership::principal_id;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
-use dujiang_api::version::{Build, BuildInfo};
-use dujiang_api::{AppId, HostId, SlotRange, UnitId};
 use dujiang_assignment::Work;
+use dujiang_client::tasks::TaskError;
 use dujiang_database::fence::FenceState;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
 use dujiang_database::series::{BackupSet, WalGap};
 use dujiang_service::lock;
-use dujiang_tasks::TaskError;
+use dujiang_types::shadow::principal_id;
+use dujiang_types::version::{Build, BuildInfo};
+use dujiang_types::{AppId, HostId, SlotRange, UnitId};
 use jiff::Timestamp;
 
 use crate::content::{Content, contains};

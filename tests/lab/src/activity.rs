@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::Phase;
-use dujiang_api::{DcId, UnitId};
 use dujiang_drill::health::{ClientExt as _, Goal};
+use dujiang_types::{DcId, UnitId};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 

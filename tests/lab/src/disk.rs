@@ -12,12 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dujiang_api::DcId;
+use dujiang_drill::faults::set_power;
+use dujiang_local::processes;
+use dujiang_types::DcId;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
-
-use dujiang_drill::faults::set_power;
-use dujiang_drill::processes;
 
 /// Write sizes for filling the disk: large for speed, then single blocks.
 const CHUNK_SIZES: [usize; 2] = [1 << 20, 4 << 10];

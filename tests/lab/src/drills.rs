@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
 use dujiang_drill::Scenario;
 use dujiang_drill::health::ClientExt as _;
+use dujiang_types::{DcId, UnitId};
 
 use crate::case::FAULT_DURATION_MIN;
 use crate::catalog::Fault;

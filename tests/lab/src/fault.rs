@@ -6,11 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
 use dujiang_drill::faults::set_power;
-use dujiang_drill::processes::{self, Kind, Process};
 use dujiang_e2e::cluster::Cluster;
-use dujiang_install::DataDir;
+use dujiang_local::DataDir;
+use dujiang_local::processes::{self, Kind, Process};
+use dujiang_types::{DcId, UnitId};
 use nix::sys::signal::Signal;
 
 use crate::catalog::{Fault, Network, Victim};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 
 /// A unit commits *steadily* if every interval of this length has a commit. The lab's clients write to each unit
 /// two or three times a second.

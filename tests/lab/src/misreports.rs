@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 
 use crate::history::{FiringAlert, History, STEADY_INTERVAL, Sample, Shown, UnitHistory, length};
 

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::verdict::Health;
 use dujiang_client::{Client, Method};
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::journal::{self, Line, Outcome};
+use dujiang_hooks::journal::{self, Line, Outcome};
 use dujiang_service::lock;
+use dujiang_types::UnitId;
 use serde::Deserialize;
 use tokio::task::JoinSet;
 
@@ -188,12 +188,13 @@ impl JournalTail {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::Write as _;
 
-    use dujiang_drill::journal::{Ended, Sent};
+    use dujiang_hooks::journal::{Ended, Sent};
     use jiff::Timestamp;
     use serde_json::json;
+
+    use super::*;
 
     fn unit() -> UnitId {
         UnitId::new("unit-1").unwrap()

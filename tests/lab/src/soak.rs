@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 
 use crate::page::SOAK;
 use crate::result_log::Origin;

@@ -9,9 +9,9 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dujiang_api::DcId;
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::Cluster;
+use dujiang_local::processes;
+use dujiang_types::DcId;
 use serde_json::{Value, json};
 
 const TENANT: &str = "neighbor";

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_api::error::chain;
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::RetryPolicy;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_e2e::cluster::Cluster;
 use dujiang_e2e::etcd;
+use dujiang_types::error::chain;
+use dujiang_types::{DcId, UnitId};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Equipment, Fault};

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use dujiang_api::{DcId, UnitId};
-use dujiang_drill::processes::{self, Kind, Process};
 use dujiang_e2e::cluster::Cluster;
+use dujiang_local::processes::{self, Kind, Process};
+use dujiang_types::{DcId, UnitId};
 
 use crate::catalog::Victim;
 use crate::visits;

@@ -2,11 +2,11 @@
 
 use axum::extract::Path;
 use axum::{Extension, Json};
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Code, Failure, Parameters, Problem, Rejection, Reply, StoredResponse, Transaction,
     TransactionBody, UnitContext, Write,
 };
+use dujiang_types::slot_of;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

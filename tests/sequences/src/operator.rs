@@ -10,13 +10,13 @@ use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::status::Status;
 use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, RESTORED, Unit, UnitSpec};
-use dujiang_api::{AppId, Revision, SlotRange, UnitId};
 use dujiang_client::{Client, Error, Method};
 use dujiang_database::operation::{
     BackupDatabase, FORMER_HOSTS, FinalizeUpgrade, MigrateDatabase, MigrationPlan,
     RestoreApplication, RollBackUpgrade, SplitUnit, UpgradeDatabase,
 };
 use dujiang_database::report::{BackupStatus, DatabaseView};
+use dujiang_types::{AppId, Revision, SlotRange, UnitId};
 use jiff::{SignedDuration, Timestamp};
 use tokio::runtime::{Builder, Runtime};
 

@@ -1,6 +1,6 @@
 //! What a sequence needs of the platform and of the application under test.
 
-use dujiang_api::SlotRange;
+use dujiang_types::SlotRange;
 use jiff::Timestamp;
 
 use crate::step::{Fault, Step, Write};

@@ -8,13 +8,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use dujiang_api::Kind as _;
 use dujiang_api::migration::Migration;
-use dujiang_api::ownership::{Ownership, SHADOW_SUFFIX};
-use dujiang_api::protocol::Secret;
+use dujiang_api::ownership::Ownership;
 use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Closure, Durability, FailoverPolicy, FailureDomain, Phase, Unit, UnitSpec,
 };
-use dujiang_api::{DcId, Kind as _, SlotRange, UnitId};
 use dujiang_database::command::Publisher;
 use dujiang_database::kinds::{Database, DatabaseOrigin, DatabaseSpec, DatabaseStatus};
 use dujiang_database::lineage::{BackupSource, Lineage, begin_period};
@@ -22,6 +21,8 @@ use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation, 
 use dujiang_database::recovery::{check_alone, common_until, missing_migrations};
 use dujiang_database::series::RecoveryTarget;
 use dujiang_fleet::{VERSIONS, WorldState};
+use dujiang_types::shadow::SHADOW_SUFFIX;
+use dujiang_types::{DcId, Secret, SlotRange, UnitId};
 use dujiang_unit::controller::{activate, closure, exchange, handover};
 use jiff::Timestamp;
 

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use dujiang_api::Slot;
 use dujiang_api::migration::Migration;
+use dujiang_types::Slot;
 use jiff::Timestamp;
 
 /// The slots that have data. The last unit may also own all later ones.

@@ -4,7 +4,7 @@
 use dujiang_api::health::ReplicaHealth;
 use dujiang_api::report::StandbyReport;
 use dujiang_api::unit::{SyncSet, Unit};
-use dujiang_api::{DcId, Epoch, Lsn, Position};
+use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::agent::{Action, Data, LocalState, PROMOTE, Process as Seen, Step};
 
 use crate::InjectedBug;

@@ -7,7 +7,7 @@ use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState, Ope
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, Unit};
-use dujiang_api::{DcId, Epoch};
+use dujiang_types::{DcId, Epoch};
 use dujiang_unit::controller::{ControllerState, Decision, Observation, View, decide, verdict};
 use dujiang_unit::lease::may_grant;
 use jiff::Timestamp;

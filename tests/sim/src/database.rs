@@ -1,6 +1,6 @@
 //! Lifecycle and client sessions of a simulated PostgreSQL server.
 
-use dujiang_api::Epoch;
+use dujiang_types::Epoch;
 
 use crate::event::{Event, Outcome};
 use crate::postgres::{Content, Process, RecordKind, Setting, Waiter};

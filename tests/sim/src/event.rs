@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_api::report::GatewayReport;
 use dujiang_api::unit::Unit;
-use dujiang_api::{Epoch, Revision};
+use dujiang_types::{Epoch, Revision};
 use dujiang_unit::agent::Step;
 
 use crate::postgres::Record;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::report::GatewayReport;
-use dujiang_api::{Epoch, Revision};
+use dujiang_types::{Epoch, Revision};
 
 use crate::event::{Event, Message, Outcome};
 use crate::network::Channel;

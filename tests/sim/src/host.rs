@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::keys::KeyReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_api::unit::Unit;
-use dujiang_api::{Epoch, Revision};
+use dujiang_types::keys::KeyReport;
+use dujiang_types::{Epoch, Revision};
 use dujiang_unit::agent::{self, AgentView};
 use dujiang_unit::lease::{HeldLease, PROMISE_MS};
 use dujiang_unit::timing::{KILL_MS_MAX, Timing};
@@ -89,7 +89,7 @@ impl World {
     }
 
     pub(crate) fn agent_record(&mut self, dc: Dc, record: Unit) {
-        let Some(unit) = dujiang_api::UnitId::new(record.metadata.name.clone())
+        let Some(unit) = dujiang_types::UnitId::new(record.metadata.name.clone())
             .ok()
             .and_then(|id| unit_index(&id))
         else {

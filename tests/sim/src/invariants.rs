@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Durability, FailureDomain, Phase, UnitStatus};
-use dujiang_api::{DcId, Epoch, Lsn, Position};
+use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::election::{Detached, complete};
 
 use crate::actions::setting_of;

@@ -1,7 +1,7 @@
 //! Lasting faults of gateways, instances and disks, and the three rules that the ladder of remedies must keep under them.
 
-use dujiang_api::liveness::{Activity, Liveness, Probe};
 use dujiang_api::rpo::HostStats;
+use dujiang_types::liveness::{Activity, Liveness, Probe};
 use dujiang_unit::path::{HostPath, PartState};
 use dujiang_unit::safety::SafetyContext;
 

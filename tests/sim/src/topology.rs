@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dujiang_api::{DcId, RegionId, UnitId};
+use dujiang_types::{DcId, RegionId, UnitId};
 
 /// Data centers of the simulated platform.
 pub const DC_COUNT: usize = 3;

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_api::Kind as _;
 use dujiang_api::ownership::expand;
 use dujiang_api::unit::{Durability, FailoverPolicy, FailureDomain, Phase, Unit, UnitSpec};
-use dujiang_api::{Epoch, Kind as _, Slot, SlotRange, UnitId};
+use dujiang_types::{Epoch, Slot, SlotRange, UnitId};
 use dujiang_unit::controller::{exchange, handover};
 use jiff::{SignedDuration, Timestamp};
 use rand::{RngExt as _, SeedableRng as _};

@@ -6,8 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_api::Slot;
-use dujiang_routing::key::mod11_10;
+use dujiang_types::Slot;
+use dujiang_types::routing_key::mod11_10;
 use serde::{Deserialize, Serialize};
 
 const LEN: usize = 18;

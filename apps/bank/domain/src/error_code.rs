@@ -1,6 +1,6 @@
 //! The bank's stable error codes, returned in RFC 9457 problem details alongside the platform's.
 
-dujiang_api::error_codes! {
+dujiang_types::error_codes! {
     /// A banking error, with its code, HTTP status and title.
     pub enum BankCode {
         /// The currency code is not supported.

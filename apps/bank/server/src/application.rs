@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::Router;
-use dujiang_api::import::AliasTarget;
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     AliasQuery, Application, Claims, Code, Failure, Incoming, Message, MessageOutcome, Migration,
     RelayToken, Transaction, Unit, UnitContext,
 };
+use dujiang_types::import::AliasTarget;
+use dujiang_types::slot_of;
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
 

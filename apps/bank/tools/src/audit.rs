@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::{DcId, UnitId};
-use dujiang_drill::environment::{Environment, ReplicaEndpoint};
-use dujiang_drill::protocol::{Findings, count};
+use dujiang_hooks::environment::{Environment, ReplicaEndpoint};
+use dujiang_hooks::protocol::{Findings, count};
 use dujiang_service::files;
+use dujiang_types::{DcId, UnitId};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::process::Command;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::{Code, UnitId};
 use dujiang_bank_domain::{AccountNumber, BankCode};
-use dujiang_drill::Failure;
-use dujiang_drill::environment::Environment;
-use dujiang_drill::journal::Outcome;
-use dujiang_drill::protocol::{Findings, count};
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::journal::Outcome;
+use dujiang_hooks::protocol::{Findings, count};
+use dujiang_types::{Code, Failure, UnitId};
 use jiff::civil::Date;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

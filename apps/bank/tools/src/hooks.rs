@@ -2,10 +2,10 @@
 
 use std::io::{self, Write as _};
 
-use dujiang_drill::Failure;
-use dujiang_drill::protocol::{
+use dujiang_hooks::protocol::{
     CheckRequest, Findings, SmokeRequest, WorkloadRequest, WorkloadSpec, WriteCounts,
 };
+use dujiang_types::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;

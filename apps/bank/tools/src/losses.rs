@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::loss::{LossManifest, Row};
-use dujiang_drill::Failure;
-use dujiang_drill::protocol::{DecodeRequest, DecodedLosses, LostRecord};
+use dujiang_hooks::protocol::{DecodeRequest, DecodedLosses, LostRecord};
+use dujiang_types::Failure;
+use dujiang_types::loss::{LossManifest, Row};
 
 use crate::verify::source::{UnitSource, primaries};
 
@@ -179,7 +179,7 @@ pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Fai
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::{Lsn, Position};
+    use dujiang_types::{Lsn, Position};
     use serde_json::json;
 
     use super::*;

@@ -7,19 +7,18 @@ use std::time::Duration;
 
 use clap::Parser;
 use comfy_table::{Table, presets};
-use dujiang_api::UnitId;
 use dujiang_bank_tools::hooks::Hook;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_bank_tools::{gaps, load, losses, saturate};
 use dujiang_client::Client;
-use dujiang_drill::environment::Environment;
-use dujiang_drill::journal;
-use dujiang_drill::losses::LossReport;
-use dujiang_drill::summary::Summary;
-use dujiang_install::{Failure, parse_duration};
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::journal;
+use dujiang_hooks::losses::LossReport;
+use dujiang_hooks::summary::Summary;
 use dujiang_pki::{Identity, read_token_file};
+use dujiang_types::{Failure, UnitId, parse_duration};
 use serde::Serialize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -226,7 +225,7 @@ impl Cli {
                 .collect());
         }
 
-        let manifests = dujiang_drill::losses::manifests(&environment.data, unit)
+        let manifests = dujiang_hooks::losses::manifests(&environment.data, unit)
             .map_err(|error| Failure::because("cannot read the loss manifests", &error))?;
         let records = manifests
             .iter()
@@ -238,7 +237,7 @@ impl Cli {
     async fn environment(&self) -> Result<Environment, Failure> {
         let Some(client) = self.client()? else {
             return Environment::open(
-                &dujiang_install::data_dir::locate(self.data.as_deref())?,
+                &dujiang_local::data_dir::locate(self.data.as_deref())?,
                 &self.application,
             );
         };
@@ -274,7 +273,7 @@ impl Cli {
         let environment = self.environment().await?;
         let client = match self.client()? {
             Some(client) => client,
-            None => dujiang_drill::health::connect(&environment.data, self.identity.as_deref())?,
+            None => dujiang_hooks::connect(&environment.data, self.identity.as_deref())?,
         };
 
         let (LossesCommand::Reapply(args) | LossesCommand::Approve(args)) = command;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::Path;
 
-use dujiang_api::UnitId;
-use dujiang_drill::Failure;
-use dujiang_drill::journal::{Ended, Line, Outcome, scan};
+use dujiang_hooks::journal::{Ended, Line, Outcome, scan};
+use dujiang_types::{Failure, UnitId};
 
 use crate::load::HttpRequest;
 use crate::request::Request;
@@ -145,8 +144,8 @@ impl<R: HttpRequest> Journal<R> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::{Code, Problem};
     use dujiang_bank_domain::BankCode;
+    use dujiang_types::{Code, Problem};
     use serde_json::json;
 
     use super::*;

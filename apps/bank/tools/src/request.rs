@@ -1,8 +1,7 @@
 //! The requests that a load sends to the bank, and their HTTP encoding.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
-use dujiang_routing::slot_of;
+use dujiang_types::{Slot, slot_of};
 use jiff::civil::Date;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -251,9 +250,9 @@ impl HttpRequest for Request {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::{Code, Problem};
     use dujiang_bank_domain::BankCode;
-    use dujiang_drill::journal::Outcome;
+    use dujiang_hooks::journal::Outcome;
+    use dujiang_types::{Code, Problem};
 
     use super::*;
 

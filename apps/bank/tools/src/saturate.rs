@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dujiang_drill::Failure;
-use dujiang_drill::environment::{Credentials, Environment};
-use dujiang_drill::summary::{Latency, LatencyHistogram};
+use dujiang_hooks::environment::{Credentials, Environment};
+use dujiang_hooks::summary::{Latency, LatencyHistogram};
+use dujiang_types::Failure;
 use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use dujiang_bank_domain::{Currency, Money};
-use dujiang_drill::Failure;
-use dujiang_drill::environment::Environment;
-use dujiang_drill::protocol::SmokeResult;
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::protocol::SmokeResult;
+use dujiang_types::Failure;
 use uuid::Uuid;
 
 use crate::load::{Client, HttpRequest as _, RetryPolicy};

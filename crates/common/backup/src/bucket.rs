@@ -10,11 +10,11 @@ use std::time::Duration;
 use data_encoding::{BASE64, HEXLOWER};
 use dujiang_api::backup::S3Storage;
 use dujiang_pki::anonymous_http_client;
-use dujiang_s3_protocol::signature::{
+use dujiang_service::files::SYSTEM_ROOTS;
+use dujiang_service::s3::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
 };
-use dujiang_s3_protocol::xml;
-use dujiang_service::files::SYSTEM_ROOTS;
+use dujiang_service::s3::xml;
 use dujiang_store::backup::BACKUP_BYTES_MAX;
 use jiff::Timestamp;
 use reqwest::header::{self, HeaderMap, HeaderValue};

@@ -3,7 +3,7 @@
 //! An object is a line that names the format, a random salt, and an LZ4 block in AES-256-GCM. Its key is the HMAC-SHA-256
 //! of the first two. Its name is authenticated too, so that no object can stand in for another.
 
-use dujiang_api::protocol::Secret;
+use dujiang_types::Secret;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};

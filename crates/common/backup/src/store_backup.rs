@@ -3,10 +3,10 @@
 //! A line that names the format precedes a sealed LZ4 block. That holds the root keys as one line of JSON, and then the
 //! records as [`Backup::encode`] writes them.
 
-use dujiang_api::keys::{KeyName, KeyVersion, Recipient};
-use dujiang_api::protocol::Secret;
 use dujiang_pki::{RootKeys, SealingKey};
 use dujiang_store::Backup;
+use dujiang_types::Secret;
+use dujiang_types::keys::{KeyName, KeyVersion, Recipient};
 
 use crate::compression::{compress, decompress};
 use crate::error::Error;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::Scope;
-use dujiang_api::error::chain;
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use dujiang_service::{control_servers, lock};
+use dujiang_types::Scope;
+use dujiang_types::error::chain;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{ClientBuilder, Url};
 use tokio::sync::Notify;

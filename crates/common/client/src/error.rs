@@ -1,6 +1,6 @@
 //! Errors of control API requests.
 
-use dujiang_api::{Code, Problem};
+use dujiang_types::{Code, Problem};
 use reqwest::{Method, Response, StatusCode};
 use serde::Deserialize as _;
 use serde_json::Value;

@@ -28,7 +28,7 @@ pub struct Event {
 impl Event {
     /// Decodes the data as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        Ok(dujiang_api::tolerant::from_str(&self.data)?)
+        Ok(dujiang_types::tolerant::from_str(&self.data)?)
     }
 }
 

@@ -4,8 +4,10 @@ mod client;
 mod endpoint_tasks;
 mod error;
 mod events;
+mod failure;
 mod request;
 mod resources;
+pub mod tasks;
 mod watch;
 
 pub use client::{Client, base_url};

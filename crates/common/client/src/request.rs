@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -154,7 +154,7 @@ impl Request {
     pub async fn json<T: DeserializeOwned>(self) -> Result<T, Error> {
         let body = Box::pin(self.response_body()).await?;
 
-        Ok(dujiang_api::tolerant::from_slice(if body.is_empty() {
+        Ok(dujiang_types::tolerant::from_slice(if body.is_empty() {
             b"null"
         } else {
             &body[..]

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
+use dujiang_types::error::chain;
 use reqwest::Method;
 
 use crate::client::Client;

@@ -5,10 +5,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::{Code, Problem};
 use dujiang_client::{Client, Error, Method, Precondition};
 use dujiang_pki::plain_http_client;
 use dujiang_pki::testing::TestCa;
+use dujiang_types::{Code, Problem};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;

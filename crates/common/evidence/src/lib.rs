@@ -11,7 +11,7 @@ mod key;
 mod report;
 
 pub use digest::{Digest, Hasher};
-pub use dujiang_api::config::SignatureAlgorithm;
+pub use dujiang_types::SignatureAlgorithm;
 pub use envelope::{Envelope, EnvelopeError, Signature};
 pub use key::{KeyError, PublicKey, Signer};
 pub use report::{

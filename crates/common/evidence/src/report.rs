@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-pub use dujiang_api::operation::Verdict;
-use dujiang_api::{DcId, Epoch, UnitId};
+pub use dujiang_types::rule::Verdict;
+use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

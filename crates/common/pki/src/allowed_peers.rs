@@ -1,6 +1,6 @@
 //! Restricts the peers of a TLS connection by role and data center.
 
-use dujiang_api::DcId;
+use dujiang_types::DcId;
 
 use crate::spiffe::{Role, SpiffeId};
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, HEXLOWER};
-use dujiang_api::ObjectMeta;
-use dujiang_api::protocol::Secret;
-use dujiang_api::settings::ENCRYPTED_PREFIX;
-use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_types::secret::ENCRYPTED_PREFIX;
+use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{ObjectMeta, Secret};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::SystemRandom;

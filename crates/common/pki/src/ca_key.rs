@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dujiang_api::error::chain;
+use dujiang_types::error::chain;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey};
 
 use crate::hsm::{Hsm, HsmAlgorithm};

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
 use data_encoding::HEXLOWER;
-use dujiang_api::keys::HostPublicKey;
 use dujiang_service::files;
+use dujiang_types::keys::HostPublicKey;
 use rcgen::{CertificateParams, KeyPair, SanType};
 use ring::hmac::{self, HMAC_SHA256};
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
-use dujiang_api::keys::KeyName;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
+use dujiang_types::keys::KeyName;
 use rustls::RootCertStore;
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::server::danger::ClientCertVerifier;

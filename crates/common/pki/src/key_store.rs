@@ -4,11 +4,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::PlatformId;
-use dujiang_api::keys::KeyName;
-use dujiang_api::protocol::Secret;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
+use dujiang_types::keys::KeyName;
+use dujiang_types::{PlatformId, Secret};
 use tokio::sync::watch;
 
 use crate::bundle::write_secret;

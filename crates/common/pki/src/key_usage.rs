@@ -1,8 +1,8 @@
 //! Which versions of the signing keys and secrets sign, verify and decrypt (ADR 0094).
 
-use dujiang_api::auth::{Jwks, TOKEN_TTL_S_MAX, platform_issuer};
-use dujiang_api::keys::{KeyName, KeyState, KeyVersion};
-use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
+use dujiang_types::auth::{Jwks, TOKEN_TTL_S_MAX, platform_issuer};
+use dujiang_types::keys::{KeyName, KeyState, KeyVersion};
+use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
 use jiff::Timestamp;
 use rcgen::KeyPair;
 
@@ -72,7 +72,7 @@ impl RootKeys {
 mod tests {
     use std::sync::Arc;
 
-    use dujiang_api::ObjectMeta;
+    use dujiang_types::ObjectMeta;
 
     use super::*;
     use crate::application_key::ApplicationKeys;

@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::{fmt, fs, io};
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use dujiang_api::ownership::principal_id;
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::{HostKeys, VersionedSecret};
-use dujiang_api::{AppId, UnitId};
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
+use dujiang_types::shadow::principal_id;
+use dujiang_types::versioned_secret::{HostKeys, VersionedSecret};
+use dujiang_types::{AppId, Secret, UnitId};
 use ring::hmac::{self, HMAC_SHA256, Key};
 
 use crate::application_key::ApplicationKeys;
@@ -288,8 +287,8 @@ impl Keyring {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::versioned_secret::SecretVersion;
     use dujiang_service::files;
+    use dujiang_types::versioned_secret::SecretVersion;
 
     use super::*;
 

@@ -52,7 +52,7 @@ pub use clients::{
     Connector, anonymous_http_client, external_http_client, http_client, plain_http_client,
 };
 pub use crypto::Fingerprint;
-pub use dujiang_api::keys::{KeyName, Recipient};
+pub use dujiang_types::keys::{KeyName, Recipient};
 pub use engine::{EngineCertificate, EngineIdentity};
 pub use error::Error;
 pub use etcd::{EtcdFiles, LoadedTrust};

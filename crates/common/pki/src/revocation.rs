@@ -4,7 +4,7 @@
 //! number, so the certificates of a host's databases and applications share one, which is derived from the host's name.
 //! The database certificates of one user share a serial number in the same way.
 
-use dujiang_api::HostId;
+use dujiang_types::HostId;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use ring::digest::{SHA256, digest};
 use time::OffsetDateTime;

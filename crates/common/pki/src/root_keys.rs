@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
-use dujiang_api::PlatformId;
-use dujiang_api::keys::{KeyName, KeyState, KeyVersion, Recipient};
-use dujiang_api::protocol::Secret;
+use dujiang_types::keys::{KeyName, KeyState, KeyVersion, Recipient};
+use dujiang_types::{PlatformId, Secret};
 use jiff::Timestamp;
 use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use data_encoding::HEXLOWER;
-use dujiang_api::keys::Recipient;
-use dujiang_api::protocol::Secret;
+use dujiang_types::Secret;
+use dujiang_types::keys::Recipient;
 use hpke::aead::ChaCha20Poly1305;
 use hpke::kdf::HkdfSha256;
 use hpke::kem::X25519HkdfSha256;

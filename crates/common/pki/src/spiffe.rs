@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_api::{AppId, DcId, HostId, PlatformId};
+use dujiang_types::{AppId, DcId, HostId, PlatformId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;

@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 
 use data_encoding::HEXLOWER;
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
+use dujiang_types::Secret;
+use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, PKCS_ED25519, SanType,

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-use dujiang_api::keys::KeyName;
-use dujiang_api::{AppId, DcId, PlatformId};
+use dujiang_types::keys::KeyName;
+use dujiang_types::{AppId, DcId, PlatformId};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::bundle::Bundle;

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::PlatformId;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{
     Acceptor, AllowedPeers, Bundle, CertificateAuthority, CertificateReloader, Connector, Identity,
     IssuancePolicy, KeyName, KeyStore, Peer, Role, RootKeys, SigningRequest,
 };
+use dujiang_types::PlatformId;
 use jiff::Timestamp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use dujiang_api::HostId;
 use dujiang_pki::ApplicationKey;
+use dujiang_types::HostId;
 
 use crate::credentials::Login;
 

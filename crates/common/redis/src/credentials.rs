@@ -1,7 +1,7 @@
 //! The ACL users of a durable cache. A program knows none of their passwords.
 
-use dujiang_api::Epoch;
 use dujiang_pki::ApplicationKey;
+use dujiang_types::Epoch;
 
 /// The name of an epoch's user is this and the epoch.
 pub(crate) const CLIENT_PREFIX: &str = "client-";

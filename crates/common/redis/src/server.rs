@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dujiang_api::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
-use dujiang_api::{Epoch, HostId};
 use dujiang_pki::{ApplicationKey, Identity};
+use dujiang_types::{Epoch, HostId};
 use tokio::time::sleep;
 
 use crate::config::IDENTITY_FILE;

@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use dujiang_api::protocol::Secret;
 use dujiang_pki::{ApplicationKey, Identity};
+use dujiang_types::Secret;
 
 use crate::config::{IDENTITY_FILE, common_config};
 use crate::connection::Connection;

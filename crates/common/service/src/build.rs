@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use dujiang_api::version::Build;
+use dujiang_types::version::Build;
 
 static CURRENT: OnceLock<Build> = OnceLock::new();
 

@@ -4,9 +4,6 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::DcId;
-use dujiang_api::host::HostSpec;
-
 use crate::files;
 
 /// How often a running process reads the list.
@@ -21,17 +18,6 @@ pub fn load(data: &Path) -> io::Result<Vec<String>> {
 /// Replaces the list durably.
 pub fn save(data: &Path, urls: &[String]) -> io::Result<()> {
     files::write_json(&data.join(FILE), &urls)
-}
-
-/// The base URLs of the control hosts among `hosts`, starting with the one in `dc`.
-pub fn nearest_first<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>, dc: &DcId) -> Vec<String> {
-    let mut hosts: Vec<&HostSpec> = hosts.into_iter().filter(|host| host.control).collect();
-    hosts.sort_by_key(|host| host.dc != *dc);
-
-    hosts
-        .into_iter()
-        .map(|host| format!("https://{}", host.control_address()))
-        .collect()
 }
 
 /// Whether `listed`, which one of the `known` servers has sent, may replace them.

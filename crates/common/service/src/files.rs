@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use dujiang_api::tolerant;
+use dujiang_types::tolerant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

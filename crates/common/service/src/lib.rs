@@ -17,6 +17,7 @@ pub mod metrics;
 pub mod ports;
 pub mod proc;
 pub mod process;
+pub mod s3;
 pub mod sandbox;
 pub mod shares;
 mod sync;

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::Scope;
+use dujiang_types::Scope;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::sync::lock;

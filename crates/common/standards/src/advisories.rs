@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
 use dujiang_sbom::Ecosystem;
 use dujiang_sbom::osv::{Database, is_valid};
+use dujiang_types::FieldErrors;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{FieldErrors, Scope};
 use dujiang_sbom::osv::Database;
+use dujiang_types::{FieldErrors, Scope};
 use jiff::Timestamp;
 
 use crate::dependencies::{DEPENDENCY_KINDS, match_advisories};

@@ -5,11 +5,12 @@ use std::sync::{Arc, LazyLock};
 
 use dujiang_api::migration::Migration;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::scope::name_of;
-use dujiang_api::{Kind as _, Registry, Scope};
+use dujiang_api::{Kind as _, Registry};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use dujiang_sbom::manifests::{self, Manifest};
 use dujiang_sbom::{ReadError, cyclonedx, jar};
+use dujiang_types::Scope;
+use dujiang_types::scope::name_of;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

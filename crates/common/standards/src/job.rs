@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Document, Kind as _, Scope};
+use dujiang_api::{Document, Kind as _};
 use dujiang_sbom::osv::Database;
+use dujiang_types::Scope;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

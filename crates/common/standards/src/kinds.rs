@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
-use dujiang_api::validation::join;
-use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, Registry, ResourceSet};
+use dujiang_types::validation::join;
+use dujiang_types::{FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

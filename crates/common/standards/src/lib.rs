@@ -15,6 +15,7 @@ mod job;
 mod kinds;
 mod openapi;
 mod outcome;
+pub mod positions;
 mod references;
 mod rule;
 mod rulebook;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use dujiang_api::{Scope, ScopeLevel};
 use dujiang_service::isolated;
+use dujiang_types::{Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

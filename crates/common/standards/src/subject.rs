@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::{Document, Kind as _, Scope};
+use dujiang_api::{Document, Kind as _};
 use dujiang_iaas::money::Money;
 use dujiang_sbom::Inventory;
-use dujiang_yaml::{Positions, line_at};
+use dujiang_types::Scope;
 use serde_json::{Value, json};
 
 use crate::input_error::InputError;
+use crate::positions::{Positions, line_at};
 use crate::{openapi, sql};
 
 /// The resource kinds that standards can have as their scope, with their plurals.

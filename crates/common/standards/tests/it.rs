@@ -79,7 +79,7 @@ fn deleting_an_openapi_document_removes_its_operations() {
 
 #[test]
 fn templates_examples_and_applications_comply() {
-    for dir in ["crates/tools/cli/templates", "examples", "apps"] {
+    for dir in ["crates/tools/commands/templates", "examples", "apps"] {
         let mut files = read_project(
             &Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("../../..")

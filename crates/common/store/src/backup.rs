@@ -3,7 +3,7 @@
 //! The file is text: a JSON [`Header`], one JSON entry per line in key order, and a last line with the
 //! SHA-256 of all preceding bytes.
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 
 use crate::LeaseId;
 

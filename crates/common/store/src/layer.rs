@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 
 use crate::{Entry, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch};
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 
 /// A lease. Its keys are deleted when it expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

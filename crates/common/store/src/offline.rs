@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use dujiang_api::unknown_fields::{carry_over, known_part};
-use dujiang_api::version::{Build, PLATFORM_VERSION_KEY, PlatformVersion};
-use dujiang_api::{Kind, Object, tolerant};
+use dujiang_api::{Kind, Object};
+use dujiang_types::tolerant;
+use dujiang_types::version::{Build, PLATFORM_VERSION_KEY, PlatformVersion};
 use serde_json::Value;
 
 use crate::backup::BackupEntry;

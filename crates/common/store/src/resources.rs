@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dujiang_api::tolerant;
-use dujiang_api::{Kind, Object, Resource, Revision};
+use dujiang_api::{Kind, Object, Resource};
+use dujiang_types::{Revision, tolerant};
 use serde::Serialize;
 
 use crate::{Check, Entry, Error, Result, Store, Txn, Write};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 
 use crate::{Entry, LeaseId, Listing, Result, Txn, TxnOutcome, Watch};
 

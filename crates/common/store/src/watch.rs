@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use futures_util::stream::{Stream, StreamExt};
 
 use crate::{Error, Event, Result};

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_access::{Grant, Role};
-use dujiang_api::scope::ScopeLevel;
 use dujiang_api::{Document, DynKind};
 use dujiang_cluster::codec;
+use dujiang_types::scope::ScopeLevel;
 
 use crate::authn::users;
 use crate::caller::Caller;

@@ -8,9 +8,9 @@ use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{Entry, Head};
 use dujiang_api::archive::Period;
 use dujiang_api::status::Restored;
-use dujiang_api::tolerant;
 use dujiang_cluster::{Cluster, codec};
 use dujiang_store::backup::BackupEntry;
+use dujiang_types::tolerant;
 
 use crate::archive::{self, Archive, Collection, Description, Record};
 use crate::audit::{DIGITS, HEAD_KEY, PREFIX, key};
@@ -261,7 +261,7 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Revision;
+    use dujiang_types::Revision;
 
     use super::*;
 

@@ -10,10 +10,11 @@ use dujiang_access::{Action, Grant};
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::scope::SCOPE_KINDS;
-use dujiang_api::{AccessClass, AuthzAttributes, Code, Document, DynKind, Kind, Scope, ScopeLevel};
+use dujiang_api::{AccessClass, AuthzAttributes, Document, DynKind, Kind};
 use dujiang_cluster::codec;
 use dujiang_pki::SpiffeId;
+use dujiang_types::scope::SCOPE_KINDS;
+use dujiang_types::{Code, Scope, ScopeLevel};
 use serde::de::DeserializeOwned;
 
 use crate::archive;

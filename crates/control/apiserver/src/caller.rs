@@ -11,9 +11,9 @@ use dujiang_access::audit::AuthMethod;
 use dujiang_access::person::AccessEnded;
 use dujiang_access::{Action, Grant, Role};
 use dujiang_api::operation::Operation;
-use dujiang_api::{Code, Scope};
 use dujiang_pki::{self as pki, Peer, SpiffeId};
 use dujiang_service::http::ClientAddr;
+use dujiang_types::{Code, Scope};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::authn::persons;

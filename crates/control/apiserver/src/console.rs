@@ -5,7 +5,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
-use dujiang_api::Code;
+use dujiang_types::Code;
 use rust_embed::Embed;
 
 use crate::authn::sessions;

@@ -8,12 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dujiang_api::Code;
 use dujiang_cache::{DATABASE_CERTIFICATES_PREFIX as PREFIX, ResourceCache};
 use dujiang_cluster::codec;
 use dujiang_pki::{SpiffeId, serial_number_of};
 use dujiang_store::Txn;
 use dujiang_store::limits::LEASE_TTL_MAX;
+use dujiang_types::Code;
 use serde::{Deserialize, Serialize};
 
 use crate::authn::persons;

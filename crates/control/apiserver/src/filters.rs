@@ -12,8 +12,8 @@ use dujiang_access::api::UserRequest;
 use dujiang_access::audit::{AuditEvent, STARTED, redact};
 use dujiang_access::quota::Urgency;
 use dujiang_access::{Action, AuditLevel};
-use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_store::Txn;
+use dujiang_types::{Code, Scope, ScopeLevel};
 use futures_util::StreamExt as _;
 
 use crate::audit::{self, AuditContext};

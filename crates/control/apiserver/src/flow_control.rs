@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_access::limits::TENANT_REQUESTS;
-use dujiang_api::Code;
 use dujiang_api::rate_limit::RateLimiter;
 use dujiang_service::lock;
+use dujiang_types::Code;
 use nix::time::ClockId;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

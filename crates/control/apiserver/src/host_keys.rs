@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use dujiang_api::host::{Host, HostPhase, HostSpec};
-use dujiang_api::keys::HostPublicKey;
-use dujiang_api::{Code, HostId};
 use dujiang_cache::REVOKED_HOST_KEYS;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_cluster::{Cluster, codec};
 use dujiang_pki::{Fingerprint, HostKeyCheck, SpiffeId, seal};
 use dujiang_service::lock;
 use dujiang_store::Txn;
+use dujiang_types::keys::HostPublicKey;
+use dujiang_types::{Code, HostId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ApiError, ApiResult};

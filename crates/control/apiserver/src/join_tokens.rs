@@ -1,9 +1,9 @@
 //! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
 
 use dujiang_api::join::{JoinToken, TokenUse};
-use dujiang_api::{HostId, Revision};
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::Txn;
+use dujiang_types::{HostId, Revision};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::authn::sessions::digest;

@@ -6,9 +6,9 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use dujiang_api::Code;
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_cluster::metrics::RequestLabels;
+use dujiang_types::Code;
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 
 use crate::authn::sessions;
 use crate::error::ApiError;

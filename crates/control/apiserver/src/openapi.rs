@@ -4,11 +4,12 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_api::Registry;
 use dujiang_api::kind::collect_schemas;
 use dujiang_api::operation::UserChange;
 use dujiang_api::resource::Deleted;
-use dujiang_api::{Problem, Registry, ScopeLevel};
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
+use dujiang_types::{Problem, ScopeLevel};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 

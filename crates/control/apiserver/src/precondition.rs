@@ -2,7 +2,8 @@
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use dujiang_api::{Code, Resource, Revision};
+use dujiang_api::Resource;
+use dujiang_types::{Code, Revision};
 use serde::Serialize;
 
 use crate::error::{ApiError, ApiResult};

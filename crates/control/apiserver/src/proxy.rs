@@ -11,8 +11,8 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::protocol::LEADER_HINT;
-use dujiang_api::{Code, Problem};
 use dujiang_service::lock;
+use dujiang_types::{Code, Problem};
 
 use crate::body;
 use crate::error::{ApiError, ApiResult, chain, not_leader};

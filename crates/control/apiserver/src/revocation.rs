@@ -4,8 +4,9 @@
 //! that name from then on, so the name cannot be used again.
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::{Code, Document, HostId, Kind as _};
+use dujiang_api::{Document, Kind as _};
 use dujiang_cache::REVOKED_HOSTS;
+use dujiang_types::{Code, HostId};
 use jiff::Timestamp;
 use serde_json::json;
 

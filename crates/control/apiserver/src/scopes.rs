@@ -5,8 +5,9 @@ use axum::http::Uri;
 use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::scope::{ID_SEPARATOR, SCOPE_KINDS};
-use dujiang_api::{Document, DynKind, FieldError, Kind as _, Scope, ScopeLevel};
+use dujiang_api::{Document, DynKind, Kind as _};
+use dujiang_types::scope::{ID_SEPARATOR, SCOPE_KINDS};
+use dujiang_types::{FieldError, Scope, ScopeLevel};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use dujiang_api::{Code, Scope};
 use dujiang_service::shares::{Capacity, Shares, Slot, charged_tenant};
+use dujiang_types::{Code, Scope};
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 

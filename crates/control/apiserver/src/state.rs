@@ -9,12 +9,12 @@ use axum::http::Extensions;
 use dujiang_api::Registry;
 use dujiang_api::host::Host;
 use dujiang_api::status::StoreView;
-use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_cluster::Cluster;
 use dujiang_pki::{
     AllowedPeers, CertificateAuthority, Identity, KeyName, KeyStore, Role, http_client,
 };
 use dujiang_store::{Layered, Store};
+use dujiang_types::versioned_secret::VersionedSecret;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 

@@ -11,11 +11,11 @@ use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
 use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::controller::verdict;
 use dujiang_unit::rpo;
 

@@ -1,11 +1,11 @@
 //! Audits `dujiang store resume`. It runs while the store is down, so the host's agent reports it afterwards.
 
 use dujiang_access::audit::{AuditEvent, AuthMethod};
-use dujiang_api::HostId;
 use dujiang_api::host::Host;
 use dujiang_api::member::Resumption;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_types::HostId;
 
 use crate::audit::{self, AuditContext};
 use crate::error::ApiResult;

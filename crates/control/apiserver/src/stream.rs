@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dujiang_api::{Code, Revision};
 use dujiang_service::http::Disconnect;
+use dujiang_types::{Code, Revision};
 use futures_util::stream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 

@@ -6,10 +6,10 @@ use dujiang_access::Grant;
 use dujiang_access::audit::Entry;
 use dujiang_access::member;
 use dujiang_api::operation::{UserAccess, UserChange};
-use dujiang_api::validation::join;
-use dujiang_api::{Code, Revision};
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::Txn;
+use dujiang_types::validation::join;
+use dujiang_types::{Code, Revision};
 use uuid::Uuid;
 
 use crate::authn::users;

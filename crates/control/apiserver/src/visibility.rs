@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::Resource;
 use dujiang_api::status::{AgentView, Status};
-use dujiang_api::{AppId, Code, Resource, Scope};
 use dujiang_cache::ResourceCache;
+use dujiang_types::{AppId, Code, Scope};
 
 use crate::error::{ApiError, ApiResult};
 

@@ -6,9 +6,9 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
-use dujiang_api::settings::{ConfigSpec, ENCRYPTED_PREFIX, SecretSpec};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, Code, Document, Kind, Object};
+use dujiang_api::{Document, Kind, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
@@ -17,6 +17,8 @@ use dujiang_iaas::Inventory;
 use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_pki::ApplicationKeys;
+use dujiang_types::secret::ENCRYPTED_PREFIX;
+use dujiang_types::{AppId, Code};
 
 pub(crate) struct ApplicationAdmission;
 

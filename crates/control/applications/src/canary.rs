@@ -1,10 +1,11 @@
 //! Brings the canary in an application's status in line with its `Rollout`.
 
+use dujiang_api::ConditionStatus;
 use dujiang_api::canary::Canary;
 use dujiang_api::instances::{ApplicationStatus, DataCenterInstances};
 use dujiang_api::platform::Application;
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_api::{ConditionStatus, DcId};
+use dujiang_types::DcId;
 
 /// Starts, reroutes or ends the canary. The rollout state machine then starts or stops its instances.
 pub(crate) fn apply(

@@ -6,11 +6,11 @@ use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, Code, HostId};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_hosts::tasks;
+use dujiang_types::{AppId, Code, HostId};
 use jiff::SignedDuration;
 
 /// The timeout of a step that runs a command. The host enforces the command's own.

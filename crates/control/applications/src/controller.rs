@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::ownership::is_shadow;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, UnitSpec};
-use dujiang_api::{AppId, Condition, ConditionStatus, DcId, Kind as _, SlotRange};
+use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_apiserver::admission::Creator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, deletion};
@@ -20,6 +19,8 @@ use dujiang_cache::transaction;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_service::lock;
+use dujiang_types::shadow::is_shadow;
+use dujiang_types::{AppId, DcId, SlotRange};
 use jiff::Timestamp;
 
 use crate::canary;

@@ -3,13 +3,14 @@
 use dujiang_api::domain::{DomainSpec, is_delegated};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
-use dujiang_api::validation::join;
-use dujiang_api::{Code, Document, FieldError, Kind as _, Scope};
+use dujiang_api::{Document, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cache::Reader;
 use dujiang_iaas::kinds::EnvironmentSpec;
+use dujiang_types::validation::join;
+use dujiang_types::{Code, FieldError, Scope};
 
 /// It also applies to the writes of rollouts and of operator certificates.
 pub(crate) struct DomainAdmission;

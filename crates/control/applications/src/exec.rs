@@ -3,7 +3,6 @@
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::command::{CommandOutput, CommandResult, ExecCommand, RunScheduled};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
 use dujiang_api::platform::{Application, ApplicationSpec};
@@ -18,6 +17,7 @@ use dujiang_cache::transaction;
 use dujiang_hosts::tasks;
 use dujiang_pki::ApplicationKeys;
 use dujiang_service::routes;
+use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use serde_json::{from_value, to_value};
 

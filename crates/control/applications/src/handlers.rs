@@ -9,7 +9,6 @@ use dujiang_api::database_access::DatabaseCredentialsRequest;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::protocol::Certificate;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
-use dujiang_api::{AppId, Code};
 use dujiang_apiserver::App;
 use dujiang_apiserver::body::Json;
 use dujiang_apiserver::caller::Caller;
@@ -19,6 +18,7 @@ use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{ApplicationKeys, SpiffeId, credential_name};
 use dujiang_service::routes;
+use dujiang_types::{AppId, Code};
 
 use crate::admission::zones;
 

@@ -10,7 +10,8 @@ use dujiang_api::instances::{
 };
 use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
-use dujiang_api::{Condition, ConditionStatus, DcId, HostId};
+use dujiang_api::{Condition, ConditionStatus};
+use dujiang_types::{DcId, HostId};
 use jiff::{SignedDuration, Timestamp};
 
 /// Instances that are not ready this long after their start are reported as failed. The rollout continues if they become ready.

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::AppId;
 use dujiang_api::command::RunScheduled;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
@@ -14,6 +13,7 @@ use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_store::Txn;
+use dujiang_types::AppId;
 
 /// Finished runs that are kept for each process. A frequent schedule would otherwise displace all other operations.
 const HISTORY_MAX: usize = 3;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::archive::Period;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::{ConditionStatus, Kind as _, Revision};
+use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::archive::{
     Archive, ArchiveState, Gap, collections, repository_of, unavailable,
@@ -14,6 +14,7 @@ use dujiang_backup::Error;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_store::Txn;
+use dujiang_types::Revision;
 use jiff::{SignedDuration, Timestamp};
 use uuid::Uuid;
 

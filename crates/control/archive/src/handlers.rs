@@ -5,14 +5,15 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use dujiang_access::Action;
+use dujiang_api::ConditionStatus;
 use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
-use dujiang_api::{Code, ConditionStatus};
 use dujiang_apiserver::App;
 use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of};
 use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_service::routes;
+use dujiang_types::Code;
 use jiff::SignedDuration;
 
 use crate::backups::{self, BackupState};

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::{Code, ConditionStatus};
+use dujiang_api::ConditionStatus;
 use dujiang_apiserver::App;
 use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_backup::{Error, Repository};
 use dujiang_cluster::controller::Periodic;
+use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::status::has_passed;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Revision;
 use dujiang_api::archive::Period;
 use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, Description, Record};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::{Cluster, codec};
 use dujiang_store::{Entry, Txn};
+use dujiang_types::Revision;
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 

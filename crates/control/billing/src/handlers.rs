@@ -7,7 +7,6 @@ use axum::extract::{Extension, Query, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_access::Action;
-use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -20,6 +19,7 @@ use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
 use dujiang_service::routes;
+use dujiang_types::{Code, Scope, ScopeLevel};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::archive::Period;
-use dujiang_api::{Code, Kind as _, Object};
+use dujiang_api::{Kind as _, Object};
 use dujiang_apiserver::archive::{self, ArchiveState, Collection, Description};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
@@ -14,6 +14,7 @@ use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec};
 use dujiang_store::{Entry, Result, Txn, resources};
+use dujiang_types::Code;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::platform::Empty;
-use dujiang_api::scope::name_of;
-use dujiang_api::{Kind as _, Object, Resource, Revision, Scope};
+use dujiang_api::{Kind as _, Object, Resource};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec;
@@ -15,6 +14,8 @@ use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec, TenantSpec};
 use dujiang_iaas::money::Decimal;
 use dujiang_store::Txn;
+use dujiang_types::scope::name_of;
+use dujiang_types::{Revision, Scope};
 use uuid::Uuid;
 
 use crate::history;

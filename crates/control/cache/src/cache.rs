@@ -5,10 +5,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dujiang_api::error::chain;
-use dujiang_api::{Registry, Revision};
+use dujiang_api::Registry;
 use dujiang_service::lock;
 use dujiang_store::{Error, Listing, Result, Store, Txn};
+use dujiang_types::Revision;
+use dujiang_types::error::chain;
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dujiang_api::Revision;
 use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_types::Revision;
 
 use crate::record::{Change, Record};
 

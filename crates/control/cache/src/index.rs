@@ -3,8 +3,9 @@
 //! Terms start and end with a zero byte, which no store key contains.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{Document, DynKind, Kind as _, Registry, Scope};
+use dujiang_api::{Document, DynKind, Kind as _, Registry};
+use dujiang_types::Scope;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
 
 /// Distinguishes an index key from a store key.
 pub(crate) fn is_index_key(key: &str) -> bool {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::{Document, Kind, Object, Revision, Scope};
+use dujiang_api::{Document, Kind, Object};
+use dujiang_types::{Revision, Scope};
 
 use crate::index;
 use crate::record::Record;

@@ -16,12 +16,11 @@ use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::upgrade::{HostStage, UpgradeProgress};
-use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
-use dujiang_api::{
-    AppId, DcId, Document, HostId, Kind, Object, OperationId, Registry, Revision, Scope, UnitId,
-};
+use dujiang_api::{Document, Kind, Object, Registry};
 use dujiang_routing::table::BackendRoute;
 use dujiang_store::{Batch, Entry, Event, Listing, resources};
+use dujiang_types::version::{PLATFORM_VERSION_KEY, PlatformVersion};
+use dujiang_types::{AppId, DcId, HostId, OperationId, Revision, Scope, UnitId};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::Revision;
 use dujiang_store::{
     Entry, Error, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write,
 };
+use dujiang_types::Revision;
 
 use crate::cache::Cache;
 use crate::conflicts::{Commit, Conflict, Footprint, Ticket};

@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use dujiang_api::Object;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Drain, Operation, OperationSpec, OperationState, OperationStatus};
 use dujiang_api::platform::Empty;
-use dujiang_api::{Object, Revision, Scope};
 use dujiang_store::{
     Error, Layered, RedbStore, Result, Store, StoreLayer, Txn, TxnOutcome, resources,
 };
+use dujiang_types::{Revision, Scope};
 use futures_util::future::join_all;
 use tempfile::TempDir;
 

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dujiang_api::Revision;
 use dujiang_service::lock;
+use dujiang_types::Revision;
 use tokio::time::Instant;
 
 use crate::conflicts::{ReadSet, TransactionId};

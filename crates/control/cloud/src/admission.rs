@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Document, Kind as _, Registry};
+use dujiang_api::{Document, Kind as _, Registry};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
@@ -12,6 +12,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
+use dujiang_types::Code;
 use uuid::Uuid;
 
 use crate::inventory::inventory_for;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::{Code, Kind as _, Revision};
 use dujiang_apiserver::App;
 use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -14,6 +14,7 @@ use dujiang_iaas::Inventory;
 use dujiang_iaas::backups::{Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
 use dujiang_iaas::kinds::DiskBackupSpec;
+use dujiang_types::{Code, Revision};
 
 use crate::backup_objects::{BackupObjects, DIRECTORY, Manifest};
 use crate::inventory::inventory;

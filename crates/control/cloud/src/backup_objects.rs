@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dujiang_api::error::chain;
-use dujiang_api::keys::KeyName;
-use dujiang_api::protocol::Secret;
 use dujiang_apiserver::archive::{Archive, ArchiveState};
 use dujiang_backup::cipher;
 use dujiang_cluster::Cluster;
 use dujiang_iaas::backups::DiskBackup;
 use dujiang_iaas::kinds::DiskBackupContent;
 use dujiang_pki::RootKeys;
+use dujiang_types::Secret;
+use dujiang_types::error::chain;
+use dujiang_types::keys::KeyName;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;

@@ -1,13 +1,13 @@
 //! Rotates the platform's client certificate in the trust store of each pool's Incus.
 
 use async_trait::async_trait;
-use dujiang_api::keys::{KeyName, KeyState, RotateKeys};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::keys::{KeyConsumer, Stage};
 use dujiang_apiserver::operations::Context;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
 use dujiang_pki::EngineCertificate;
+use dujiang_types::keys::{KeyName, KeyState, RotateKeys};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::json;

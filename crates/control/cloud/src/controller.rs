@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::{Code, Kind as _};
+use dujiang_api::Kind as _;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cache::Subscription;
 use dujiang_cluster::Cluster;
@@ -15,6 +15,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, S
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{ProjectSpec, TenantSpec};
 use dujiang_service::lock;
+use dujiang_types::Code;
 
 use crate::metrics;
 use crate::reconcile::{self, Key, Outcome};

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_api::Object;
-use dujiang_api::isolation::Isolation;
 use dujiang_api::platform::Application;
-use dujiang_api::validation::join;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_iaas::application_flows::{self, application_at, compile};
 use dujiang_iaas::flow::{self, FlowVerdict};
 use dujiang_iaas::kinds::{Endpoint, MachineSpec, Protocol, network_of};
 use dujiang_iaas::{Inventory, machine_flows};
+use dujiang_types::isolation::Isolation;
+use dujiang_types::validation::join;
 use ipnet::Ipv4Net;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

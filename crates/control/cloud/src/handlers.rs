@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, State};
 use dujiang_access::Action;
-use dujiang_api::keys::KeyName;
-use dujiang_api::{Code, Kind as _, Object, Scope};
+use dujiang_api::{Kind as _, Object};
 use dujiang_apiserver::body::Json;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -16,6 +15,8 @@ use dujiang_iaas::flow::FlowVerdict;
 use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
 use dujiang_service::routes;
+use dujiang_types::keys::KeyName;
+use dujiang_types::{Code, Scope};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};

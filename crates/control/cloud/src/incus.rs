@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::Code;
-use dujiang_api::error::chain;
-use dujiang_api::keys::KeyName;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
 use dujiang_pki::KeyStore;
 use dujiang_service::lock;
+use dujiang_types::Code;
+use dujiang_types::error::chain;
+use dujiang_types::keys::KeyName;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Document, Kind as _, Scope, ScopeLevel};
+use dujiang_api::{Document, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::{Reader, Record};
@@ -12,6 +12,7 @@ use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{
     Endpoint, EnvironmentSpec, FlowRuleSpec, ProjectSpec, TenantSpec, ZoneSpec,
 };
+use dujiang_types::{Scope, ScopeLevel};
 
 /// The kinds that take nothing from a pool, so that only their own tenant's matter.
 const HOSTED_KINDS: [&str; 3] = [

@@ -3,13 +3,14 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use dujiang_access::Action;
-use dujiang_api::{Kind as _, Problem, Resource};
+use dujiang_api::{Kind as _, Resource};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
 use dujiang_service::routes;
+use dujiang_types::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_api::{Code, ConditionStatus, Document, Kind as _, Object};
+use dujiang_api::{ConditionStatus, Document, Kind as _, Object};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
@@ -13,6 +13,7 @@ use dujiang_iaas::kinds::{
 use dujiang_iaas::requests::{DrainMember, FenceMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_iaas::retention::undelete;
 use dujiang_store::{Txn, resources};
+use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -7,8 +7,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::unit::{Unit, UnitStatus};
-use dujiang_api::{DcId, Epoch, Revision};
 use dujiang_service::lock;
+use dujiang_types::{DcId, Epoch, Revision};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{ControllerState, Decision};
 use dujiang_unit::lease::may_grant;

@@ -1,8 +1,8 @@
 //! JSON encoding of store records.
 
-use dujiang_api::tolerant;
-use dujiang_api::{Document, Revision};
+use dujiang_api::Document;
 use dujiang_store::{Entry, Error, Result, Store};
+use dujiang_types::{Revision, tolerant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

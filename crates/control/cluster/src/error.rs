@@ -2,9 +2,9 @@
 
 use axum::response::{IntoResponse, Response};
 use dujiang_access::policy::Denial;
-pub use dujiang_api::error::chain;
-use dujiang_api::scope::without_tags;
-use dujiang_api::{Code, FieldError, Problem};
+pub use dujiang_types::error::chain;
+use dujiang_types::scope::without_tags;
+use dujiang_types::{Code, FieldError, Problem};
 use dujiang_workflow::InvalidTransition;
 
 /// An error response.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use dujiang_api::{HostId, Kind, Object};
+use dujiang_api::{Kind, Object};
 use dujiang_cache::Change;
 use dujiang_service::lock;
+use dujiang_types::HostId;
 use tokio::sync::{Notify, oneshot};
 
 /// A reason to reconcile. Events coalesce, so a controller acts on the current state and never counts them.

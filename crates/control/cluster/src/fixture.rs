@@ -4,8 +4,9 @@ use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::Application;
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, HostId, Kind, Object, Resource, Revision};
+use dujiang_api::{Kind, Object, Resource};
 use dujiang_cache::ResourceCache;
+use dujiang_types::{DcId, HostId, Revision};
 use serde_json::{Value, json};
 
 pub(crate) fn dc(name: &str) -> DcId {

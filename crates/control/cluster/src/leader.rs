@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dujiang_api::{DcId, Revision};
 use dujiang_service::lock;
 use dujiang_store::fenced::FencingToken;
 use dujiang_store::{Check, Listing, Store, Txn, TxnOutcome};
+use dujiang_types::{DcId, Revision};
 use dujiang_unit::leadership::{HEARTBEAT_MS, LeaderRecord, Leadership, PreviousLeader, VALID_MS};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;

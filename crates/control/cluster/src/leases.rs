@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
+use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
 use futures_util::future::join_all;
 
 use crate::error::ApiResult;

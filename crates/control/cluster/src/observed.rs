@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::GatewayReport;
-use dujiang_api::validation::join;
-use dujiang_api::version::COMPONENT;
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_cache::ResourceCache;
+use dujiang_types::validation::join;
+use dujiang_types::version::COMPONENT;
+use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::path::Responses;
 use dujiang_unit::rpo::LagTracker;
 

@@ -1,10 +1,11 @@
 //! Collects the reports about the gateways and instances through which a unit's requests pass.
 
+use dujiang_api::Kind as _;
 use dujiang_api::platform::{Application, ApplicationSpec, KeySource};
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Kind as _, UnitId};
 use dujiang_cache::ResourceCache;
+use dujiang_types::UnitId;
 use dujiang_unit::Timing;
 use dujiang_unit::path::{HostPath, PartState, RequestPath};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dujiang_api::Kind as _;
 use dujiang_api::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::cache::DurableCacheSpec;
@@ -11,10 +12,10 @@ use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::{AppId, HostId, Kind as _, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
+use dujiang_types::{AppId, HostId, UnitId};
 
 /// The kinds that the table is derived from.
 const ROUTED_KINDS: &[&str] = &[
@@ -409,10 +410,11 @@ fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTa
 
 #[cfg(test)]
 mod tests {
+    use dujiang_api::unit::Phase;
+    use dujiang_types::{Epoch, Revision};
+
     use super::*;
     use crate::fixture;
-    use dujiang_api::unit::Phase;
-    use dujiang_api::{Epoch, Revision};
 
     #[test]
     fn forwards_only_while_serving() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::ReplicaState;
-use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 
 /// Transitions retained per unit: enough for several failovers.

@@ -7,7 +7,6 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Code, DcId, HostId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
@@ -17,6 +16,7 @@ use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationSt
 use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
+use dujiang_types::{Code, DcId, HostId, UnitId};
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 

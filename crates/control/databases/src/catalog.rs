@@ -21,13 +21,12 @@ use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
 };
 use dujiang_database::lineage::begin_period;
-use dujiang_database::series::Series;
+use dujiang_database::series::{BACKUPS_INTACT, Series};
 use dujiang_store::Txn;
 use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
 use crate::agents::{self, rejected};
-use crate::conditions::BACKUPS_INTACT;
 use crate::{conditions, dependencies, import_adoption, lineage, reconciliation};
 
 pub(crate) const NAME: &str = "database-catalog";

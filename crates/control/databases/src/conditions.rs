@@ -6,9 +6,6 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
 use jiff::Timestamp;
 
-/// The condition that is `False` while a backup or a WAL segment of a unit's current database is known to be damaged or missing.
-pub const BACKUPS_INTACT: &str = "BackupsIntact";
-
 /// The reason of a unit's condition, if it has that.
 pub(crate) fn fault<'a>(unit: &'a Unit, kind: &str) -> Option<&'a str> {
     let conditions = &unit.status.conditions;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
-use dujiang_api::{DcId, Kind as _, OperationId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
@@ -14,6 +14,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_store::Txn;
+use dujiang_types::{DcId, OperationId, UnitId};
 use dujiang_unit::controller::mismatch;
 
 use crate::{conditions, lineage};

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use dujiang_api::AppId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Unit;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -15,6 +14,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_database::command::Command;
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::lineage::BackupSource;
+use dujiang_types::AppId;
 use jiff::SignedDuration;
 
 use crate::{agents, lineage};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
@@ -13,6 +12,7 @@ use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_database::operation::{BackupDatabase, RotateCredentials};
+use dujiang_types::UnitId;
 use jiff::SignedDuration;
 
 /// Ties an operation to one deletion: an application can be restored, written to, and deleted again.

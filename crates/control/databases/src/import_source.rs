@@ -5,13 +5,13 @@ use axum::extract::{Path, State};
 use dujiang_access::Action;
 use dujiang_api::database_import::{DatabaseImportSource, ExternalDatabase};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{FieldErrors, UnitId};
 use dujiang_apiserver::body;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_database::import::ImportSourceRequest;
 use dujiang_service::routes;
+use dujiang_types::{FieldErrors, UnitId};
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 pub use agents::schema_states;
 pub use applied::check_migration_change;
-pub use conditions::{BACKUPS_INTACT, set_fault};
+pub use conditions::set_fault;
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};

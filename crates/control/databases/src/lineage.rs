@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use dujiang_api::Kind as _;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::{AppId, Kind as _, Revision, UnitId};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
@@ -18,6 +18,7 @@ use dujiang_database::reconciliation::RestoreRecord;
 use dujiang_database::report::{DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX};
 use dujiang_database::series::Series;
 use dujiang_store::Txn;
+use dujiang_types::{AppId, Revision, UnitId};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::agents;

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
+use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::Application;
-use dujiang_api::protocol::Secret;
-use dujiang_api::{Object, tolerant};
 use dujiang_apiserver::error::{ApiError, ApiResult, chain};
 use dujiang_backup::{Error, Repository, cipher};
 use dujiang_database::lineage::Lineage;
 use dujiang_pki::{KeyName, KeyStore};
+use dujiang_types::{Secret, tolerant};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 

@@ -6,13 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::ownership::expand;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::scope::{SCOPE_KINDS, name_of};
 use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
-use dujiang_api::validation::join;
-use dujiang_api::{Kind as _, Scope, SlotRange, UnitId};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep, new_object};
 use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -24,6 +22,9 @@ use dujiang_database::kinds::{Database, DatabaseSpec};
 use dujiang_database::lineage::Lineage;
 use dujiang_pki::KeyStore;
 use dujiang_store::Txn;
+use dujiang_types::scope::{SCOPE_KINDS, name_of};
+use dujiang_types::validation::join;
+use dujiang_types::{Scope, SlotRange, UnitId};
 use jiff::SignedDuration;
 
 use crate::agents::rejected;

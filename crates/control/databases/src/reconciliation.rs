@@ -1,12 +1,12 @@
 //! Maintains the condition `Reconciled`, and starts the reconciliation of each primary that reports a need for one.
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{Phase, RECONCILED, Unit};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
 use dujiang_database::operation::ReconcileUnit;
+use dujiang_types::UnitId;
 
 use crate::{agents, conditions, lineage};
 

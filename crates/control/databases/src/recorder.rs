@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
-use dujiang_api::{AppId, Kind as _};
 use dujiang_apiserver::deletion::PURGE_FINALIZER;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
@@ -19,6 +19,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::lineage::Lineage;
 use dujiang_pki::KeyStore;
+use dujiang_types::AppId;
 
 use crate::agents::rejected;
 use crate::lineage_objects::LineageObjects;

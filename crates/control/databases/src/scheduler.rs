@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::validation::join;
-use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_cluster::Cluster;
@@ -16,6 +15,8 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
 use dujiang_service::lock;
+use dujiang_types::UnitId;
+use dujiang_types::validation::join;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::agents;

@@ -3,13 +3,13 @@
 //! Primaries do both by themselves when their keyring changes, so one that was off catches up when it returns.
 
 use async_trait::async_trait;
-use dujiang_api::keys::{KeyName, RotateKeys};
 use dujiang_api::unit::Unit;
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::keys::{KeyConsumer, Stage};
 use dujiang_apiserver::operations::Context;
 use dujiang_database::report::DatabaseView;
+use dujiang_types::keys::{KeyName, RotateKeys};
 
 use crate::agents::{self, rejected};
 

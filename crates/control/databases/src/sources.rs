@@ -1,6 +1,5 @@
 //! Checks that a series of backups reaches a recovery target, whether or not its database still runs.
 
-use dujiang_api::DcId;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -10,6 +9,7 @@ use dujiang_database::kinds::{DatabaseSpec, DatabaseState};
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series, describe_windows};
+use dujiang_types::DcId;
 use jiff::Timestamp;
 
 use crate::agents::{self, Poll, rejected};

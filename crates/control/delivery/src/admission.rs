@@ -3,7 +3,7 @@
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_api::{Code, Document, Kind, Object, Scope};
+use dujiang_api::{Document, Kind, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
@@ -13,6 +13,7 @@ use dujiang_applications::encrypt_values;
 use dujiang_cluster::Cluster;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
+use dujiang_types::{Code, Scope};
 
 use crate::support::{is_production, pipeline_key, rejected};
 

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::Bytes;
-use dujiang_api::scope::name_of;
-use dujiang_api::{Code, Kind as _, Scope, ScopeLevel};
+use dujiang_api::Kind as _;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
@@ -26,6 +25,8 @@ use dujiang_service::{files, lock};
 use dujiang_standards::{Content, Enforcement, Finding, Input, SourceOptions};
 use dujiang_standards_service::{Evaluator, reject_blocking, rulebook, team_and_zone};
 use dujiang_store::Txn;
+use dujiang_types::scope::name_of;
+use dujiang_types::{Code, Scope, ScopeLevel};
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
 use tempfile::TempDir;

@@ -402,7 +402,7 @@ fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
 /// Deletes the releases that nothing needs. It conflicts with a new rollout.
 async fn prune(cluster: &Cluster) -> ApiResult<()> {
     let pipelines = cluster.resources.list::<PipelineSpec>().await?;
-    let mut needed = releases_in_use(cluster, &dujiang_api::Scope::PLATFORM);
+    let mut needed = releases_in_use(cluster, &dujiang_types::Scope::PLATFORM);
     needed.extend(
         pipelines
             .iter()

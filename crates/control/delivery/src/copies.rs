@@ -10,9 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use dujiang_access::Action as ApiAction;
-use dujiang_api::error::chain;
 use dujiang_api::host::Host;
-use dujiang_api::{Code, HostId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::{App, proxy};
@@ -21,6 +19,8 @@ use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_release::release::{Release, ReleaseSpec};
 use dujiang_service::routes;
+use dujiang_types::error::chain;
+use dujiang_types::{Code, HostId};
 use futures_util::future::select_ok;
 
 use crate::artifacts;

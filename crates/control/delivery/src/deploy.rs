@@ -1,10 +1,9 @@
 //! The server's side of `dujiang app deploy`: an uploaded source tree starts a run of the application's implicit pipeline.
 
 use axum::body::Body;
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::scope::name_of;
-use dujiang_api::{AppId, Code, Kind as _, Scope, ScopeLevel};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
@@ -13,6 +12,8 @@ use dujiang_cache::transaction;
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{PipelineSpec, implicit_pipeline_id, is_implicit};
 use dujiang_store::Txn;
+use dujiang_types::scope::name_of;
+use dujiang_types::{AppId, Code, Scope, ScopeLevel};
 
 use crate::support::{has_isolation, rejected};
 use crate::{artifacts, source};

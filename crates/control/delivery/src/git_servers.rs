@@ -2,12 +2,13 @@
 //!
 //! A build's sandbox can connect to that server, so choosing it opens a flow from the hosts to any address.
 
-use dujiang_api::{Code, Document, Kind as _};
+use dujiang_api::{Document, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::PoolSpec;
 use dujiang_release::pipeline::PipelineSpec;
+use dujiang_types::Code;
 
 pub(crate) struct GitServerAdmission;
 

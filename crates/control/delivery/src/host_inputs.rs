@@ -7,7 +7,6 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{Code, HostId};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -20,6 +19,7 @@ use dujiang_release::pipeline::{
     GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
 };
 use dujiang_service::routes;
+use dujiang_types::{Code, HostId};
 use serde_json::json;
 
 use crate::support::{build_zone, is_production, rejected, send_package};

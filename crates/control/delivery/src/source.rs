@@ -6,9 +6,6 @@ use std::time::Duration;
 use axum::http::header;
 use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::protocol::Secret;
-use dujiang_api::scope::name_of;
-use dujiang_api::{Code, HostId, Scope};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_apiserver::{App, proxy};
@@ -23,6 +20,8 @@ use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSecretSpec, Pipelin
 use dujiang_service::files::SYSTEM_ROOTS;
 use dujiang_service::shares::charged_tenant;
 use dujiang_store::Txn;
+use dujiang_types::scope::name_of;
+use dujiang_types::{Code, HostId, Scope, Secret};
 use serde_json::json;
 
 use crate::support::{has_isolation, pipeline_key, rejected};

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use dujiang_api::Code;
-use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval};
@@ -14,6 +12,7 @@ use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;
+use dujiang_types::{Code, Scope};
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;

@@ -7,12 +7,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::{Kind as _, Revision, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::cell::UnitCell;
@@ -20,6 +20,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_cluster::leader;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_store::{Txn, TxnOutcome, resources};
+use dujiang_types::{Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{Change, ControllerState, Decision, Effect, View, decide};
 

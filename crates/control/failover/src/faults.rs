@@ -9,7 +9,6 @@ use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget, HostFault};
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::platform::DataCenter;
-use dujiang_api::{Code, HostId, UnitId};
 use dujiang_apiserver::caller::OperatorCertificate;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -18,6 +17,7 @@ use dujiang_assignment::{TaskState, Work};
 use dujiang_cache::transaction;
 use dujiang_hosts::tasks;
 use dujiang_service::routes;
+use dujiang_types::{Code, HostId, UnitId};
 
 /// Label of a drill whose fault was injected. An approval covers one fault.
 const INJECTED: &str = "fault-injected";

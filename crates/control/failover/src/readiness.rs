@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::readiness::{PreflightCheck, PreflightRequest, PreflightStatus, Readiness};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AuthzAttributes, Code, Kind as _};
+use dujiang_api::{AuthzAttributes, Kind as _};
 use dujiang_apiserver::authz::UnauthorizedBody;
 use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -18,6 +18,7 @@ use dujiang_assignment::{Task, TaskState, Work};
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::tasks;
 use dujiang_service::routes;
+use dujiang_types::Code;
 use dujiang_unit::readiness::failover_readiness;
 use serde_json::Value;
 

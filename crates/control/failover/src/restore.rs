@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::{CREDENTIAL_PREFIXES, resume_audit_log};
 use dujiang_cache::RESTORE_KEY;
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::offline::OfflineRecords;
+use dujiang_types::UnitId;
 use dujiang_unit::controller::mark_stale;
 
 /// The parameters of a restore.
@@ -128,10 +129,9 @@ fn convert(
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Epoch;
-    use dujiang_api::Revision;
     use dujiang_api::operation::RestoreStore;
     use dujiang_api::unit::Phase;
+    use dujiang_types::{Epoch, Revision};
     use dujiang_unit::controller::UNKNOWN_EPOCH;
     use jiff::Timestamp;
     use serde_json::{Value, json};

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use dujiang_api::cache::{CacheReport, DurableCacheSpec, READY, REPLICATED};
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::{AppId, HostId};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer, stopped};
@@ -14,6 +13,7 @@ use dujiang_cache::Transaction;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_service::lock;
+use dujiang_types::{AppId, HostId};
 
 use crate::placement::plan;
 

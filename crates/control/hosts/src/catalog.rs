@@ -3,19 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dujiang_api::Kind;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
-use dujiang_api::isolation::ApplicationFlows;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
-use dujiang_api::protocol::Secret;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, HostId, Kind, ObjectMeta, Revision, UnitId};
 use dujiang_assignment::{
     AssignedBucket, Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section,
     Task, UnitSummary, Work, replacement,
@@ -24,6 +22,8 @@ use dujiang_cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::SourceAccess;
 use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys};
+use dujiang_types::isolation::ApplicationFlows;
+use dujiang_types::{AppId, DcId, HostId, ObjectMeta, Revision, Secret, UnitId};
 
 use crate::{records, storage};
 

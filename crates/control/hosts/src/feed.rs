@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
+use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
-use dujiang_api::{HostId, Kind as _};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{Assignment, AssignmentPatch};
 use dujiang_cache::Change;
 use dujiang_cluster::Cluster;
 use dujiang_service::lock;
+use dujiang_types::HostId;
 use tokio::sync::{Notify, mpsc};
 
 use crate::catalog::{Catalog, Outdated};

@@ -6,10 +6,8 @@ use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dujiang_access::Action;
-use dujiang_api::HostId;
 use dujiang_api::member::MemberReport;
 use dujiang_api::status::HostView;
-use dujiang_api::tolerant;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -18,6 +16,7 @@ use dujiang_apiserver::{App, body};
 use dujiang_assignment::{PATCH_EVENT, SNAPSHOT_EVENT, WorkReport};
 use dujiang_service::http::Disconnect;
 use dujiang_service::routes;
+use dujiang_types::{HostId, tolerant};
 
 use crate::feed::AssignmentFeed;
 use crate::reports::WorkReports;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
@@ -17,12 +18,12 @@ use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, HostId, Kind as _, UnitId};
 use dujiang_apiserver::database_certificates::revocation_checksum;
 use dujiang_assignment::UnitSummary;
 use dujiang_cache::{
     Change, DATABASE_CERTIFICATES_PREFIX, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX, USERS_PREFIX,
 };
+use dujiang_types::{AppId, HostId, UnitId};
 
 use crate::catalog::{Catalog, Outdated, share_of};
 use crate::placement::replica_hosts;

@@ -1,10 +1,10 @@
 //! Makes a rotation wait for the hosts, whose agents pass new versions on to instances and caches.
 
 use async_trait::async_trait;
-use dujiang_api::keys::{KeyName, RotateKeys};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::keys::{KeyConsumer, Stage, pending_hosts};
 use dujiang_apiserver::operations::Context;
+use dujiang_types::keys::{KeyName, RotateKeys};
 
 pub(crate) struct KeyDelivery(pub(crate) KeyName);
 

@@ -5,18 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, HostId, Kind as _, Scope};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
 use dujiang_cache::{ResourceCache, Transaction};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_service::lock;
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, HostId, Scope};
 
 const NAME: &str = "instance-placement";
 /// Longer than the restart of an agent or of the control plane. Gateways use other hosts meanwhile.

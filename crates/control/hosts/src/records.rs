@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::HostId;
-use dujiang_api::tolerant;
 use dujiang_apiserver::UnfencedStore;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{Task, Work};
 use dujiang_cache::{Record, ResourceCache, TASKS_PREFIX};
 use dujiang_cluster::Cluster;
 use dujiang_store::Txn;
+use dujiang_types::{HostId, tolerant};
 
 /// Covers the longest test promotion, and the time to read its result.
 const PREFLIGHT_LIFETIME: Duration = Duration::from_secs(15 * 60);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dujiang_api::HostId;
 use dujiang_assignment::WorkReport;
 use dujiang_cluster::Cluster;
+use dujiang_types::HostId;
 use tokio::sync::watch;
 
 type ByHost = BTreeMap<HostId, Arc<WorkReport>>;

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec};
-use dujiang_api::keys::KeyName;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
-use dujiang_api::{DcId, HostId};
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
 use dujiang_cache::ResourceCache;
 use dujiang_pki::RootKeys;
+use dujiang_types::keys::KeyName;
+use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
+use dujiang_types::{DcId, HostId};
 
 use crate::storage_keys;
 

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use dujiang_api::keys::{KeyName, RotateKeys};
+use dujiang_api::Object;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_api::{HostId, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::keys::{KeyConsumer, Stage};
 use dujiang_apiserver::operations::Context;
 use dujiang_cluster::Cluster;
 use dujiang_pki::RootKeys;
+use dujiang_types::HostId;
+use dujiang_types::keys::{KeyName, RotateKeys};
 
 use crate::reports::work_report;
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use dujiang_api::operation::Operation;
 use dujiang_api::readiness::PreflightCheck;
-use dujiang_api::{Code, HostId, OperationId, Problem, Revision};
 use dujiang_apiserver::UnfencedStore;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{Task, TaskState, Work};
 use dujiang_cache::TASKS_PREFIX;
 use dujiang_cluster::Cluster;
 use dujiang_store::{Store, Txn};
+use dujiang_types::{Code, HostId, OperationId, Problem, Revision};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};

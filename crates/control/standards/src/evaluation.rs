@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
-use dujiang_api::{AppId, Code, Document, Kind, Object, Scope, ScopeLevel};
+use dujiang_api::{Document, Kind, Object};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cache::{Record, Transaction};
@@ -13,6 +13,7 @@ use dujiang_standards::{
     Content, Finding, Input, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
     WaiverSpec, built_in,
 };
+use dujiang_types::{AppId, Code, Scope, ScopeLevel};
 use futures_util::future::BoxFuture;
 
 /// Lists the built-in standards that have been published once, so that a deleted one stays deleted.

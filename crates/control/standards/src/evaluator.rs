@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::error::chain;
-use dujiang_api::{Code, Scope};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::request;
 use dujiang_apiserver::visibility::Visibility;
@@ -14,6 +12,8 @@ use dujiang_service::shares::{Capacity, Shares};
 use dujiang_standards::{
     AdvisorySetSpec, Budget, Content, Finding, Input, Job, Report, Rulebook, SandboxError,
 };
+use dujiang_types::error::chain;
+use dujiang_types::{Code, Scope};
 use tokio::sync::OwnedMutexGuard;
 
 /// Concurrent subprocesses. The subprocesses of all tenants together take at most 2 GiB of memory.

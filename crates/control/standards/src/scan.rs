@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Extension, State};
-use dujiang_api::Scope;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::router::Routes;
@@ -19,6 +18,7 @@ use dujiang_service::routes;
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
+use dujiang_types::Scope;
 use futures_util::future::try_join_all;
 
 use crate::evaluation::{

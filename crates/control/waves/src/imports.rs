@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{ImportState, OpenImport};
-use dujiang_api::{AppId, Object};
+use dujiang_api::Object;
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
+use dujiang_types::AppId;
+use dujiang_types::import::{ImportState, OpenImport};
 
 use crate::kind::{WavePhase, WaveSpec};
 use crate::legacy::LegacyState;

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::operation::Verdict;
 use dujiang_migration::{Break, Error, Observer, RejectedRecord};
 use dujiang_service::lock;
+use dujiang_types::rule::Verdict;
 use tokio::sync::watch;
 
 use crate::kind::WaveProgress;

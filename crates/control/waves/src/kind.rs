@@ -6,12 +6,10 @@ use dujiang_api::kind::Reference;
 use dujiang_api::kind::qualify;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{
-    AppId, Code, FieldError, FieldErrors, Kind, Object, Problem, ResourceSet, Scope, ScopeLevel,
-    params,
-};
+use dujiang_api::{Kind, Object, ResourceSet, params};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};
+use dujiang_types::{AppId, Code, FieldError, FieldErrors, Problem, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

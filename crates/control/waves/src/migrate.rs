@@ -2,13 +2,13 @@
 
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
-use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, load};
+use dujiang_types::import::ImportState;
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 

@@ -3,13 +3,13 @@
 //! Each step derives the outcome from both systems again, and no partial switch changes that outcome.
 
 use dujiang_access::Action;
-use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
+use dujiang_types::import::ImportState;
 use dujiang_workflow::{Progress, Step};
 
 use crate::imports::{self, IMPORT_PREFIX};

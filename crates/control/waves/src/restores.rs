@@ -6,13 +6,14 @@
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, Kind as _, Object};
+use dujiang_api::{Kind as _, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_databases::barrier;
+use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 
 use crate::kind::{WavePhase, WaveSpec};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

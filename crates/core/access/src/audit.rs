@@ -7,8 +7,8 @@
 use std::fmt::Write as _;
 
 use data_encoding::HEXLOWER;
-use dujiang_api::Scope;
 use dujiang_api::status::Restored;
+use dujiang_types::Scope;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

@@ -84,7 +84,7 @@ mod tests {
             from: "10.1.2.3".to_owned(),
             action: "operations.approve".to_owned(),
             object: "operations/a=b/approve".to_owned(),
-            scope: dujiang_api::Scope::PLATFORM,
+            scope: dujiang_types::Scope::PLATFORM,
             before: Value::Null,
             after: Value::Null,
             approval: Some("li".to_owned()),

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_api::ids::NameError;
+use dujiang_api::Kind as _;
 use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::scope::ScopeError;
-use dujiang_api::{DcId, Kind as _, Scope};
+use dujiang_types::ids::NameError;
+use dujiang_types::scope::ScopeError;
+use dujiang_types::{DcId, Scope};
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};

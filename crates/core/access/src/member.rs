@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::ids::{NameError, check_name};
+use dujiang_types::ids::{NameError, check_name};
 
 use crate::grant::Grant;
 use crate::role::Role;

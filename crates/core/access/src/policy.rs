@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use cedar_policy::{AuthorizationError, Decision, Effect, Policy, PolicySet, Response};
-use dujiang_api::{AccessClass, DcId};
+use dujiang_api::AccessClass;
+use dujiang_types::DcId;
 
 use self::index::PolicyIndex;
 pub use self::parser::PolicyError;

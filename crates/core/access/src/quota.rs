@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use dujiang_api::rate_limit::{RateLimiter, since_epoch};
-use dujiang_api::{Code, Scope};
+use dujiang_types::{Code, Scope};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 

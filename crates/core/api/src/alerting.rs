@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_types::FieldErrors;
+use dujiang_types::validation::{UrlError, check_url, join, suggestion};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::FieldErrors;
-use crate::validation::{UrlError, check_url, join, suggestion};
 
 /// Severity of the alerts that page the person on call.
 pub const CRITICAL: &str = "critical";

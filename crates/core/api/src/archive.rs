@@ -2,12 +2,12 @@
 
 use std::str::FromStr;
 
+use dujiang_types::ids::Revision;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::ids::Revision;
 use crate::resource::Condition;
 
 /// The `BackupRepository` that the control plane prefers to the default one.

@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use dujiang_types::{AppId, FieldErrors};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::ResourceSet;
 use crate::host::HostSpec;
 use crate::platform::ApplicationSpec;
-use crate::{AppId, FieldErrors, ResourceSet};
 
 /// Plural of the kind whose spec has an `address` and an optional [`BackendSpec`].
 pub const EXTERNAL_SYSTEMS: &str = "externalsystems";

@@ -2,13 +2,14 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use dujiang_types::FieldErrors;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::archive::ArchiveSchedule;
 use crate::platform::Empty;
-use crate::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use crate::{AccessClass, Kind, Object, ResourceSet};
 
 /// The repository of every unit that does not name another.
 pub const DEFAULT_REPOSITORY: &str = "default";

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Secret, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cache::CacheRoute;
-use crate::protocol::{Certificate, Secret};
-use crate::versioned_secret::VersionedSecret;
+use crate::protocol::Certificate;
 use crate::workload::JobSpec;
-use crate::{AppId, DcId, Epoch, HostId, Revision, SlotRange, UnitId};
 
 /// The `application_name` of the agent's session while it drains a primary. Sidecars admit no client while it exists.
 pub const DRAIN_SESSION_NAME: &str = "dujiang-drain";

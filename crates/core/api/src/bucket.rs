@@ -8,7 +8,9 @@ use crate::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use crate::platform::ApplicationSpec;
 use crate::settings::attributes_of;
 pub use crate::workload::BucketSpec;
-use crate::{AccessClass, AuthzAttributes, Condition, Kind, Object, Reference, ScopeLevel};
+use dujiang_types::ScopeLevel;
+
+use crate::{AccessClass, AuthzAttributes, Condition, Kind, Object, Reference};
 
 /// A bucket resource. It has the id of its application.
 pub type Bucket = Object<BucketSpec>;

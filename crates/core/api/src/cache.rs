@@ -4,17 +4,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::{DcId, Epoch, HostId, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::platform::ApplicationSpec;
-use crate::{
-    AccessClass, Condition, ConditionStatus, DcId, Epoch, HostId, Kind, Object, Reference,
-    ScopeLevel,
-};
+use crate::{AccessClass, Condition, ConditionStatus, Kind, Object, Reference};
 
 /// The condition that is true while the primary accepts commands.
 pub const READY: &str = "Ready";

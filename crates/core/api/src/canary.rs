@@ -2,19 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::UnitId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::UnitId;
 
 /// The header in which a client or a front end names the customer of a request that has no routing key.
 pub const HEADER_CUSTOMER: &str = "x-customer-id";
 /// The header whose value, the UID of a rollout, selects its canary.
 pub const HEADER_PREVIEW: &str = "x-canary-preview";
-/// The header with which a gateway's readiness probe tells an instance that it is stable, and may do background work.
-pub const HEADER_STABLE: &str = "dujiang-stable";
-/// Set for an instance on the SDK that must wait for [`HEADER_STABLE`].
-pub const ENV_SUPERVISED: &str = "DUJIANG_SUPERVISED";
 
 /// The canary of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

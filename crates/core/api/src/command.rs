@@ -1,12 +1,13 @@
 //! Commands that run once with an application's code and bindings, and the operations on its processes.
 
+use dujiang_types::{AppId, HostId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::instances::InstanceTemplate;
 use crate::operation::Target;
 use crate::platform::ApplicationSpec;
-use crate::{AppId, HostId, Kind as _, params};
+use crate::{Kind as _, params};
 
 fn target(application: &AppId) -> Target {
     Target::new(ApplicationSpec::PLURAL, application.as_str())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use dujiang_types::{DcId, SignatureAlgorithm};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -11,9 +12,8 @@ use utoipa::ToSchema;
 use crate::host::HostSpec;
 use crate::network::AddressRange;
 use crate::platform::TimingProfile;
-pub use crate::signature_algorithm::SignatureAlgorithm;
 use crate::unit::{FailoverPolicy, UnitSpec};
-use crate::{DcId, Kind as _, Resource};
+use crate::{Kind as _, Resource};
 
 /// The settings resource.
 pub type Settings = Resource<SettingsSpec, SettingsStatus>;

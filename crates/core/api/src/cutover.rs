@@ -1,9 +1,9 @@
 //! What all cutovers share: the stages of a unit that gives up its customers, and the hold of their requests (ADR 0080).
 
+use dujiang_types::error::{Code, Problem};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Code, Problem};
 use crate::operation::OperationStatus;
 use crate::unit::{Phase, UnitStatus};
 

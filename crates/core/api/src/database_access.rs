@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::{Secret, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::UnitId;
-use crate::protocol::Secret;
 
 /// Body of `POST /v1/applications/{name}/database-credentials` and `POST /v1/units/{name}/write-credentials`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

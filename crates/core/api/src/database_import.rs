@@ -3,11 +3,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use dujiang_types::Epoch;
+use dujiang_types::validation::FieldErrors;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::Epoch;
-use crate::validation::FieldErrors;
 
 /// PostgreSQL truncates longer identifiers.
 const IDENTIFIER_BYTES_MAX: usize = 63;

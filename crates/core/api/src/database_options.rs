@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use dujiang_types::validation::{FieldErrors, join};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
-
-use crate::validation::{FieldErrors, join};
 
 /// The extensions that PostgreSQL 15 to 18 let an ordinary role install (manual, "Additional Supplied Modules").
 const TRUSTED_EXTENSIONS: [&str; 20] = [

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::scope::{ScopeLevel, without_tags};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
-
-use crate::scope::{ScopeLevel, without_tags};
 
 /// Response of `GET /v1/api-resources`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

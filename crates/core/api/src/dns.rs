@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use crate::network::AddressRange;
-use crate::{DcId, HostId, RegionId, Revision};
+use dujiang_types::{DcId, HostId, RegionId, Revision};
 
 /// The DNS names of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

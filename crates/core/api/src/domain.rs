@@ -1,12 +1,13 @@
 //! The `Domain` kind, which delegates hostnames to tenants and zones (ADR 0074).
 
+use dujiang_types::{FieldErrors, Scope};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::platform::Empty;
 use crate::publication::is_dns_name;
-use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+use crate::{AccessClass, Kind, Object, Reference, ResourceSet};
 
 /// These names resolve to the client's own machine (RFC 6761, section 6.3), so they take no requests from anyone.
 const LOOPBACK_DOMAIN: &str = "localhost";

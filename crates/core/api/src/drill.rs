@@ -3,13 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
+use dujiang_types::UnitId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::Kind;
 use crate::operation::{Params, Target};
 use crate::platform::DataCenterSpec;
 use crate::unit::UnitSpec;
-use crate::{Kind, UnitId};
 
 /// The kind of object that a drill targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

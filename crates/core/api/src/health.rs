@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::dependency::DataDependency;
-use crate::{DcId, Epoch};
 
 /// The condition of a replica's files and WAL replay, as observed by its agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -8,14 +8,15 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
+use dujiang_types::keys::HostPublicKey;
+use dujiang_types::{DcId, HostId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::Resource;
 use crate::instances::InstanceSet;
-use crate::keys::HostPublicKey;
 use crate::platform::{Application, DMZ, DmzGatewaySpec, GatewaySpec};
-use crate::{DcId, HostId, Resource};
 
 /// Why a port cannot be assigned.
 #[derive(Debug, thiserror::Error)]
@@ -342,9 +343,13 @@ pub fn standby_collector<'a>(
     })
 }
 
-impl From<&DcId> for HostId {
-    /// The name of the one host of a data center that `dujiang up` simulates.
-    fn from(dc: &DcId) -> Self {
-        Self::new(dc.as_str()).expect("all names follow one rule")
-    }
+/// The base URLs of the control hosts among `hosts`, starting with the one in `dc`.
+pub fn control_urls<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>, dc: &DcId) -> Vec<String> {
+    let mut hosts: Vec<&HostSpec> = hosts.into_iter().filter(|host| host.control).collect();
+    hosts.sort_by_key(|host| host.dc != *dc);
+
+    hosts
+        .into_iter()
+        .map(|host| format!("https://{}", host.control_address()))
+        .collect()
 }

@@ -6,15 +6,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_types::isolation::ApplicationFlows;
+use dujiang_types::{AppId, DcId, HostId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::Condition;
 use crate::canary::Canary;
-use crate::isolation::ApplicationFlows;
 use crate::process::{GRACE_PERIOD_S_DEFAULT, ProcessSpec};
 use crate::workload::BucketSpec;
-use crate::{AppId, Condition, DcId, HostId};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
 pub const INSTANCES_MAX: u16 = 32;

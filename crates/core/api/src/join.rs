@@ -1,10 +1,10 @@
 //! Join tokens, with which a new host obtains its credentials.
 
+use dujiang_types::HostId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::HostId;
 use crate::protocol::Certificate;
 
 /// A join token, without its secret.

@@ -6,6 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
+use dujiang_types::error::Problem;
+use dujiang_types::ids::{DcId, check_name};
+use dujiang_types::scope::{Scope, ScopeLevel};
+use dujiang_types::validation::{FieldError, FieldErrors};
+use dujiang_types::{ObjectMeta, tolerant};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,12 +20,7 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::access_class::AccessClass;
-use crate::error::Problem;
-use crate::ids::{DcId, check_name};
-use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
-use crate::scope::{Scope, ScopeLevel};
-use crate::tolerant;
-use crate::validation::{FieldError, FieldErrors};
+use crate::resource::{API_VERSION, Document, Resource};
 
 /// A resource of kind `K`.
 pub type Object<K> = Resource<K, <K as Kind>::Status>;

@@ -6,11 +6,11 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Revision;
 use crate::host::HostSpec;
 
 /// What a member is doing.

@@ -1,12 +1,13 @@
 //! The `MigrationSet` kind: the schema migrations that all units of an application should have.
 
+use dujiang_types::{FieldErrors, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::kind::Harmless;
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel};
+use crate::{AccessClass, Kind, Object, Reference, ResourceSet};
 
 /// Leaves room for JSON escapes within one value of the store.
 pub const SQL_BYTES_MAX: usize = 384 * 1024;

@@ -4,11 +4,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
+use dujiang_types::ParseError;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::parse_error::ParseError;
 
 macro_rules! cidr_type {
     ($(#[$doc:meta])* $name:ident, $min:literal..=$max:literal) => {

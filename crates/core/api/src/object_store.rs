@@ -11,8 +11,10 @@ use utoipa::ToSchema;
 use crate::backup::check_path;
 use crate::host::HostSpec;
 pub use crate::storage_ports as ports;
-use crate::validation::check_url;
-use crate::{AccessClass, Condition, FieldErrors, HostId, Kind, Object, Reference, ResourceSet};
+use dujiang_types::validation::check_url;
+use dujiang_types::{FieldErrors, HostId};
+
+use crate::{AccessClass, Condition, Kind, Object, Reference, ResourceSet};
 
 /// The name of the platform's only object store.
 pub const OBJECT_STORE: &str = "default";

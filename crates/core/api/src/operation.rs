@@ -2,6 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::ids::{DcId, Epoch, HostId, RegionId, Revision, UnitId};
+use dujiang_types::keys::{RevokeHostKey, RotateKeys};
+use dujiang_types::rule::Verdict;
+use dujiang_types::scope::ScopeLevel;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -10,15 +15,11 @@ use utoipa::ToSchema;
 
 use crate::access_class::AccessClass;
 use crate::diff::FieldChange;
-use crate::error::{Code, Problem};
 use crate::host::HostSpec;
-use crate::ids::{DcId, Epoch, HostId, RegionId, Revision, UnitId};
-use crate::keys::{RevokeHostKey, RotateKeys};
 use crate::kind::{AuthzAttributes, Kind, Reference};
 use crate::platform::DataCenterSpec;
 use crate::resource::Resource;
 use crate::rpo::PotentialDataLoss;
-use crate::scope::ScopeLevel;
 use crate::unit::UnitSpec;
 
 /// The name of an event in which a preflight says what the requester should know.
@@ -124,7 +125,7 @@ impl OperationSpec {
     /// The parameters, or `None` for another workflow.
     pub fn parse<P: Params>(&self) -> Option<P> {
         self.is::<P>()
-            .then(|| crate::tolerant::from_value(&self.params).ok())?
+            .then(|| dujiang_types::tolerant::from_value(&self.params).ok())?
     }
 
     /// The `unit` parameter, if the workflow has one.
@@ -339,7 +340,7 @@ pub struct Approval {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct OperationResponse {
     /// The operation.
-    #[serde(flatten, deserialize_with = "crate::tolerant::deserialize")]
+    #[serde(flatten, deserialize_with = "dujiang_types::tolerant::deserialize")]
     pub operation: Operation,
     /// One share of a user's one-time password. Requester and approver each get one, so neither can sign in as the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -361,21 +362,6 @@ pub struct OperationEvent {
     /// Verdicts of the safety rules behind the event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Verdict>,
-}
-
-/// The result of a safety rule.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Verdict {
-    /// The rule's name.
-    pub name: String,
-    /// Whether the rule holds; `None` if it was not evaluated.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holds: Option<bool>,
-    /// True if the rule was evaluated and could be neither proven nor refuted; `holds` is then `None`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unknown: bool,
-    /// The observation, or why the rule was not evaluated.
-    pub detail: String,
 }
 
 /// An entry of `GET /v1/workflows`.

@@ -2,16 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::{Epoch, Slot, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database_import::DatabaseImport;
-use crate::scope::{name_of, sibling_id};
-use crate::{Epoch, Slot, SlotRange, UnitId};
-
-/// Follows a unit's name in that of its shadow, with a number from the second upgrade on.
-pub const SHADOW_SUFFIX: &str = "-shadow";
 
 /// The part of a unit's status that transfers maintain. A unit has none before its first transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -52,19 +48,6 @@ pub struct Exchange {
     pub peer_major_version: u64,
 }
 
-/// The id of the unit whose shadow `id` is, or else `id` itself. The two share their passwords and backup directory.
-pub fn principal_id(id: &str) -> String {
-    name_of(id)
-        .trim_end_matches(|character: char| character.is_ascii_digit())
-        .strip_suffix(SHADOW_SUFFIX)
-        .map_or_else(|| id.to_owned(), |name| sibling_id(id, name))
-}
-
-/// Whether a name or an id is that of a shadow: the unit without slots that holds the other database of an upgrade.
-pub fn is_shadow(id: &str) -> bool {
-    principal_id(id) != id
-}
-
 /// One end of a logical replication. The unit with slots publishes, and the one without subscribes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicationLink {
@@ -85,15 +68,6 @@ pub struct Handover {
     pub since: Timestamp,
     /// Whether the requests have drained, and the fence must admit nothing.
     pub is_fenced: bool,
-}
-
-/// Formats slots as a PostgreSQL `int4multirange`, such as `{[0,99],[200,299]}`.
-pub fn multirange(slots: &[SlotRange]) -> String {
-    let ranges: Vec<_> = slots
-        .iter()
-        .map(|slot| format!("[{},{}]", slot.first.get(), slot.last.get()))
-        .collect();
-    format!("{{{}}}", ranges.join(","))
 }
 
 /// The slots of these ranges in ascending order.
@@ -117,22 +91,4 @@ pub fn compress(slots: &[Slot]) -> Vec<SlotRange> {
         })
     })
     .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_the_principal_within_the_scope() {
-        for (id, principal) in [
-            ("unit-1", "unit-1"),
-            ("unit-1-shadow", "unit-1"),
-            ("web-shadow2--tag", "web--tag"),
-            ("web-shadow-2", "web-shadow-2"),
-            ("shadow", "shadow"),
-        ] {
-            assert_eq!(principal_id(id), principal);
-        }
-    }
 }

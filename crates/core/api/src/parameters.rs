@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::validation::{FieldErrors, suggestion};
+use dujiang_types::validation::{FieldErrors, suggestion};
 
 /// Why a PostgreSQL setting or version cannot be configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,23 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use dujiang_types::app_report::ReportsSpec;
+use dujiang_types::auth::AuthSpec;
+use dujiang_types::hooks::HooksSpec;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::app_report::ReportsSpec;
-use crate::auth::AuthSpec;
 use crate::database_options::DatabaseOptions;
 use crate::dns::DnsSpec;
-use crate::hooks::HooksSpec;
 use crate::instances::{
     ApplicationStatus, FIRST_WORKER, InstanceSet, InstanceTemplate, ReleaseRef, WorkerGroup,
 };
 pub use crate::network::Network;
+use dujiang_types::{AppId, DcId, HostId, RegionId};
+
+use crate::Resource;
 use crate::process::ProcessSpec;
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
-use crate::{AppId, DcId, HostId, RegionId, Resource};
 
 /// Disk quota of the control store. Beyond it etcd accepts only deletions.
 pub const STORE_BYTES_MAX: u64 = 512 << 20;

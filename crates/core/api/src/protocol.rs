@@ -1,83 +1,21 @@
-//! Protocol between platform processes: HTTP headers, agent reports, leases, promises and certificate
-//! requests.
+//! Protocol between platform processes: agent reports, leases, promises and certificate requests.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use dujiang_types::keys::{HostPublicKey, KeyReport};
+use dujiang_types::{AppId, DcId, Epoch, Revision, Secret, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cache::CacheReport;
 use crate::host::HostSpec;
-use crate::keys::{HostPublicKey, KeyReport};
 use crate::member::MemberReport;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
-use crate::{AppId, DcId, Epoch, Revision, UnitId};
-
-/// Header carrying the unit a request was routed to.
-pub const HEADER_UNIT: &str = "dujiang-unit";
-/// Header carrying the epoch a request was routed under.
-pub const HEADER_EPOCH: &str = "dujiang-epoch";
-/// Header a gateway adds when it forwards to another data center's gateway, which then never forwards again.
-pub const HEADER_HOP: &str = "dujiang-hop";
-/// Header with the application for which a request is meant.
-pub const HEADER_SERVICE: &str = "dujiang-service";
-/// Header with the authenticated caller: an application, or the subscription of an API key.
-pub const HEADER_CALLER: &str = "dujiang-caller";
-/// Header with an API key. Gateways check and remove it.
-pub const HEADER_API_KEY: &str = "x-api-key";
-/// The `Upgrade` protocol with which a gateway requests a tunnel to an instance's port, for gRPC.
-pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
-/// Header of a request that its sender repeats until it succeeds. Gateways refuse it unless the route deduplicates.
-pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
-/// Header of an outbox message with the sending unit and its epoch, as `UNIT/EPOCH`. Gateways refuse an epoch that has ended,
-/// and a unit that is closed.
-pub const HEADER_SENDER: &str = "dujiang-sender";
-/// Header with the Unix time in seconds after which the sender's gateway must not forward an outbox message.
-pub const HEADER_DEADLINE: &str = "dujiang-deadline";
-/// Response header with which a sidecar marks its program's errors. A program may relay another service's "not executed"
-/// after it has written something itself, so gateways do not take such an error as proof. They remove the header.
-pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";
-/// Response header with which a sidecar marks a request that it has not passed on, because its program is busy or hung.
-pub const HEADER_PROGRAM_BUSY: &str = "dujiang-program-busy";
-
-/// The most header fields that a sidecar accepts in a program's response.
-pub const PROGRAM_RESPONSE_FIELDS_MAX: usize = 400;
-/// The most header fields in a response that a sidecar or gateway relays. It leaves room for the platform's own fields.
-pub const RELAYED_RESPONSE_FIELDS_MAX: usize = 500;
-/// Header that makes a write safe to retry on a route that deduplicates.
-pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Response header that marks the replay of an earlier response with the same idempotency key.
-pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
-/// Response header, with the value `unknown`, on an error that does not tell whether a write with this idempotency key was executed.
-pub const HEADER_IDEMPOTENCY_OUTCOME: &str = "idempotency-outcome";
 
 /// Precedes the leader's URL at the end of the detail of a follower's `not_leader` response.
 pub const LEADER_HINT: &str = "retry on the leader, ";
-
-/// Response header with the comma-separated ID prefixes ([`crate::loss::ID_PREFIX`] characters each) of the
-/// writes in a batch request. Gateways journal and remove it.
-pub const HEADER_WRITTEN: &str = "dujiang-written";
-
-/// Response header with the prefix under which an application stores the caller's idempotency keys: [`KEY_SCOPE_MARK`] and an
-/// identifier without spaces. Gateways record the [`scoped_key`] in their response journal and remove the header.
-pub const HEADER_KEY_SCOPE: &str = "dujiang-key-scope";
-/// First character of a key scope.
-pub const KEY_SCOPE_MARK: char = '~';
-
-/// The stored form of a caller's idempotency key. Client keys contain no spaces, so a client cannot forge a scope.
-pub fn scoped_key(scope: &str, key: &str) -> String {
-    [scope, key].join(" ")
-}
-
-/// The key that the client sent, given its stored form. A key without a scope is returned unchanged.
-pub fn client_key(stored: &str) -> &str {
-    stored
-        .strip_prefix(KEY_SCOPE_MARK)
-        .and_then(|rest| rest.split_once(' '))
-        .map_or(stored, |(_, key)| key)
-}
 
 /// Body of `POST /v1/agents/{host}/report`: an agent's observed state and lease renewals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -239,18 +177,6 @@ pub struct AgentRenewal {
     /// For a control host, the root keys, sealed to its host key, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_keys: Option<String>,
-}
-
-/// Secret text. Debug output does not show it.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(transparent)]
-#[schema(as = SecretText)]
-pub struct Secret(pub String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
 }
 
 /// A certificate with its issuer.

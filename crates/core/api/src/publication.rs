@@ -1,5 +1,6 @@
 //! The `Api` and `Subscription` kinds: the catalog of APIs, and who may call them.
 
+use dujiang_types::{AppId, FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,10 +9,7 @@ use utoipa::ToSchema;
 use crate::kind::{Harmless, qualify};
 use crate::platform::{ApplicationSpec, Empty};
 use crate::settings::attributes_of;
-use crate::{
-    AccessClass, AppId, AuthzAttributes, FieldError, FieldErrors, Kind, Object, Reference,
-    Resource, ResourceSet, Scope, ScopeLevel,
-};
+use crate::{AccessClass, AuthzAttributes, Kind, Object, Reference, Resource, ResourceSet};
 
 const OPENAPI_BYTES_MAX: usize = 192 << 10;
 

@@ -2,11 +2,10 @@
 
 use std::fmt;
 
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::{DcId, UnitId};
 
 /// Response of `GET /v1/readiness`: readiness according to the latest reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::ids::{NAME_LEN_MAX, check_name};
+use dujiang_types::scope::{Scope, ScopeLevel, name_of};
+use dujiang_types::validation::{FieldError, FieldErrors, decode, join, suggestion};
+use dujiang_types::{ObjectMeta, OwnerReference};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -10,15 +15,11 @@ use serde_json::{Value, json};
 use crate::access_class::AccessClass;
 use crate::diff::{self, Diff};
 use crate::discovery::{Column, Discovery, KindInfo};
-use crate::error::{Code, Problem};
-use crate::ids::{NAME_LEN_MAX, check_name};
 use crate::kind::{
     AuthzAttributes, Harmless, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
 };
-use crate::resource::{API_VERSION, Document, ObjectMeta, OwnerReference, Resource};
-use crate::scope::{Scope, ScopeLevel, name_of};
+use crate::resource::{API_VERSION, Document, Resource};
 use crate::unknown_fields::{KnownPart, known_part};
-use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
 
 /// Maximum number of labels, of owners and of finalizers.
 const METADATA_ITEMS_MAX: usize = 64;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use dujiang_types::isolation::Isolation;
+use dujiang_types::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -10,9 +12,7 @@ use utoipa::ToSchema;
 
 use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
-use crate::isolation::Isolation;
 use crate::unit::{LossHistory, SyncSet, UnverifiedInterval};
-use crate::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 
 /// One agent's view of one unit's replica in its data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,14 +1,15 @@
 //! The `Rollout` kind, through which a release's workflow asks the application controller for a canary (ADR 0077).
 
+use dujiang_types::ScopeLevel;
+use dujiang_types::error::{Code, Problem};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::canary::CanaryTraffic;
-use crate::error::{Code, Problem};
 use crate::instances::InstanceTemplate;
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{AccessClass, Kind, Object, Reference, ScopeLevel};
+use crate::{AccessClass, Kind, Object, Reference};
 
 /// A rollout resource.
 pub type Rollout = Object<RolloutSpec>;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::DcId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ConditionStatus, DcId};
+use crate::ConditionStatus;
 
 /// Statistics of one replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

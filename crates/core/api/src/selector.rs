@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::parse_error::ParseError;
+use dujiang_types::ParseError;
 
 /// A label selector. The default matches everything.
 #[derive(Debug, Clone, Default)]

@@ -2,17 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::{FieldErrors, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{
-    AccessClass, AuthzAttributes, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel,
-};
+use crate::{AccessClass, AuthzAttributes, Kind, Object, Reference, ResourceSet};
 
-/// Marks a value that the API server has encrypted.
-pub const ENCRYPTED_PREFIX: &str = "encrypted:";
 /// Versions kept for rollback. With the size limit, they fit in one store value.
 const HISTORY_MAX: usize = 10;
 const BYTES_MAX: usize = 16 << 10;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_types::version::PlatformVersion;
+use dujiang_types::{DcId, HostId, Revision, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -14,8 +16,6 @@ use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{CurrentRpo, HostStats, ReplicationLag};
 use crate::unit::Unit;
 use crate::verdict::Verdict;
-use crate::version::PlatformVersion;
-use crate::{DcId, HostId, Revision, UnitId};
 
 /// The state of the whole platform.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]

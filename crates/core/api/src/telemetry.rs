@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use dujiang_types::ParseError;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::alerting::{MailSpec, ReceiverSpec};
-use crate::parse_error::ParseError;
 
 /// The label by which series are filtered for tenants. Collectors set it to an application's UID on the series that it
 /// exposes, and to a store key on the platform's series about a resource.

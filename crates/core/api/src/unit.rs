@@ -6,18 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::{AppId, DcId, Epoch, HostId, OperationId, RegionId, Slot, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database_import::DatabaseImport;
-use crate::error::{Code, Problem};
 use crate::health::RebuildRequest;
 use crate::ownership::{Exchange, Handover, Ownership, ReplicationLink};
 use crate::platform::TimingProfile;
-use crate::{
-    AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange,
-};
+use crate::{Condition, Resource};
 
 /// A unit resource.
 pub type Unit = Resource<UnitSpec, UnitStatus>;

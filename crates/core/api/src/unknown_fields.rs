@@ -1,10 +1,9 @@
 //! Separates the fields of a record that this build does not know, and carries them over a rewrite.
 
+use dujiang_types::tolerant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use crate::tolerant;
 
 /// The fields that identify a list's element, an enum's variant or a resource. If one changes, the object is another one.
 const IDENTITY_FIELDS: [&str; 5] = ["name", "type", "uid", "in", "prefix"];

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use dujiang_types::ids::{HostId, UnitId};
+use dujiang_types::tolerant;
+use dujiang_types::version::COMPONENT;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::ids::{HostId, UnitId};
 use crate::operation::{Operation, Params, Target};
-use crate::tolerant;
-use crate::version::COMPONENT;
 
 /// The entry among a replica's pending restarts while its guard runs another version than its agent.
 pub const PENDING_GUARD: &str = "guard";

@@ -4,10 +4,9 @@
 
 use std::fmt;
 
+use dujiang_types::HostId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::HostId;
 
 /// Whether requests to a unit can commit, and the part that fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

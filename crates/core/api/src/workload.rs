@@ -1,12 +1,11 @@
 //! Optional parts of an application's spec: cache, bucket, autoscaling and scheduled jobs.
 
+use dujiang_types::ParseError;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use jiff_cron::Schedule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::parse_error::ParseError;
 
 /// Redis or Valkey for an application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

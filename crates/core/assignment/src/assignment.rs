@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::{Host, HostSpec};
-use dujiang_api::keys::KeyName;
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_api::{AppId, DcId, HostId, Object, Revision, Scope, UnitId};
+use dujiang_types::keys::KeyName;
+use dujiang_types::{AppId, DcId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 
 use crate::derived::{PodQuota, ScrapeJob, UnitSummary};

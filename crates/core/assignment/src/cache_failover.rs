@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::cache::{CacheMember, CacheReport, CacheStatus, READY, REPLICATED};
-use dujiang_api::{Condition, ConditionStatus, DcId, Epoch, HostId};
+use dujiang_api::{Condition, ConditionStatus};
+use dujiang_types::{DcId, Epoch, HostId};
 use jiff::Timestamp;
 
 /// How long a server that has itself restarted waits for the primary, which is probably starting too.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use dujiang_api::host::{Host, instance_addresses};
 use dujiang_api::platform::Application;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{AppId, DcId, Scope, SlotRange};
+use dujiang_types::{AppId, DcId, Scope, SlotRange};
 use serde::{Deserialize, Serialize};
 
 /// What an application's instances need to know of a unit. A move or a failover does not change it.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
 use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::{DcId, HostId};
+use dujiang_types::{DcId, HostId};
 
 /// Whether a host's agent reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

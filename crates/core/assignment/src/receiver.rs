@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 
 use crate::assignment::{Assignment, AssignmentPatch};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use dujiang_api::HostId;
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
 use dujiang_api::object_store::S3Service;
-use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_types::HostId;
+use dujiang_types::versioned_secret::VersionedSecret;
 use serde::{Deserialize, Serialize};
 
 /// The object store, as its own hosts know it.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use dujiang_api::database_import::DatabaseImportSource;
 use dujiang_api::migration::Migration;
-use dujiang_api::{AppId, DcId, Epoch, OperationId, Revision, SlotRange};
+use dujiang_types::{AppId, DcId, Epoch, OperationId, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -64,7 +64,7 @@ pub enum Command {
         /// Its name.
         copy: String,
         /// The migrations that it lacks, in order.
-        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+        #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
         migrations: Vec<Migration>,
         /// The argument of the `prepare` hook.
         is_new: bool,
@@ -124,7 +124,7 @@ pub enum Command {
     /// Applies a migration on the primary, unless it was applied before.
     Migrate {
         /// The schema change to apply.
-        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+        #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
         migration: Migration,
         /// How long one attempt may wait for a lock, in milliseconds.
         lock_timeout_ms: u32,
@@ -154,7 +154,7 @@ pub enum Command {
     /// Checks that the primary can import an external database, and changes nothing. Returns warnings.
     CheckImport {
         /// The database.
-        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+        #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
         source: Box<DatabaseImportSource>,
         /// Whether the unit's database may have content.
         replace: bool,

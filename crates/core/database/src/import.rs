@@ -1,8 +1,8 @@
 //! Parameters, commands and results of imports and exports (ADR 0100).
 
 use dujiang_api::database_import::{DatabaseImportSource, ExternalDatabase};
-use dujiang_api::protocol::Secret;
-use dujiang_api::{OperationId, UnitId, params};
+use dujiang_api::params;
+use dujiang_types::{OperationId, Secret, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

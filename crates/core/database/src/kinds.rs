@@ -6,10 +6,8 @@ use std::collections::BTreeSet;
 
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{
-    AccessClass, AppId, Code, DcId, FieldError, Kind, Object, Problem, Reference, Scope,
-    ScopeLevel, SlotRange, UnitId,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference};
+use dujiang_types::{AppId, Code, DcId, FieldError, Problem, Scope, ScopeLevel, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -231,8 +229,8 @@ impl Kind for BackupSpec {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::ids::check_name;
-    use dujiang_api::scope::is_name;
+    use dujiang_types::ids::check_name;
+    use dujiang_types::scope::is_name;
 
     use super::*;
 

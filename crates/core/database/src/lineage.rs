@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::validation::join;
-use dujiang_api::versioned_secret::VersionedSecret;
-use dujiang_api::{AppId, SlotRange, UnitId};
+use dujiang_types::validation::join;
+use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{AppId, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +59,7 @@ pub struct BackupSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceAccess {
     /// The repository.
-    #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
+    #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
     pub repository: BackupRepositorySpec,
     /// The unit's passphrase under each version of the platform secret.
     pub passphrases: VersionedSecret,

@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::protocol::Secret;
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::{DcId, Secret, UnitId};
 use serde::{Deserialize, Serialize};
 
 /// The primary of another unit, with the credentials to replicate from it.

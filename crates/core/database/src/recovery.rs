@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::SlotRange;
 use dujiang_api::migration::Migration;
+use dujiang_types::SlotRange;
 use jiff::Timestamp;
 
 use crate::kinds::Database;

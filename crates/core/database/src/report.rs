@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{AppId, DcId, Epoch, Revision, SlotRange, UnitId};
+use dujiang_types::{AppId, DcId, Epoch, Revision, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -4,11 +4,14 @@ use std::fmt;
 use std::ops::Range;
 
 use dujiang_api::backup::BackupSchedule;
-use dujiang_api::validation::join;
-use dujiang_api::{Lsn, Position};
+use dujiang_types::validation::join;
+use dujiang_types::{Lsn, Position};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The condition that is `False` while a backup or a WAL segment of a unit's current database is known to be damaged or missing.
+pub const BACKUPS_INTACT: &str = "BackupsIntact";
 
 /// Why no base backup leads to a recovery target.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,7 @@ use std::fmt;
 
 use dujiang_api::Object;
 use dujiang_api::platform::Application;
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 use ipnet::Ipv4Net;
 
 use crate::application_flows::database_of;

@@ -4,12 +4,11 @@
 //! unit of a quota, an address or a host.
 
 use dujiang_api::deletion::RETENTION_FINALIZER;
-use dujiang_api::scope::is_name;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::validation::join;
-use dujiang_api::{
-    Code, ConditionStatus, Document, Kind, Object, Problem, Resource, Scope, ScopeLevel,
-};
+use dujiang_api::{ConditionStatus, Document, Kind, Object, Resource};
+use dujiang_types::scope::is_name;
+use dujiang_types::validation::join;
+use dujiang_types::{Code, Problem, Scope, ScopeLevel};
 use jiff::Timestamp;
 
 use crate::allocation::{Allocation, Quota};
@@ -253,7 +252,7 @@ impl<'a> Plan<'a> {
 
     /// Adds a resource that the caller did not name.
     fn create<K: Kind>(&mut self, scope: &Scope, name: &str, spec: K) -> Result<(), Problem> {
-        if !is_name(name) || dujiang_api::ids::check_name(&scope.id_of(name)).is_err() {
+        if !is_name(name) || dujiang_types::ids::check_name(&scope.id_of(name)).is_err() {
             return Err(invalid(
                 "spec.template",
                 format!("{name:?} is not a valid name"),

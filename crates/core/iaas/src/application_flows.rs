@@ -3,9 +3,9 @@
 //! An application opens TCP connections to external systems and machines, and calls other applications through the gateways.
 //! [`compile`] yields what sandboxes and gateways enforce, and [`check`] explains one connection from the same rules.
 
-use dujiang_api::isolation::{ApplicationFlows, EgressRule};
 use dujiang_api::platform::Application;
-use dujiang_api::{Code, Problem};
+use dujiang_types::isolation::{ApplicationFlows, EgressRule};
+use dujiang_types::{Code, Problem};
 
 use crate::applications::DEV_TEST;
 use crate::database_proxies::{self, DATABASE_PORT};

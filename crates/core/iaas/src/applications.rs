@@ -3,7 +3,8 @@
 use dujiang_api::database_options::SIZE_MIB_DEFAULT;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
-use dujiang_api::{Document, FieldError, Kind as _, Problem};
+use dujiang_api::{Document, Kind as _};
+use dujiang_types::{FieldError, Problem};
 
 use crate::inventory::Inventory;
 use crate::kinds::EnvironmentSpec;

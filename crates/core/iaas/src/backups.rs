@@ -1,7 +1,8 @@
 //! Decides when disks are backed up, which backups are kept, and what they can be restored to (ADR 0120).
 
-use dujiang_api::scope::name_of;
-use dujiang_api::{ConditionStatus, Object, ObjectMeta, Problem, Resource};
+use dujiang_api::{ConditionStatus, Object, Resource};
+use dujiang_types::scope::name_of;
+use dujiang_types::{ObjectMeta, Problem};
 use jiff::Timestamp;
 
 use crate::allocation::Allocation;

@@ -4,8 +4,9 @@
 
 use std::net::Ipv4Addr;
 
+use dujiang_api::Object;
 use dujiang_api::platform::Application;
-use dujiang_api::{Code, Object, Problem, Scope};
+use dujiang_types::{Code, Problem, Scope};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::{Object, ObjectMeta, Scope};
+use dujiang_api::Object;
+use dujiang_types::{ObjectMeta, Scope};
 
 use crate::inventory::{Inventory, within};
 use crate::kinds::{

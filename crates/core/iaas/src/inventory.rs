@@ -6,7 +6,8 @@ use dujiang_api::bucket::BucketSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Decoded, Document, Kind, Object, ObjectMeta, Scope, ScopeLevel};
+use dujiang_api::{Decoded, Document, Kind, Object};
+use dujiang_types::{DcId, ObjectMeta, Scope, ScopeLevel};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};

@@ -3,7 +3,8 @@
 //! Admission lets a machine run only if all others are confirmed to be stopped, and withdraws the machine's own
 //! confirmation in the same transaction. Only the controller sets it again.
 
-use dujiang_api::{Object, ObjectMeta, Problem};
+use dujiang_api::Object;
+use dujiang_types::{ObjectMeta, Problem};
 
 use crate::inventory::{Inventory, within};
 use crate::kinds::{MachineSpec, Power, ProvisionState, ProvisionStatus};

@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Code, Document, Kind as _, Object, Problem};
+use dujiang_api::{Document, Kind as _, Object};
+use dujiang_types::{Code, Problem};
 use ipnet::Ipv4Net;
 
 use crate::application_flows::database_of;

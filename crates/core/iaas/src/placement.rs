@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use dujiang_api::{Code, DcId, Object, Problem};
+use dujiang_api::Object;
+use dujiang_types::{Code, DcId, Problem};
 
 use crate::allocation::{Allocation, Quota};
 use crate::flow::address_of;

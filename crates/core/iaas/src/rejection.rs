@@ -1,6 +1,6 @@
 //! The errors with which admission rules reject a request.
 
-use dujiang_api::{Code, FieldError, Problem};
+use dujiang_types::{Code, FieldError, Problem};
 
 pub(crate) fn invalid(field: &str, message: String) -> Problem {
     vec![FieldError::new(field, message)].into()

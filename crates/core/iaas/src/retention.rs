@@ -1,6 +1,7 @@
 //! Restores a deleted resource during its retention period.
 
-use dujiang_api::{Code, Document, Kind, Problem, Resource};
+use dujiang_api::{Document, Kind, Resource};
+use dujiang_types::{Code, Problem};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::inventory::Inventory;

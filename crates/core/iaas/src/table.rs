@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, btree_map};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use dujiang_api::{Kind, Object, Resource, Scope};
+use dujiang_api::{Kind, Object, Resource};
+use dujiang_types::Scope;
 
 /// The resources of kind `K`. It reads like a map by id.
 pub type Table<K> = Indexed<Object<K>>;

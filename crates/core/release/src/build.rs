@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Scope;
-use dujiang_api::protocol::Secret;
+use dujiang_types::{Scope, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::platform::Empty;
-use dujiang_api::validation::check_url;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
+use dujiang_types::FieldErrors;
+use dujiang_types::validation::check_url;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

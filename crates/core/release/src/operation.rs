@@ -1,7 +1,8 @@
 //! The parameters and results of the delivery workflows.
 
 use dujiang_api::operation::{OperationSpec, Target};
-use dujiang_api::{HostId, Kind as _, params};
+use dujiang_api::{Kind as _, params};
+use dujiang_types::HostId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

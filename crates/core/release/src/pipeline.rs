@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::canary::Cohort;
-use dujiang_api::ids::check_name;
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::{ApplicationSpec, Empty};
-use dujiang_api::scope::{name_of, sibling_id};
-use dujiang_api::validation::{check_url, join};
-use dujiang_api::{
-    AccessClass, AppId, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope,
-    ScopeLevel, UnitId, settings,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet, settings};
+use dujiang_types::ids::check_name;
+use dujiang_types::scope::{name_of, sibling_id};
+use dujiang_types::validation::{check_url, join};
+use dujiang_types::{AppId, FieldError, FieldErrors, Scope, ScopeLevel, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::database_options::DatabaseOptions;
-use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::RouteRule;
 use dujiang_api::process::WEB;
 use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
-use dujiang_api::{AppId, DcId, Scope};
+use dujiang_types::ids::check_name;
+use dujiang_types::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

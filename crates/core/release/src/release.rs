@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use dujiang_api::instances::ReleaseRef;
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
-use dujiang_api::scope::{name_of, sibling_id};
-use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_types::scope::{name_of, sibling_id};
+use dujiang_types::{FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,6 +1,6 @@
 //! Decides whether a caller may send a request to an application. Everything without a grant is denied.
 
-use dujiang_api::Code;
+use dujiang_types::Code;
 
 use crate::decision::RoutingRejection;
 use crate::table::Grant;

@@ -6,13 +6,12 @@
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use dujiang_api::Slot;
 use dujiang_api::canary::{Cohort, HEADER_CUSTOMER};
-use dujiang_api::ids::SLOT_COUNT;
+use dujiang_types::ids::SLOT_COUNT;
+use dujiang_types::{Slot, slot_of};
 use serde_json::Value;
 
 use crate::decision::{CompiledTable, HeaderText, Target};
-use crate::key::slot_of;
 
 /// The start of the platform's member of `baggage`.
 pub const BAGGAGE_KEY: &str = "dujiang.customer=";

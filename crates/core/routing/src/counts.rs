@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 use serde::{Deserialize, Serialize};
 
 /// Upper bounds of the latency buckets in seconds.

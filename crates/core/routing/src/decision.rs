@@ -10,15 +10,15 @@ use std::ops::Range;
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::ids::SLOT_COUNT;
-use dujiang_api::import::is_alias;
 use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule};
-use dujiang_api::scope::{name_of, sibling_id};
-use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
+use dujiang_types::ids::SLOT_COUNT;
+use dujiang_types::import::is_alias;
+use dujiang_types::scope::{name_of, sibling_id};
+use dujiang_types::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId, slot_of};
 
 use crate::boundary::{is_internal_path, may_resolve_to};
 use crate::table::{ApplicationRoute, BackendRoute, Grant};
-use crate::{Mode, RoutingTable, slot_of, slot_of_key};
+use crate::{Mode, RoutingTable, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
 const UNOWNED: u16 = u16::MAX;

@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use dujiang_api::bindings::UnitAssignments;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::scope::name_of;
-use dujiang_api::{AppId, Epoch, HostId, Revision, UnitId};
+use dujiang_types::scope::name_of;
+use dujiang_types::{AppId, Epoch, HostId, Revision, UnitId};
 use serde::{Deserialize, Serialize};
 
 use crate::authorization::{Caller, authorize};

@@ -1,8 +1,8 @@
 //! Maps routing keys to slots.
 
-use dujiang_api::Slot;
-use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::platform::{CheckDigit, KeyForm};
+use dujiang_types::routing_key::mod11_10;
+use dujiang_types::{Slot, slot_of};
 
 /// Leading digits of a numeric key that hold its slot.
 const SLOT_DIGITS: usize = 5;
@@ -30,13 +30,6 @@ impl KeyError {
             Self::NoSlot => "The first five digits of the routing key are not a slot.",
         }
     }
-}
-
-/// The slot of a hashed key: zlib's CRC-32 modulo 16384, which load balancers such as HAProxy can also compute.
-pub fn slot_of(key: &[u8]) -> Slot {
-    let hash = crc32fast::hash(key) % u32::from(SLOT_COUNT);
-    let hash = u16::try_from(hash).unwrap_or_default();
-    Slot::new(hash).unwrap_or_else(|| unreachable!("a remainder is below its divisor"))
 }
 
 /// The slot of a key in the form that its application declares. The error is an explanation for the client.
@@ -68,17 +61,9 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, KeyError> {
     slot.ok_or(KeyError::NoSlot)
 }
 
-/// The ISO/IEC 7064 MOD 11,10 check digit of decimal digits (values 0 to 9, most significant first).
-pub fn mod11_10(digits: impl IntoIterator<Item = u8>) -> u8 {
-    let remainder = digits.into_iter().fold(10, |remainder, digit| {
-        let sum = (digit + remainder) % 10;
-        (if sum == 0 { 10 } else { sum }) * 2 % 11
-    });
-    (11 - remainder) % 10
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
+    use dujiang_types::ids::SLOT_COUNT;
     use proptest::prelude::*;
 
     use super::*;
@@ -91,18 +76,6 @@ pub(crate) mod tests {
     pub(crate) fn numeric_key(slot: u32, serial: u32) -> String {
         let body = format!("{slot:05}{serial:012}");
         format!("{body}{}", mod11_10(body.bytes().map(|byte| byte - b'0')))
-    }
-
-    #[test]
-    fn hash_is_crc32_modulo_16384() {
-        // crc32("123456789") = 0xCBF43926, the check value of the CRC catalogue.
-        assert_eq!(u32::from(slot_of(b"123456789").get()), 0xCBF4_3926 % 16_384);
-        assert_eq!(slot_of(b"").get(), 0);
-    }
-
-    #[test]
-    fn matches_iso_7064_example() {
-        assert_eq!(mod11_10([0, 7, 9, 4]), 5);
     }
 
     #[test]

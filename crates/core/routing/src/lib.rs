@@ -12,5 +12,5 @@ pub mod key;
 pub mod table;
 
 pub use decision::{CompiledTable, Destination, HeaderText, RoutingRejection, Target};
-pub use key::{KeyError, slot_of, slot_of_key};
+pub use key::{KeyError, slot_of_key};
 pub use table::{Mode, RoutingTable, UnitRoute};

@@ -8,7 +8,7 @@ use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::platform::RouteRule;
-use dujiang_api::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
+use dujiang_types::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::health::{ReplayMode, ReplicaHealth};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::unit::{Phase, SyncSet, Unit};
-use dujiang_api::{DcId, Epoch, Lsn, Position, Revision};
+use dujiang_types::{DcId, Epoch, Lsn, Position, Revision};
 use jiff::Timestamp;
 
 use crate::lease::{HeldLease, PROMISE_MS, Promises};

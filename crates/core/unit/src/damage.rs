@@ -1,6 +1,6 @@
 //! Distinguishes damaged files from transient failures, using what an agent observes of PostgreSQL.
 
-use dujiang_api::Position;
+use dujiang_types::Position;
 
 use crate::agent::Process;
 

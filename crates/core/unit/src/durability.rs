@@ -1,7 +1,8 @@
 //! Which standbys may acknowledge a unit's commits, and the `FullyReplicated` condition that follows from its claims.
 
 use dujiang_api::unit::{Durability, FailureDomain, Phase, SyncSet, UnitSpec, UnitStatus};
-use dujiang_api::{Condition, ConditionStatus, DcId};
+use dujiang_api::{Condition, ConditionStatus};
+use dujiang_types::DcId;
 use jiff::Timestamp;
 
 /// The condition that reports whether all standbys are in the sync set.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::unit::Claim;
-use dujiang_api::{DcId, Epoch, Position};
+use dujiang_types::{DcId, Epoch, Position};
 
 /// A replica that has stopped streaming and reported its final WAL position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,10 +144,11 @@ pub fn winner(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use dujiang_api::Lsn;
     use dujiang_api::unit::SyncSet;
+    use dujiang_types::Lsn;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn dc(name: &str) -> DcId {
         DcId::new(name).unwrap()

@@ -18,7 +18,7 @@
 //! no longer than losing the home. Other homes need the full lease, because the lost data center can no
 //! longer extend it by a promise.
 
-use dujiang_api::{DcId, Revision};
+use dujiang_types::{DcId, Revision};
 
 use crate::timing::DRIFT;
 

@@ -5,7 +5,7 @@
 
 use dujiang_api::protocol::{Lease, PromiseReply, PromiseRequest};
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, Epoch};
+use dujiang_types::{DcId, Epoch};
 
 use crate::Timing;
 

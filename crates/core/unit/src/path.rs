@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::DcId;
 use dujiang_api::report::InstanceReport;
+use dujiang_types::DcId;
 
 /// Time without a successful response after which failed responses make a unit unavailable, in milliseconds.
 const FAILING_AFTER_MS: u64 = 10_000;

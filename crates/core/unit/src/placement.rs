@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
 use dujiang_api::platform::DataCenter;
 use dujiang_api::unit::{Phase, Placement, Unit};
-use dujiang_api::{DcId, HostId, RegionId};
+use dujiang_types::{DcId, HostId, RegionId};
 
 use crate::controller::UNKNOWN_EPOCH;
 

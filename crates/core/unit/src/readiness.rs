@@ -6,7 +6,7 @@
 use dujiang_api::readiness::{Aspect, CertificateStatus, Check, FailoverReadiness, TestPromotion};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 
 use self::Outcome::{Failed, Passed};

@@ -2,9 +2,9 @@
 //!
 //! The agent applies these rules to damaged replicas, and the control plane to operators' requests.
 
-use dujiang_api::DcId;
 use dujiang_api::health::{RebuildRequest, ReplicaHealth};
 use dujiang_api::unit::{Phase, Unit};
+use dujiang_types::DcId;
 
 /// Rebuilds per hour after which automatic ones are suspended: a fresh copy evidently does not remove the cause.
 pub const REBUILDS_PER_HOUR_MAX: usize = 3;

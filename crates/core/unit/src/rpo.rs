@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use dujiang_api::ConditionStatus;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::rpo::{
     CurrentRpo, DurabilityView, PotentialDataLoss, ReplicaStats, ReplicationLag,
 };
-use dujiang_api::{ConditionStatus, DcId, Epoch, Lsn};
+use dujiang_types::{DcId, Epoch, Lsn};
 
 use crate::controller::{View, automatic_target, can_prove_no_loss};
 pub use crate::durability::{FULLY_REPLICATED, durability};
@@ -261,10 +262,11 @@ pub fn potential_data_loss(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use dujiang_api::health::ReplicaHealth;
     use dujiang_api::report::{DataState, StandbyReport};
-    use dujiang_api::{Position, Revision};
+    use dujiang_types::{Position, Revision};
+
+    use super::*;
 
     fn dc(name: &str) -> DcId {
         DcId::new(name).unwrap()

@@ -5,10 +5,10 @@
 
 use std::fmt;
 
-use dujiang_api::DcId;
-use dujiang_api::operation::Verdict;
 use dujiang_api::rpo::HostStats;
 use dujiang_api::unit::{FailoverPolicy, LastFailover};
+use dujiang_types::DcId;
+use dujiang_types::rule::Verdict;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::rpo::{HostStats, ReplicaStats};
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, Epoch};
+use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;
 
 use crate::Timing;

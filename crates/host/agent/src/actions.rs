@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::{DcId, OperationId};
 use dujiang_postgres::backup::Repository;
 use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
+use dujiang_types::{DcId, OperationId};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
 use tokio::time::{Instant, sleep};
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
 use dujiang_api::unit::Unit;
 use dujiang_client::{Client, Method};
@@ -15,6 +14,7 @@ use dujiang_pki::{AllowedPeers, Keyring, Role};
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning, exchange};
 use dujiang_service::sandbox::Budget;
 use dujiang_service::{lease_thread, lock};
+use dujiang_types::UnitId;
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};

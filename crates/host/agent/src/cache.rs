@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::unit::Phase;
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, PATCH_EVENT, SNAPSHOT_EVENT, Work,
 };
 use dujiang_client::{Client, Error, Event};
 use dujiang_database::command::Command;
+use dujiang_types::{DcId, HostId, UnitId};
 use tokio::sync::watch;
 
 /// The assignment as of the last watch event. Cloning it is cheap.

@@ -11,14 +11,15 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::Resource;
 use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_api::{AppId, HostId, Resource, Revision, Scope, UnitId};
 use dujiang_assignment::{Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, UnitSummary};
 use dujiang_service::files;
+use dujiang_types::{AppId, HostId, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::error::chain;
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
-use dujiang_api::{DcId, HostId, PlatformId};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Bundle, KeyName, Role, SigningRequest, SpiffeId};
 use dujiang_service::metrics::MetricFamily;
+use dujiang_types::error::chain;
+use dujiang_types::{DcId, HostId, PlatformId};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use dujiang_api::DcId;
+use dujiang_api::host::control_urls;
 use dujiang_client::Client;
 use dujiang_service::control_servers::{self, RELOAD_INTERVAL};
+use dujiang_types::DcId;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -42,7 +43,7 @@ impl Discovery {
 
     async fn update(&mut self, resources: &ResourceCache) {
         let hosts = resources.hosts.values().map(|host| &host.spec);
-        let listed = control_servers::nearest_first(hosts, &self.dc);
+        let listed = control_urls(hosts, &self.dc);
 
         if resources.synced
             && listed != self.saved

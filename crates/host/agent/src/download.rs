@@ -4,10 +4,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
 use dujiang_artifact::sha256_of_file;
 use dujiang_client::{Client, Method};
 use dujiang_service::files;
+use dujiang_types::error::chain;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::task::spawn_blocking;
 

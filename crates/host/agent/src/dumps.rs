@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::UnitId;
 use dujiang_artifact::sha256_of_file;
 use dujiang_client::Method;
+use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_database::import::{DumpReport, DumpTask, ImportDump};
 use dujiang_postgres::Replica;
 use dujiang_service::disk_space::DiskSpace;
-use dujiang_tasks::{TaskError, TaskHandle};
+use dujiang_types::UnitId;
 use serde_json::{Value, to_value};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::protocol::{AgentReply, AgentReport};
 use dujiang_client::{Client, Error, Method};
 use dujiang_service::lock;
+use dujiang_types::HostId;
 use dujiang_unit::Timing;
 use tokio::sync::Notify;
 use tokio::time::Instant;

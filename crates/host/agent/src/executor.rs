@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_assignment::{StorageReport, Work};
 use dujiang_client::EndpointTasks;
+use dujiang_client::tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
 use dujiang_database::command::Command;
 use dujiang_database::report::DatabaseReport;
 use dujiang_service::control_servers::RELOAD_INTERVAL;
 use dujiang_service::lock;
-use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
+use dujiang_types::UnitId;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, to_value};
 use tokio::sync::watch;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dujiang_api::drill::HostFault;
 use dujiang_client::Client;
+use dujiang_local::processes;
 use dujiang_service::files;
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 
 use crate::cache::{self, ResourceCache};
 use crate::options::Options;
-use crate::processes;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Outage {

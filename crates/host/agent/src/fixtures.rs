@@ -9,11 +9,12 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, Kind, Object};
+use dujiang_api::{Kind, Object};
 use dujiang_assignment::{Assignment, Section, UnitSummary};
 use dujiang_pki::Keyring;
 use dujiang_pki::testing::TestCa;
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
+use dujiang_types::DcId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentRenewal, RenewalRequest};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{
     Bundle, HostKey, Identity, KeyStore, Role, SigningRequest, SpiffeId, write_ca_file,
 };
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::error::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

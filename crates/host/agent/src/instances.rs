@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::keys::KeyName;
 use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::protocol::Secret;
 use dujiang_api::report::InstanceReport;
-use dujiang_api::units_file::UnitsFile;
 use dujiang_pki::{Keyring, Role};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec, tail};
+use dujiang_types::Secret;
+use dujiang_types::keys::KeyName;
+use dujiang_types::units_file::UnitsFile;
 use tokio::sync::watch;
 
 use crate::cache::ResourceCache;

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::error::chain;
 use dujiang_api::protocol::{JoinReply, JoinRequest, LEADER_HINT};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{
     Bundle, HostKey, Identity, JoinToken, KeyStore, Role, SigningRequest, SpiffeId, write_ca_file,
 };
+use dujiang_types::error::chain;
 use tokio::time::{Instant, sleep};
 
 use crate::options::IdentityDir;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::keys::KeyName;
+use dujiang_types::keys::KeyName;
 use tokio::time::Instant;
 
 /// An instance reads its keyring for each use, and its token keys every second.

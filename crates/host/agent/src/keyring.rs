@@ -4,14 +4,13 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::HostId;
-use dujiang_api::error::chain;
-use dujiang_api::keys::KeyName;
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::HostKeys;
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::files;
+use dujiang_types::error::chain;
+use dujiang_types::keys::KeyName;
+use dujiang_types::versioned_secret::HostKeys;
+use dujiang_types::{HostId, Secret};
 use uuid::Uuid;
 
 use crate::cache::ResourceCache;

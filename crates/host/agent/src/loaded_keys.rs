@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 
 use dujiang_api::host::Host;
-use dujiang_api::keys::{HostPublicKey, KeyName, KeyReport};
 use dujiang_service::lock;
+use dujiang_types::keys::{HostPublicKey, KeyName, KeyReport};
 
 /// The lease thread reads it, so its lock is never held during I/O.
 #[derive(Debug, Default)]

@@ -1,40 +1,16 @@
-//! Reads the host's loss manifests and its gateway's response journal.
+//! Reads the response journal of the host's gateway, from which a loss report learns what clients were told.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use axum::body::{Body, Bytes};
-use dujiang_api::UnitId;
-use dujiang_api::loss::{LOSSES_FILE, LossManifest, RESPONSES_FILE, ROTATED_EXTENSION};
 use dujiang_service::files;
+use dujiang_types::loss::{RESPONSES_FILE, ROTATED_EXTENSION};
 use futures_util::stream;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
 const CHUNK_BYTES: usize = 64 << 10;
-
-/// The unit's loss manifests in a data center's directory, by path. Blocks on the disk.
-pub fn loss_manifests(dir: &Path, unit: &UnitId) -> io::Result<BTreeMap<PathBuf, LossManifest>> {
-    let mut manifests = BTreeMap::new();
-    for entry in files::if_exists(dir.join(format!("units/{unit}/diverged-wal")).read_dir())?
-        .into_iter()
-        .flatten()
-    {
-        let archive = entry?.path();
-        // A `.new` directory is still being written.
-        if archive.is_dir()
-            && archive
-                .extension()
-                .is_none_or(|extension| extension != "new")
-        {
-            let file = archive.join(LOSSES_FILE);
-            manifests.extend(files::read_json(&file)?.map(|manifest| (file, manifest)));
-        }
-    }
-
-    Ok(manifests)
-}
 
 /// The rotated and the current response journal. Each ends with a line feed, because its last line may be truncated.
 pub(crate) async fn response_journal(dir: &Path) -> io::Result<Body> {
@@ -64,7 +40,8 @@ pub(crate) async fn response_journal(dir: &Path) -> io::Result<Body> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::{Lsn, Position};
+    use dujiang_local::loss_manifests;
+    use dujiang_types::{Lsn, Position, UnitId};
     use serde_json::json;
 
     use super::*;

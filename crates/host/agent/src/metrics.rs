@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use dujiang_api::UnitId;
 use dujiang_api::health::ReplayMode;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_database::report::BackupStatus;
 use dujiang_service::metrics::MetricFamily;
+use dujiang_types::UnitId;
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 

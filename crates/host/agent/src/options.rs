@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::{AppId, DcId, HostId};
+use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec};
 use dujiang_service::trash::Trash;
+use dujiang_types::{AppId, DcId, HostId};
 
 use crate::error::AgentError;
 use crate::etcd_admin::ConnectEtcd;
-use crate::processes::{ENV_DATA, ENV_DC};
 
 /// Allows for one SYN retransmission, which takes a second, and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

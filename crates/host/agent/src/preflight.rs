@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
 use dujiang_api::readiness::{CertificateStatus, Findings, PreflightCheck, TestPromotion};
 use dujiang_api::unit::Unit;
+use dujiang_client::tasks::TaskHandle;
 use dujiang_pki::{AllowedPeers, Connector, Error, Peer, Role};
 use dujiang_postgres::{PostgresError, Settings, test_promotion};
-use dujiang_tasks::TaskHandle;
+use dujiang_types::UnitId;
 use dujiang_unit::readiness::may_test_promote;
 use dujiang_unit::safety::required_disk_bytes;
 use jiff::Timestamp;

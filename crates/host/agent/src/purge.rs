@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use dujiang_api::Kind as _;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, Kind as _, UnitId};
 use dujiang_service::process::remove_log;
 use dujiang_service::{files, lock};
+use dujiang_types::{AppId, UnitId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 

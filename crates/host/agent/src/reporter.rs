@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
-use dujiang_api::{DcId, Epoch, HostId, UnitId};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
+use dujiang_types::error::chain;
+use dujiang_types::{DcId, Epoch, HostId, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::lease::{HeldLease, PROMISE_MS};
 use futures_util::future::join_all;
@@ -466,10 +466,10 @@ mod tests {
     use axum::Router;
     use axum::extract::State;
     use axum::routing::post;
-    use dujiang_api::Revision;
     use dujiang_pki::testing::TestCa;
     use dujiang_pki::{Acceptor, AllowedPeers, Identity, TlsListener};
     use dujiang_service::http::{Limits, Server};
+    use dujiang_types::Revision;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 

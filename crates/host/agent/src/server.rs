@@ -15,10 +15,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use dujiang_api::protocol::PromiseRequest;
-use dujiang_api::{Code, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
+use dujiang_types::{Code, Problem, UnitId};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -138,7 +138,8 @@ fn respond(result: io::Result<impl IntoResponse>) -> Response {
 
 async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Response {
     let result =
-        spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
+        spawn_blocking(move || dujiang_local::loss_manifests(&app.shared.options.dir(), &unit))
+            .await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
 }
 
@@ -253,9 +254,9 @@ async fn metrics(State(app): State<App>) -> Response {
 mod tests {
     use std::path::Path;
 
-    use dujiang_api::error::PROBLEM_MEDIA_TYPE;
     use dujiang_pki::Connector;
     use dujiang_pki::testing::TestCa;
+    use dujiang_types::error::PROBLEM_MEDIA_TYPE;
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
     use tokio_rustls::client::TlsStream;

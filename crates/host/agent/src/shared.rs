@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use dujiang_api::cache::CacheReport;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::rpo::HostStats;
-use dujiang_api::{AppId, UnitId};
 use dujiang_assignment::StorageReport;
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_runner::Builds;
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::{layout, lock};
+use dujiang_types::{AppId, UnitId};
 use tokio::runtime::Handle;
 
 use crate::certificates::CertificateManager;

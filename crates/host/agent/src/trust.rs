@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
-use dujiang_api::keys::KeyName;
 use dujiang_api::report::InstanceReport;
 use dujiang_pki::{AllowedPeers, Bundle, Connector, EtcdFiles, KeyStore, LoadedTrust, Role};
+use dujiang_types::error::chain;
+use dujiang_types::keys::KeyName;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::units_file::{LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
-
 use dujiang_api::unit::Placement;
-use dujiang_api::{HostId, UnitId};
+use dujiang_types::units_file::{LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
+use dujiang_types::{HostId, UnitId};
 
 use crate::cache::ResourceCache;
 

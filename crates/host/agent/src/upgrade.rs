@@ -8,10 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_pki::{AllowedPeers, Role};
 use dujiang_service::process::Record;
 use dujiang_service::{build, files, proc};
-use dujiang_tasks::{TaskError, TaskHandle};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;

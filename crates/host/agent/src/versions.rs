@@ -10,9 +10,9 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, io};
 
-use dujiang_api::tolerant;
-use dujiang_api::version::{self, BuildInfo};
 use dujiang_service::files;
+use dujiang_types::tolerant;
+use dujiang_types::version::{self, BuildInfo};
 use tokio::time::timeout;
 
 pub(crate) const PROGRAM: &str = "dujiang";

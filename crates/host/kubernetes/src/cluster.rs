@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::error::chain;
+use dujiang_types::error::chain;
 use futures_util::AsyncBufRead;
 use k8s_openapi::api::core::v1;
 use kube::api::{

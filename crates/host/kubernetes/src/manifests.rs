@@ -6,16 +6,15 @@ use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, POD_LIVENESS_PORT, Ports, SECRETS_FILE};
-use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
 use dujiang_api::process::ProcessType;
-use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
 use dujiang_api::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
-use dujiang_api::{AppId, HostId, PlatformId, Scope};
 use dujiang_assignment::{PodQuota, Section};
 use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
+use dujiang_types::headers::ENV_SUPERVISED;
+use dujiang_types::{AppId, HostId, PlatformId, Scope, Secret};
 use serde_json::{Value, json};
 
 /// The application's certificate and key, among [`Workload::credentials`].

@@ -1,6 +1,6 @@
 //! At-least-once export of log lines to an external HTTP endpoint.
 
-use dujiang_api::HostId;
+use dujiang_types::HostId;
 use reqwest::StatusCode;
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::DcId;
-use dujiang_api::error::chain;
+use dujiang_types::DcId;
+use dujiang_types::error::chain;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

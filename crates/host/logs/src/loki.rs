@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::HostId;
+use dujiang_types::HostId;
 use serde_json::{Value, json};
 
 use crate::exporter::Exporter;

@@ -3,8 +3,8 @@
 
 use std::borrow::Cow;
 
-use dujiang_api::scope::{name_of, sibling_id};
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::scope::{name_of, sibling_id};
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::error::chain;
-use dujiang_api::{DcId, HostId};
+use dujiang_types::error::chain;
+use dujiang_types::{DcId, HostId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use utoipa::ToSchema;

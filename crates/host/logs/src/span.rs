@@ -1,6 +1,6 @@
 //! Extracts trace spans from the log lines of sampled requests.
 
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::{DcId, UnitId};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 use serde_json::Value;

@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::health::RepairStep;
-use dujiang_api::loss::LossManifest;
-use dujiang_api::{Lsn, Position};
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
+use dujiang_types::loss::LossManifest;
+use dujiang_types::{Lsn, Position};
 use dujiang_unit::agent::{Data, Process};
 use jiff::Timestamp;
 use tokio::time::sleep;

@@ -3,9 +3,9 @@
 //! A digest of each definition is stored as the object's comment, so it replicates with the object and any later primary
 //! can verify it. The digest detects changes; it is no defense against a superuser who also rewrites the comment.
 
-use dujiang_api::Epoch;
 use dujiang_api::unit::SyncSet;
 use dujiang_service::lock;
+use dujiang_types::Epoch;
 use jiff::Timestamp;
 
 use crate::config::{READ_ONLY_CONNECTIONS, sync_names};

@@ -6,9 +6,9 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use dujiang_api::DcId;
 use dujiang_api::unit::SyncSet;
 use dujiang_service::{files, lock};
+use dujiang_types::DcId;
 
 use crate::drift::{self, DriftLog, PINNED};
 use crate::error::{PostgresError, file_error};

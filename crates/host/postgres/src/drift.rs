@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::report::Drift;
 use dujiang_api::unit::UnverifiedInterval;
-use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 
 /// The parameter that names the sync set.

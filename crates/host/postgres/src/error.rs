@@ -101,7 +101,7 @@ impl PostgresError {
 
     /// The error with its causes, in one line.
     pub fn chain(&self) -> String {
-        dujiang_api::error::chain(self)
+        dujiang_types::error::chain(self)
     }
 }
 

@@ -6,10 +6,11 @@
 use std::fs;
 use std::path::Path;
 
-use dujiang_api::Epoch;
-use dujiang_api::ownership::{Exchange, principal_id};
+use dujiang_api::ownership::Exchange;
 use dujiang_api::unit::UnitStatus;
 use dujiang_service::files;
+use dujiang_types::Epoch;
+use dujiang_types::shadow::principal_id;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
 use crate::error::{PostgresError, file_error};

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_api::loss::{LossManifest, LostCommit, Row};
-use dujiang_api::{Lsn, Position};
+use dujiang_types::loss::{LossManifest, LostCommit, Row};
+use dujiang_types::{Lsn, Position};
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;

@@ -1,7 +1,7 @@
 //! Tracks damage indicators and replay lag across the observations of one data directory.
 
 use dujiang_api::health::{Replay, ReplayMode};
-use dujiang_api::{Lsn, Position};
+use dujiang_types::{Lsn, Position};
 use dujiang_unit::agent::Process;
 use dujiang_unit::damage::{Detector, ends_record};
 use tokio_postgres::SimpleQueryRow;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::units_file::WARMED_UP;
 use dujiang_service::lock;
+use dujiang_types::units_file::WARMED_UP;
 use tokio::time::{Instant, sleep};
 
 use crate::catalog::is_schema_intact;

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::report::StandbyReport;
-use dujiang_api::{DcId, Epoch, Lsn, Position};
 use dujiang_service::lock;
 use dujiang_service::process::Priority;
+use dujiang_types::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::agent::{Data, Process};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;

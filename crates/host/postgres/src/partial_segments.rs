@@ -15,8 +15,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::Lsn;
 use dujiang_service::files;
+use dujiang_types::Lsn;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;

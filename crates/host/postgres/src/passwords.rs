@@ -3,9 +3,9 @@
 //! A role has one password, and those of all roles change in one transaction. A lagging standby, a copy or a restored backup
 //! can have those of any version, so the agent finds the version by logging in.
 
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_pki::Keyring;
+use dujiang_types::Secret;
+use dujiang_types::versioned_secret::VersionedSecret;
 use tokio_postgres::error::SqlState;
 
 use crate::error::PostgresError;

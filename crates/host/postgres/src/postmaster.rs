@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::liveness::{Activity, Hang, Liveness, Probe};
 use dujiang_service::process::{Process, children_of, is_stopped};
 use dujiang_service::{lock, proc};
+use dujiang_types::liveness::{Activity, Hang, Liveness, Probe};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

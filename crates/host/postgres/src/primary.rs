@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::unit::SyncSet;
-use dujiang_api::{Epoch, Lsn};
+use dujiang_types::{Epoch, Lsn};
 use tokio::time::{Instant, sleep};
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};

@@ -9,8 +9,8 @@
 
 use std::path::PathBuf;
 
-use dujiang_api::Lsn;
 use dujiang_service::files;
+use dujiang_types::Lsn;
 
 use crate::error::{PostgresError, file_error};
 use crate::lifecycle::RESTART_TIMEOUT;

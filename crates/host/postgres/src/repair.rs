@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::Lsn;
 use dujiang_api::health::{Repair, RepairStep};
 use dujiang_service::process::Priority;
 use dujiang_service::{lock, proc};
+use dujiang_types::Lsn;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;

@@ -10,12 +10,12 @@ use dujiang_api::dependency::DataDependency;
 use dujiang_api::health::Repair;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LossHistory, SyncSet};
-use dujiang_api::{Epoch, Position};
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
 use dujiang_service::metrics::Labels;
 use dujiang_service::process::Process;
+use dujiang_types::{Epoch, Position};
 use dujiang_unit::Timing;
 
 use crate::config::ConfigFiles;

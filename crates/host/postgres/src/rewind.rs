@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::health::RepairStep;
-use dujiang_api::{DcId, Lsn};
 use dujiang_service::{files, lock};
+use dujiang_types::{DcId, Lsn};
 use nix::sys::statvfs::statvfs;
 use tokio::time::{sleep, timeout};
 

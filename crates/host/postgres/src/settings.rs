@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, UnitId};
 use dujiang_pki::{Identity, Keyring};
 use dujiang_service::sandbox::Budget;
+use dujiang_types::{AppId, DcId, UnitId};
 
 use crate::guard::MemoryLimits;
 use crate::installation::Installation;

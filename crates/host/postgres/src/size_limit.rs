@@ -10,8 +10,8 @@
 //!
 //! Each step is undone by the first check that finds the database small enough again.
 
-use dujiang_api::validation::join;
 use dujiang_service::lock;
+use dujiang_types::validation::join;
 
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;

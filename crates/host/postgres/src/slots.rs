@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::hooks::SplitHooks;
-use dujiang_api::ownership::multirange;
 use dujiang_api::unit::Unit;
-use dujiang_api::validation::join;
-use dujiang_api::{SlotRange, tolerant};
 use dujiang_database::fence::FenceState;
+use dujiang_types::hooks::SplitHooks;
+use dujiang_types::ids::multirange;
+use dujiang_types::validation::join;
+use dujiang_types::{SlotRange, tolerant};
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;

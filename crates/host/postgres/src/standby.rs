@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::{Lsn, Position};
 use dujiang_pki::Identity;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
+use dujiang_types::{Lsn, Position};
 use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -7,8 +7,8 @@ use std::sync::Mutex;
 
 use dujiang_api::health::{Quarantine, RebuildOutcome};
 use dujiang_api::unit::{LossHistory, SyncSet};
-use dujiang_api::{DcId, Epoch, Position};
 use dujiang_service::{files, lock};
+use dujiang_types::{DcId, Epoch, Position};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

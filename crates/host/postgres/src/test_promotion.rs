@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use dujiang_api::Epoch;
 use dujiang_api::readiness::PromotionStats;
 use dujiang_api::unit::SyncSet;
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::files;
+use dujiang_types::Epoch;
 use dujiang_unit::agent::Process;
 use tokio::time::{Instant, sleep};
 

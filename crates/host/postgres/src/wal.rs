@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::loss::{LOSSES_FILE, LossManifest};
-use dujiang_api::{Epoch, Lsn, Position};
 use dujiang_service::files;
+use dujiang_types::loss::{LOSSES_FILE, LossManifest};
+use dujiang_types::{Epoch, Lsn, Position};
 use serde::{Deserialize, Serialize};
 
 /// WAL segment size in MiB. Each timeline switch copies and resends one segment, which at the default of 16

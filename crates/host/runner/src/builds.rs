@@ -9,12 +9,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use dujiang_api::{AppId, OperationId, Scope};
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
 use dujiang_service::sandbox::Sandbox;
 use dujiang_service::shares::{Capacity, Shares, Slot};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
+use dujiang_types::{AppId, OperationId, Scope};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 

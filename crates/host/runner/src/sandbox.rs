@@ -5,10 +5,10 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-use dujiang_api::isolation::EgressRule;
 use dujiang_release::mirror::PackageMirrorSpec;
 use dujiang_service::files;
 use dujiang_service::sandbox::{Budget, Limits, Mount, Sandbox, Spec};
+use dujiang_types::isolation::EgressRule;
 use url::Url;
 
 use crate::job::{Job, Task, WORK_DIR};

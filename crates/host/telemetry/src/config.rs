@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_api::host::HostSpec;
 use dujiang_pki::{Role, application_dns_name};
+use dujiang_types::DcId;
 use serde_json::{Value, json};
 
 use crate::inventory::Inventory;

@@ -6,12 +6,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use dujiang_api::Resource;
 use dujiang_api::host::{self, Host};
 use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, HostId, Resource};
 use dujiang_assignment::ScrapeJob;
 use dujiang_service::files;
+use dujiang_types::{DcId, HostId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::error::chain;
 use dujiang_api::host;
 use dujiang_api::telemetry::{LogsSpec, TracesSpec};
 use dujiang_logs::{Limits, Logs};
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_service::layout;
 use dujiang_service::metrics::MetricFamily;
+use dujiang_types::error::chain;
 use tokio::task::JoinSet;
 
 use crate::inventory::Inventory;

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::alerting::CREDENTIALS_DIR;
-use dujiang_api::{DcId, HostId};
 use dujiang_pki::Identity;
 use dujiang_service::{control_servers, layout};
+use dujiang_types::{DcId, HostId};
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -1,7 +1,7 @@
 //! Labels every scraped series with its owner, by which the API server filters a tenant's queries.
 
-use dujiang_api::scope::sibling_id;
 use dujiang_api::telemetry::{OWNER_LABEL, PLATFORM_PROCESSES, RESOURCE_LABELS};
+use dujiang_types::scope::sibling_id;
 use serde_json::{Value, json};
 
 /// Names with which an application could falsify the charts, objectives and alerts of others.

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_pki::{
     AllowedPeers, CertificateAuthority, Identity, IssuancePolicy, Role, SpiffeId, http_client,
 };
 use dujiang_service::files::{self, MODE_PUBLIC};
+use dujiang_types::DcId;
 
 use crate::config;
 use crate::options::{CONNECT_TIMEOUT, TelemetryError};

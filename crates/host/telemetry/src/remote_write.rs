@@ -4,7 +4,7 @@
 //! in [Snappy's block format](https://github.com/google/snappy/blob/main/format_description.txt). The decoder accepts only
 //! what a collector sends, so that Prometheus cannot read other labels from a request than this check does.
 
-use dujiang_api::DcId;
+use dujiang_types::DcId;
 
 /// The largest request after decompression.
 const DECODED_BYTES_MAX: usize = 32 << 20;

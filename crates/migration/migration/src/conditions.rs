@@ -1,7 +1,7 @@
 //! The conditions under `when`. One that cannot be evaluated is an error, never false.
 
-use dujiang_api::import::Fields;
 use dujiang_mainframe::NumberFormat;
+use dujiang_types::import::Fields;
 
 use crate::decimal::Decimal;
 use crate::error::{MappingError, RecordError};

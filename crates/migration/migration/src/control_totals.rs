@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::import::{Fields, RecordType};
 use dujiang_mainframe::NumberFormat;
+use dujiang_types::import::{Fields, RecordType};
 
 use crate::decimal::Decimal;
 use crate::error::{Error, MappingError};

@@ -1,10 +1,10 @@
 //! The conventions of one dataset, as a mapping and the command line state them.
 
-use dujiang_api::validation::join;
 use dujiang_mainframe::{
     CodePage, Codec, CodecOptions, CompFormat, DecimalPoint, Dialect, FloatFormat, Framing, Layout,
     NationalSymbol, RecordFormat, SourceFormat, TableSize, VarcharSize,
 };
+use dujiang_types::validation::join;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use dujiang_api::error::chain;
 use dujiang_mainframe::{CodePageError, CodecError, CopybookError, Reject, StreamError};
+use dujiang_types::error::chain;
 use reqwest::Method;
 use tokio::task::JoinError;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{RecordBatch, RecordType};
+use dujiang_types::import::{RecordBatch, RecordType};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;

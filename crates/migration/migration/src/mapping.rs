@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dujiang_api::import::{Fields, RecordType};
-use dujiang_api::validation::suggestion;
 use dujiang_mainframe::{Codec, Framing, Layout, LayoutRow, NumberFormat, find_member, read_text};
+use dujiang_types::import::{Fields, RecordType};
+use dujiang_types::validation::suggestion;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{Fields, RecordRole, RecordType};
-use dujiang_api::operation::Verdict;
+use dujiang_types::import::{Fields, RecordRole, RecordType};
+use dujiang_types::rule::Verdict;
 use serde::{Deserialize, Serialize};
 
 use crate::control_totals::{self, Check, FieldSums, ItemSums};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::Problem;
+use dujiang_types::Problem;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 

@@ -7,9 +7,9 @@ use std::io::{self, BufRead as _, BufReader};
 use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
-use dujiang_api::import::{Fields, RecordType};
-use dujiang_api::validation::join;
 use dujiang_mainframe::{Reject, for_each_record};
+use dujiang_types::import::{Fields, RecordType};
+use dujiang_types::validation::join;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;

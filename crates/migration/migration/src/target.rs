@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::SlotRange;
-use dujiang_api::import::{
+use dujiang_types::import::{
     BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState,
     ImportStatus, ImportTotals, ImportVerdict, OpenImport, RecordBatch, RecordType,
 };
-use dujiang_routing::slot_of;
+use dujiang_types::{SlotRange, slot_of};
 use futures_util::future::{join_all, try_join_all};
 use reqwest::Method;
 use serde::Serialize;

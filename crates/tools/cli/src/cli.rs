@@ -6,12 +6,23 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
-use dujiang_install::Failure;
+use dujiang_commands::commands::{
+    alerts, api, api_resources, app, app_token, approve, audit, billing, config, context,
+    controllers, database_proxy, datacenter, delete, describe, disk_backup, drill, environment,
+    evidence, flow, get, host, image, keys, login, logout, logs, machine, member, move_unit,
+    operation, operator, pipeline, platform, pool, query, reject, relay, release, report, rollout,
+    runner, sandbox, secret, sidecar, slo, snapshot, standards, status, trace, undelete, unit,
+    user, verify, version, volume, wait,
+};
+use dujiang_commands::context::{Context, Globals};
+use dujiang_commands::output::{self, Paint};
+use dujiang_commands::terminal;
+use dujiang_types::Failure;
 
-use crate::commands;
-use crate::context::{Context, Globals};
-use crate::output::{self, Paint};
-use crate::terminal;
+use crate::commands::{
+    agent, apply, control, db, diff, doctor, down, gateway, guard, init, join, mainframe, manifest,
+    s3_gateway, store, support_bundle, telemetry, token, up,
+};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -41,7 +52,7 @@ macro_rules! register {
     ($($heading:tt { $($variant:ident => $module:ident,)+ })+) => {
         #[derive(Debug, clap::Subcommand)]
         enum Command {
-            $($(#[command(hide = $heading == INTERNAL)] $variant(commands::$module::Args),)+)+
+            $($(#[command(hide = $heading == INTERNAL)] $variant($module::Args),)+)+
             /// Print a shell completion script
             #[command(after_help = "Examples:\n  source <(dujiang completion bash)\n  dujiang completion zsh > _dujiang")]
             Completion {
@@ -55,7 +66,7 @@ macro_rules! register {
 
         fn dispatch(subcommand: &Command, context: &Context) -> Result<(), Failure> {
             match subcommand {
-                $($(Command::$variant(args) => commands::$module::run(args, context),)+)+
+                $($(Command::$variant(args) => $module::run(args, context),)+)+
                 Command::Completion { shell } => {
                     let mut script = Vec::new();
                     clap_complete::generate(*shell, &mut command(), "dujiang", &mut script);
@@ -208,9 +219,7 @@ pub fn command() -> clap::Command {
 /// Parses the arguments, runs the command and prints any failure.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(exit_code) =
-        commands::guard::run(&args).or_else(|| dujiang_standards::serve_sandbox(&args))
-    {
+    if let Some(exit_code) = guard::run(&args).or_else(|| dujiang_standards::serve_sandbox(&args)) {
         return exit_code;
     }
 

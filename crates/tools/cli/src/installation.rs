@@ -1,10 +1,9 @@
 //! Options and progress output that `init` and `join` share.
 
+use dujiang_commands::output::Format;
+use dujiang_commands::progress::Progress;
 use dujiang_install::Reporter;
 use dujiang_install::host::Service;
-
-use crate::output::Format;
-use crate::progress::Progress;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InstallOptions {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_install::Failure;
+use dujiang_hooks::Hook;
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::protocol::{CheckRequest, Findings};
+use dujiang_types::Failure;
 
-use crate::environment::Environment;
-use crate::hook::Hook;
-use crate::protocol::{CheckRequest, Findings};
 use crate::violations;
 
 /// A checker can lose its database connection to a replica that restarts after the fault.

@@ -2,23 +2,22 @@
 
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
+use dujiang_hooks::Hook;
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::journal::now_us;
+use dujiang_hooks::protocol::WorkloadRequest;
+use dujiang_local::processes;
+use dujiang_types::{DcId, Failure};
 use jiff::Timestamp;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep_until};
 
-use crate::environment::Environment;
 use crate::faults::PowerFailure;
 use crate::health::ClientExt as _;
-use crate::hook::Hook;
-use crate::journal::now_us;
 use crate::outage::Fault;
-use crate::processes;
-use crate::protocol::WorkloadRequest;
 use crate::recorder::Recorder;
 use crate::report::Report;
 use crate::scenario::Options;

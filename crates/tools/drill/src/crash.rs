@@ -7,18 +7,17 @@ use dujiang_api::drill::HostFault;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
-use dujiang_install::Failure;
+use dujiang_hooks::journal::now_us;
+use dujiang_hooks::protocol::WorkloadRequest;
+use dujiang_local::processes;
+use dujiang_types::{DcId, Failure, UnitId};
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};
 use crate::faults::is_local;
 use crate::health::{ClientExt as _, Goal};
-use crate::journal::now_us;
 use crate::outage::{self, UnitOutage};
-use crate::processes;
-use crate::protocol::WorkloadRequest;
 
 /// Recovery time objectives in milliseconds.
 struct Objectives {

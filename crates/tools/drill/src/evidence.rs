@@ -6,7 +6,6 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
@@ -14,13 +13,14 @@ use dujiang_evidence::{
     Digest, Envelope, EvidenceList, FORMAT, Hasher, Kind, Load, Outcome, PublicKey, Report,
     Verification, html,
 };
-use dujiang_install::{Failure, current_user};
+use dujiang_hooks::protocol::WriteCounts;
+use dujiang_local::current_user;
 use dujiang_service::files;
+use dujiang_types::{Failure, UnitId};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use crate::context::DrillContext;
-use crate::protocol::WriteCounts;
 
 /// The control plane signs the evidence of a move or failover a few seconds after it finishes.
 const OPERATION_EVIDENCE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dujiang_api::DcId;
-use dujiang_install::{DataDir, data_dir};
+use dujiang_local::processes::{self, Process};
+use dujiang_local::{DataDir, data_dir};
 use dujiang_service::files;
+use dujiang_types::DcId;
 use nix::sys::signal::Signal;
-
-use crate::processes::{self, Process};
 
 /// Whether `data` belongs to a platform on this machine. If not, faults are injected through the API.
 pub(crate) fn is_local(data: &Path) -> bool {

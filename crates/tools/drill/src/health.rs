@@ -1,17 +1,14 @@
 //! Polls the control plane until units serve or are fully replicated, and requests the operations that drills need.
 
-use std::path::Path;
 use std::time::Duration;
 
+use dujiang_api::ConditionStatus;
 use dujiang_api::operation::{Move, Operation, OperationSpec, Params};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
-use dujiang_api::{ConditionStatus, DcId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_install::data_dir::control_urls;
-use dujiang_install::{Failure, operator_file};
-use dujiang_pki::Identity;
+use dujiang_types::{DcId, Failure, UnitId};
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -113,16 +110,6 @@ impl Goal {
 
         absent.map(|dc| format!("is waiting for its replica in {dc}"))
     }
-}
-
-/// A client of the platform running in `data`, with the certificate `identity` or the default operator's.
-pub fn connect(data: &Path, identity: Option<&Path>) -> Result<Client, Failure> {
-    let endpoints = control_urls(data)?;
-    let file = identity.map_or_else(|| operator_file(data), Path::to_owned);
-    Ok(Client::new(
-        &endpoints,
-        &Identity::from_file(&file).map_err(Failure::file("read", &file))?,
-    )?)
 }
 
 /// Status polling and operation requests on the API client.

@@ -5,12 +5,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_install::Failure;
+use dujiang_hooks::environment::no_platform;
 use dujiang_service::files;
+use dujiang_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-
-use crate::environment::no_platform;
 
 const LOCK_FILE: &str = "run/drill.lock";
 const STOP_FILE: &str = "run/drill-stop";

@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
-use dujiang_install::Failure;
+use dujiang_hooks::journal::{self, Line, Outcome, now_us};
+use dujiang_hooks::protocol::WorkloadRequest;
+use dujiang_hooks::summary::milliseconds;
+use dujiang_types::{DcId, Failure, UnitId};
 use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};
 use crate::health::{ClientExt as _, Goal};
-use crate::journal::{self, Line, Outcome, now_us};
-use crate::protocol::WorkloadRequest;
 use crate::report::MoveOutcome;
-use crate::summary::milliseconds;
 
 /// Target for the median of the moves' longest holds.
 const HOLD_LIMIT_MS: f64 = 500.0;
@@ -209,9 +208,10 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use dujiang_hooks::journal::JournalWriter;
+    use dujiang_hooks::testing::{acknowledged, attempt, unknown};
+
     use super::*;
-    use crate::journal::JournalWriter;
-    use crate::journal::tests::{acknowledged, attempt, unknown};
 
     #[test]
     fn computes_median() {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
+use dujiang_hooks::environment::Environment;
+use dujiang_types::Failure;
 use jiff::Timestamp;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::cancelled_early;
-use crate::environment::Environment;
 use crate::faults::is_local;
 use crate::health::ClientExt as _;
 use crate::report::Report;

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::{DcId, UnitId};
-use dujiang_install::Failure;
+use dujiang_hooks::journal::{self, Ended, Line, Outcome, Sent};
+use dujiang_hooks::summary::milliseconds;
+use dujiang_hooks::write_gap::{WriteGap, WriteGaps};
+use dujiang_types::{DcId, Failure, UnitId};
 use serde::Serialize;
-
-use crate::journal::{self, Ended, Line, Outcome, Sent};
-use crate::summary::milliseconds;
-use crate::write_gap::{WriteGap, WriteGaps};
 
 /// The impact of a fault on one unit's clients.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -135,10 +133,11 @@ impl UnitOutage {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::journal::JournalWriter;
-    use crate::journal::tests::{acknowledged, rejected};
+    use dujiang_hooks::journal::JournalWriter;
+    use dujiang_hooks::testing::{acknowledged, rejected};
     use jiff::Timestamp;
+
+    use super::*;
 
     fn ended(dc: &str, times_ms: (u64, u64), outcome: Outcome) -> Ended {
         Ended {

@@ -4,9 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::{DcId, RegionId, UnitId};
 use dujiang_client::Client;
-use dujiang_install::{Failure, parse_duration};
+use dujiang_types::{DcId, Failure, RegionId, UnitId, parse_duration};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +28,7 @@ enum PlanError {
     #[error("step {number}: {error}")]
     Step { number: u32, error: Box<Self> },
     #[error("{0}")]
-    Duration(dujiang_install::DurationError),
+    Duration(dujiang_types::DurationError),
     #[error("count: must be at least 1")]
     ZeroCount,
     #[error("set exactly one of readiness, dc-loss, region-loss, primary-crash, moves and pause")]

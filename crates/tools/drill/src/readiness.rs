@@ -7,18 +7,17 @@ use dujiang_api::readiness::{
     Aspect, Check, FailoverReadiness, Findings, PreflightRequest, PreflightStatus, PromotionStats,
     Readiness, TestPromotion,
 };
-use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
 use dujiang_evidence::{Report, Verdict};
-use dujiang_install::Failure;
+use dujiang_hooks::environment::not_found;
+use dujiang_hooks::protocol::count;
+use dujiang_types::{DcId, Failure, UnitId};
 use dujiang_unit::readiness::{check_certificates, check_test_promotion};
 use jiff::Timestamp;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::environment::not_found;
 use crate::evidence;
-use crate::protocol::count;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than the five minutes after which an agent abandons a test promotion.

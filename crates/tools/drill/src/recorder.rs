@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationStatus};
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
+use dujiang_types::Failure;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

@@ -11,20 +11,20 @@ use dujiang_api::operation::{
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
 use dujiang_api::unit::FailureDomain;
-use dujiang_api::{DcId, HostId, RegionId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
+use dujiang_hooks::environment::{Environment, not_found};
+use dujiang_hooks::journal::now_us;
+use dujiang_hooks::losses::{Acknowledged, LossReport};
+use dujiang_hooks::protocol::WorkloadRequest;
+use dujiang_local::processes;
 use dujiang_pki::Identity;
+use dujiang_types::{DcId, Failure, HostId, RegionId, UnitId};
 use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
-use crate::environment::{Environment, not_found};
 use crate::faults::{Freeze, is_local};
 use crate::health::{ClientExt as _, Goal};
-use crate::journal::now_us;
-use crate::losses::{Acknowledged, LossReport};
-use crate::protocol::WorkloadRequest;
-use crate::{outage, processes};
+use crate::outage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::rpo::ReplicationLag;
-use dujiang_api::{DcId, UnitId};
+use dujiang_hooks::protocol::{Findings, Measurement, count};
+use dujiang_hooks::summary::Summary;
+use dujiang_types::{DcId, UnitId};
 use serde::Serialize;
 
 use crate::outage::UnitOutage;
-use crate::protocol::{Findings, Measurement, count};
-use crate::summary::Summary;
 
 /// The result of a drill. Fields that do not apply to its scenario are empty.
 #[derive(Debug, Clone, Default, Serialize)]

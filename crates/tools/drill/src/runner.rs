@@ -13,7 +13,7 @@ use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event};
-use dujiang_install::processes::ENV_DATA;
+use dujiang_local::processes::ENV_DATA;
 use dujiang_service::lock;
 use tokio::process::Command;
 

@@ -5,14 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::drill::{Drill, DrillTarget};
-use dujiang_api::{DcId, RegionId, UnitId};
 use dujiang_client::Client;
-use dujiang_install::Failure;
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::journal;
+use dujiang_types::{DcId, Failure, RegionId, UnitId};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
-
-use crate::environment::Environment;
-use crate::journal;
 
 /// Fewer routing keys would cause lock contention, and more a slow setup.
 const KEYS_MIN: u32 = 30;

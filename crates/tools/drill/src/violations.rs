@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use uuid::Uuid;
 
-/// `scripts/test` creates this directory and fails if it is not empty at the end.
+/// `scripts/verify` creates this directory and fails if it is not empty at the end.
 const DIR_ENV: &str = "DUJIANG_VIOLATIONS";
 
 /// Records violations with the current command line. Does nothing outside a test run.

@@ -9,21 +9,21 @@ use std::time::Duration;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec, Params as _, Target};
 use dujiang_client::Client;
-use dujiang_install::Failure;
+use dujiang_hooks::environment::{Environment, not_found};
+use dujiang_hooks::protocol::{Findings, WorkloadRequest, WorkloadSpec};
+use dujiang_hooks::{Hook, connect, journal, summary};
+use dujiang_types::Failure;
 use dujiang_workflow::{Driver, Progress, Step, drive};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use crate::context::{CANCELLED, DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
-use crate::environment::{Environment, not_found};
-use crate::health::{ClientExt as _, Goal, connect};
-use crate::hook::Hook;
+use crate::health::{ClientExt as _, Goal};
 use crate::outage::Fault;
-use crate::protocol::{Findings, WorkloadRequest, WorkloadSpec};
 use crate::recorder::Recorder;
 use crate::report::Report;
 use crate::scenario::{Options, Scenario};
-use crate::{checker, crash, evidence, faults, journal, moves, region, summary};
+use crate::{checker, crash, evidence, faults, moves, region};
 
 /// Load before the fault and after the recovery, as a baseline.
 const WARM_UP: Duration = Duration::from_secs(5);

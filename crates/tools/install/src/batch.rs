@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use dujiang_api::{Document, ResourceSet};
 use dujiang_client::Client;
 use dujiang_iaas::kinds;
+use dujiang_types::Failure;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::failure::Failure;
 use crate::manifest::ResourceFile;
 
 /// Runs the API's offline admission on `documents` in order, and fails with all validation errors.

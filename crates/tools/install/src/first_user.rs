@@ -3,9 +3,8 @@
 use dujiang_access::Role;
 use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_client::{Client, Method, Precondition};
+use dujiang_types::Failure;
 use serde::{Deserialize, Serialize};
-
-use crate::failure::Failure;
 
 /// The name of the first user.
 pub(crate) const NAME: &str = "admin";

@@ -6,16 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use dujiang_access::person::{BREAK_GLASS_LIFETIME, SUPERVISOR};
 use dujiang_agent::IdentityDir;
-use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
+use dujiang_local::data_dir::{DataDir, operator_file};
+use dujiang_local::os_user::{certificate_name, current_user};
 use dujiang_pki::{
     Bundle, CertificateAuthority, Error, Identity, KeyName, KeyStore, Role, SpiffeId, write_ca_file,
 };
+use dujiang_types::{Failure, HostId};
 
-use crate::data_dir::{DataDir, operator_file};
-use crate::failure::Failure;
 use crate::manifest::Manifest;
-use crate::os_user::{certificate_name, current_user};
 use crate::{first_user, initial_keys};
 
 /// Interval between checks for certificates that are due for renewal.

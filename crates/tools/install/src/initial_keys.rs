@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use dujiang_api::protocol::Secret;
 use dujiang_evidence::{SignatureAlgorithm, Signer};
+use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{Error, IssuancePolicy, KeyMaterial, KeyName, KeyStore, RootKeys};
+use dujiang_types::{Failure, Secret};
 use jiff::Timestamp;
 
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::manifest::Manifest;
 
 /// Generates the root keys unless they exist. With the keys of an `earlier` platform, it takes over their platform secret.

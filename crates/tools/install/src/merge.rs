@@ -13,16 +13,16 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Document, Kind as _, Object, PlatformId};
+use dujiang_api::{Document, Kind as _, Object};
 use dujiang_client::{Client, Error, Precondition};
+use dujiang_local::data_dir::{DataDir, MANIFEST_FILE, is_installed_host};
 use dujiang_service::files;
+use dujiang_types::{Code, Failure, PlatformId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::batch::validate_batch;
-use crate::data_dir::{DataDir, MANIFEST_FILE, is_installed_host};
-use crate::failure::Failure;
 use crate::manifest::{Manifest, registry, specs};
 
 const LAST_APPLIED_FILE: &str = "last-applied.json";

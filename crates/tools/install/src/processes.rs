@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use dujiang_agent::processes::{ENV_DATA, ENV_DC};
-use dujiang_api::DcId;
+use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_service::process::ENV_RECORD;
 use dujiang_service::{layout, proc};
+use dujiang_types::DcId;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::{Phase, RESTORED, Unit};
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, UnitId};
 use serde::de::DeserializeOwned;
 
 use crate::manifest::Manifest;

@@ -7,11 +7,11 @@ use std::error::Error;
 use std::path::Path;
 
 use dujiang_api::platform::{KeyForm, KeySource, RouteRule};
-use dujiang_api::{AppId, Epoch, HostId, Revision, UnitId};
 use dujiang_gateway::{Options, run};
 use dujiang_pki::Identity;
 use dujiang_routing::table::ApplicationRoute;
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
+use dujiang_types::{AppId, Epoch, HostId, Revision, UnitId};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::{AppId, Epoch, UnitId};
+use dujiang_types::{AppId, Epoch, UnitId};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::json;

@@ -6,11 +6,11 @@ use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
-use dujiang_api::{Code, Problem, Revision};
 use dujiang_pki::{Peer, Role, TlsListener};
 use dujiang_routing::CompiledTable;
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics::MEDIA_TYPE;
+use dujiang_types::{Code, Problem, Revision};
 use http::header::CONTENT_TYPE;
 
 use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX, TICK};

@@ -5,10 +5,10 @@
 
 use std::ops::Range;
 
-use dujiang_api::import::{ALIASES_PATH, AliasTarget};
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
+use dujiang_types::import::{ALIASES_PATH, AliasTarget};
+use dujiang_types::{Code, Problem};
 use http::{Request, StatusCode, header, request};
 use http_body_util::{BodyExt as _, Limited};
 

@@ -22,8 +22,9 @@ pub(crate) fn write(path: &Path, table: &RoutingTable) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use dujiang_types::Revision;
+
     use super::*;
-    use dujiang_api::Revision;
 
     #[test]
     fn round_trips_and_ignores_invalid_file() {

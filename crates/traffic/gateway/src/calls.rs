@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::AppId;
 use dujiang_api::rate_limit::{Rate, RateLimiter};
 use dujiang_routing::CompiledTable;
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::table::Grant;
 use dujiang_service::lock;
+use dujiang_types::AppId;
 
 use crate::stats::Shard;
 

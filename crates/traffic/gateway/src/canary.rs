@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::AppId;
 use dujiang_api::canary::{CanarySample, TrackSample};
 use dujiang_routing::CompiledTable;
 use dujiang_routing::counts::LATENCY_BOUNDS;
 use dujiang_service::lock;
+use dujiang_types::AppId;
 
 use crate::stats::Shard;
 

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::protocol::{HEADER_API_KEY, HEADER_CALLER, HEADER_DEADLINE, HEADER_SERVICE};
-use dujiang_api::{Code, Problem};
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;
 use dujiang_routing::decision::CompiledApplication;
 use dujiang_routing::table::Grant;
 use dujiang_routing::{CompiledTable, Destination, RoutingRejection, Target};
+use dujiang_types::headers::{HEADER_API_KEY, HEADER_CALLER, HEADER_DEADLINE, HEADER_SERVICE};
+use dujiang_types::{Code, Problem};
 use http::Response;
 use http::header::{self, HeaderValue};
 use sha2::{Digest as _, Sha256};

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use dujiang_api::dns::DnsTable;
-use dujiang_api::error::chain;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
-use dujiang_api::{HostId, Revision, tolerant};
 use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, Mode, RoutingTable};
 use dujiang_service::{control_servers, lock};
+use dujiang_types::error::chain;
+use dujiang_types::{HostId, Revision, tolerant};
 use tokio::sync::watch;
 
 use crate::canary::CanaryCounts;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::Epoch;
 use dujiang_api::report::CutoverStats;
+use dujiang_types::Epoch;
 use jiff::Timestamp;
 
 use crate::counter::{Counter, micros};

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dujiang_api::tolerant;
 use dujiang_routing::counts::CallCounts;
 use dujiang_routing::direct::DRAIN_PATH;
 use dujiang_routing::{CompiledTable, Destination};
+use dujiang_types::tolerant;
 use http::StatusCode;
 use tokio::sync::watch;
 

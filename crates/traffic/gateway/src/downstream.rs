@@ -11,9 +11,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use dujiang_api::HostId;
-use dujiang_api::{Code, Problem};
 use dujiang_pki::PublicAcceptor;
+use dujiang_types::{Code, HostId, Problem};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dujiang_api::error::{PROBLEM_MEDIA_TYPE, is_final_status};
-use dujiang_api::protocol::{
-    HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, RELAYED_RESPONSE_FIELDS_MAX,
-};
-use dujiang_api::{Code, Problem};
 use dujiang_routing::boundary::is_internal_path;
 use dujiang_routing::{Destination, Target};
+use dujiang_types::error::{PROBLEM_MEDIA_TYPE, is_final_status};
+use dujiang_types::headers::{
+    HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, RELAYED_RESPONSE_FIELDS_MAX,
+};
+use dujiang_types::{Code, Problem};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 

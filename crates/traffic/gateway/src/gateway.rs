@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 
-use dujiang_api::Revision;
 use dujiang_client::Client;
 use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Connector, Identity, Role};
 use dujiang_service::files;
+use dujiang_types::Revision;
 use tokio::sync::watch;
 
 use crate::access_log::{self, AccessLogQueue};

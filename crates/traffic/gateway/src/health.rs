@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::canary::HEADER_STABLE;
 use dujiang_service::lock;
+use dujiang_types::headers::HEADER_STABLE;
 
 use crate::direct::DirectCalls;
 use crate::limits::{

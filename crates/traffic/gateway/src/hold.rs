@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
+use dujiang_types::{Code, Problem};
 use http::{Response, StatusCode};
 
 use crate::context::{RequestContext, Route, UpstreamRequest, seconds};

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use dujiang_api::scope::ID_SEPARATOR;
+use dujiang_types::scope::ID_SEPARATOR;
 
 /// The party that keeps a connection or an HTTP/2 stream busy, or that has used it last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

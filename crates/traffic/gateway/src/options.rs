@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_pki::Identity;
+use dujiang_types::HostId;
 
 use crate::limits;
 

@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use dujiang_api::error::is_final_status;
-use dujiang_api::protocol::{
+use dujiang_routing::Target;
+use dujiang_routing::boundary::is_internal_path;
+use dujiang_types::error::is_final_status;
+use dujiang_types::headers::{
     HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_OUTCOME,
     HEADER_IDEMPOTENCY_REPLAYED, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_WRITTEN, UPGRADE_TUNNEL,
     scoped_key,
 };
-use dujiang_api::{Code, Problem};
-use dujiang_routing::Target;
-use dujiang_routing::boundary::is_internal_path;
+use dujiang_types::{Code, Problem};
 use http::header::{self, HeaderValue};
 use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use dujiang_api::Problem;
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_types::Problem;
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};

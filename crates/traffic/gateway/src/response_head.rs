@@ -3,7 +3,7 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Bytes, BytesMut};
-use dujiang_api::protocol::RELAYED_RESPONSE_FIELDS_MAX;
+use dujiang_types::headers::RELAYED_RESPONSE_FIELDS_MAX;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 

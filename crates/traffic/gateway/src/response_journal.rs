@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::SystemTime;
 
-use dujiang_api::loss::{ROTATED_EXTENSION, ResponseRecord};
-use dujiang_api::{Epoch, UnitId};
+use dujiang_types::loss::{ROTATED_EXTENSION, ResponseRecord};
+use dujiang_types::{Epoch, UnitId};
 use jiff::Timestamp;
 
 use crate::limits::{JOURNAL_BATCH_DELAY, JOURNAL_QUEUE};

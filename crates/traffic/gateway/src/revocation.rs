@@ -1,8 +1,8 @@
 //! Ends a request in flight when a new routing table no longer permits it.
 
-use dujiang_api::protocol::HEADER_SENDER;
-use dujiang_api::{Code, Problem};
 use dujiang_routing::CompiledTable;
+use dujiang_types::headers::HEADER_SENDER;
+use dujiang_types::{Code, Problem};
 
 use crate::calls::StreamGrant;
 use crate::downstream::ClientState;

@@ -3,15 +3,15 @@
 //! hyper rejects folded lines, whitespace before a colon and conflicting lengths. This module rejects the
 //! remaining ambiguities and re-serializes the request, so the client's framing never reaches an instance.
 
-use dujiang_api::Code;
-use dujiang_api::protocol::{
-    HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY,
-    HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
-};
 use dujiang_routing::boundary::{self, is_forwarding_header, is_proxy_header};
 use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
 use dujiang_routing::direct::HEADER_DIRECT;
 use dujiang_routing::{HeaderText, RoutingRejection};
+use dujiang_types::Code;
+use dujiang_types::headers::{
+    HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY,
+    HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
+};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 

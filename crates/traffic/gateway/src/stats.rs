@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::report::RequestTotals;
-use dujiang_api::{Revision, UnitId};
 use dujiang_routing::counts::{CallCounts, LATENCY_BOUNDS, latency_bucket};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
+use dujiang_types::{Revision, UnitId};
 use tokio::sync::watch;
 
 use crate::counter::{Counter, micros};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use dujiang_api::protocol::{HEADER_EPOCH, HEADER_UNIT};
 use dujiang_api::rate_limit::RateLimiter;
 use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
 use dujiang_routing::decision::CompiledTable;
 use dujiang_service::eviction::{self, Candidate};
+use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLogQueue;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
-use dujiang_api::error::chain;
 use dujiang_assignment::BucketReport;
-use dujiang_s3_protocol::xml;
 use dujiang_service::lock;
+use dujiang_service::s3::xml;
+use dujiang_types::error::chain;
 use jiff::Timestamp;
 use tokio::time::Instant;
 

@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use axum::http::HeaderMap;
 use dujiang_api::object_store::SECRET_KEY_HEADER;
-use dujiang_api::protocol::Secret;
 use dujiang_pki::TlsListener;
 use dujiang_service::http::{Handshake, Listener};
+use dujiang_types::Secret;
 
 /// An extension that all requests of one connection share.
 #[derive(Debug, Clone, Default)]

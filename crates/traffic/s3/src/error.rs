@@ -2,9 +2,9 @@
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use dujiang_api::error::chain;
-use dujiang_s3_protocol::signature::SignatureError;
-use dujiang_s3_protocol::xml;
+use dujiang_service::s3::signature::SignatureError;
+use dujiang_service::s3::xml;
+use dujiang_types::error::chain;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::error::chain;
 use dujiang_assignment::{AssignedBucket, StorageAssignment, StorageReport};
 use dujiang_service::files::{self, FileVersion};
 use dujiang_service::lock;
+use dujiang_types::error::chain;
 
 use crate::bucket::Bucket;
 use crate::error::Error;

@@ -3,7 +3,7 @@
 //! SeaweedFS treats keys as file paths: it resolves `..` into other buckets, in a copy source and a batch deletion too.
 
 use axum::http::{HeaderMap, Method};
-use dujiang_s3_protocol::signature::{DATE, Message, PAYLOAD_HASH, Query, header_text};
+use dujiang_service::s3::signature::{DATE, Message, PAYLOAD_HASH, Query, header_text};
 use percent_encoding::percent_decode_str;
 
 use crate::error::Error;

@@ -12,11 +12,11 @@ use dujiang_api::bindings::BUCKET_REGION;
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
 use dujiang_pki::{StorageKey, anonymous_http_client};
-use dujiang_s3_protocol::signature::{
+use dujiang_service::files::{self, SYSTEM_ROOTS};
+use dujiang_service::s3::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query, header_text,
 };
-use dujiang_s3_protocol::xml;
-use dujiang_service::files::{self, SYSTEM_ROOTS};
+use dujiang_service::s3::xml;
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
 use serde::{Deserialize, Serialize};

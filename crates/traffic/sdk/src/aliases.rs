@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use dujiang_api::import::AliasTarget;
+use dujiang_types::import::AliasTarget;
 use http::HeaderMap;
 use serde::Deserialize;
 

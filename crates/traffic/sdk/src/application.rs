@@ -1,7 +1,7 @@
 //! The trait that an application implements to be served by the SDK.
 
 use axum::Router;
-use dujiang_api::import::AliasTarget;
+use dujiang_types::import::AliasTarget;
 use prometheus_client::registry::Registry;
 
 use crate::bearer::Claims;

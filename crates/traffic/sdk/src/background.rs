@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::{Epoch, UnitId};
+use dujiang_types::{Epoch, UnitId};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 

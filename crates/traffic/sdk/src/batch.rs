@@ -12,8 +12,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dujiang_api::{Code, Epoch, UnitId};
 use dujiang_service::lock;
+use dujiang_types::{Code, Epoch, UnitId};
 use tokio::sync::{Notify, oneshot};
 use tokio_postgres::Row;
 use tracing::Instrument as _;

@@ -5,24 +5,21 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dujiang_api::protocol::{KEY_SCOPE_MARK, scoped_key};
-use dujiang_api::units_file::TrustedIssuer;
-use dujiang_api::{Code, Problem};
 use dujiang_service::lock;
+use dujiang_types::headers::{key_scope, scoped_key};
+use dujiang_types::units_file::TrustedIssuer;
+use dujiang_types::{Code, Problem};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use sha2::{Digest, Sha256};
 
 /// Longest token accepted.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// Token text per cache generation: about 30,000 typical tokens.
 const GENERATION_BYTES_MAX: usize = 16 << 20;
-/// Digest bytes in a key scope. It is stored with every key; 96 bits make matching another caller's scope infeasible.
-const KEY_SCOPE_BYTES: usize = 12;
 
 /// The claims of a verified access token.
 #[derive(Debug, Deserialize)]
@@ -50,12 +47,6 @@ impl Claims {
     pub fn scoped_key(&self, key: &str) -> String {
         scoped_key(&self.key_scope, key)
     }
-}
-
-/// The prefix of the stored idempotency keys of the [caller](crate::Application::caller) with this name.
-pub fn key_scope(caller: &str) -> String {
-    let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller)[..KEY_SCOPE_BYTES]);
-    format!("{KEY_SCOPE_MARK}{id}")
 }
 
 /// See [`crate::Application::caller`].

@@ -1,7 +1,7 @@
 //! Sends signed messages and alias lookups to their unit through the local gateway.
 
-use dujiang_api::import::{ALIASES_PATH, AliasTarget};
-use dujiang_api::protocol::{HEADER_DEADLINE, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER};
+use dujiang_types::headers::{HEADER_DEADLINE, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER};
+use dujiang_types::import::{ALIASES_PATH, AliasTarget};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;

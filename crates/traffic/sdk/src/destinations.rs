@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::{Slot, UnitId};
 use dujiang_outbox::Queues;
-use dujiang_routing::slot_of;
 use dujiang_service::lock;
+use dujiang_types::{Slot, UnitId, slot_of};
 
 /// Starts the destination of messages that are sent one at a time. The reconciliation after a restore knows it too.
 const UNBATCHED: &str = "unbatched/";

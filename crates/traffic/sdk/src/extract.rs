@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use bytes::Bytes;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{Code, Problem};
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
+use dujiang_types::{Code, Problem};
 use http::HeaderMap;
 use http::request::Parts;
 use serde::Serialize;

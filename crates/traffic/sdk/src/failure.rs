@@ -3,8 +3,8 @@
 //! Gateways and clients retry requests reported as not executed, so that class is used only when it is
 //! certain.
 
-use dujiang_api::error::ErrorCode;
-use dujiang_api::{Code, Problem};
+use dujiang_types::error::ErrorCode;
+use dujiang_types::{Code, Problem};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
 /// Raised by `dujiang.enter`: the request was meant for another epoch or other slots, or this database is no primary.

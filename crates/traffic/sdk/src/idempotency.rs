@@ -7,9 +7,9 @@
 use std::time::Instant;
 
 use axum::response::{IntoResponse, Response};
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_REPLAYED;
-use dujiang_api::{Code, Epoch, Problem};
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_REPLAYED;
+use dujiang_types::{Code, Epoch, Problem};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
-use dujiang_api::Code;
-use dujiang_api::import::is_alias;
-use dujiang_api::protocol::HEADER_SENDER;
+use dujiang_types::Code;
+use dujiang_types::headers::HEADER_SENDER;
+use dujiang_types::import::is_alias;
 use http::{HeaderMap, StatusCode};
 use serde_json::value::RawValue;
 

@@ -48,12 +48,12 @@ mod units;
 
 pub use application::{AliasQuery, Application};
 pub use batch::{Batch, BatchPlan, Batcher, FencedConnection, conflict_key};
-pub use bearer::{Claims, key_scope};
+pub use bearer::Claims;
 pub use body::BODY_BYTES_MAX;
 pub use context::{Authenticated, InstanceContext, UnitContext};
-pub use dujiang_api::{Code, Problem};
 pub use dujiang_service::routes;
 pub use dujiang_service::shutdown_signal;
+pub use dujiang_types::{Code, Problem};
 pub use extract::{KEY_LEN_MAX, KeyedWrite, Parameters, Write, XmlWrite, check_key};
 pub use failure::Failure;
 pub use idempotency::{IdempotencyRecord, IdempotencyRecords, Reply, RequestKey, StoredResponse};

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dujiang_api::Epoch;
 use dujiang_pki::Identity;
+use dujiang_types::Epoch;
 
 use crate::application::Application;
 use crate::background::primary_epoch;

@@ -68,7 +68,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Parses the value of [`dujiang_api::protocol::HEADER_SENDER`].
+    /// Parses the value of [`dujiang_types::headers::HEADER_SENDER`].
     pub(crate) fn parse(header: &str) -> Option<Self> {
         let (unit, epoch) = header.split_once('/')?;
         Some(Self {

@@ -1,7 +1,7 @@
 //! Creates the schema of an empty database from the SDK's and the application's migrations, and verifies the checksums of
 //! an existing one. Only the `migrate` workflow changes an existing schema.
 
-use dujiang_api::Epoch;
+use dujiang_types::Epoch;
 use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;

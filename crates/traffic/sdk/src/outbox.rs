@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use dujiang_api::Slot;
 use dujiang_outbox::Envelope;
+use dujiang_types::Slot;
 use serde::Serialize;
 use uuid::Uuid;
 

@@ -11,13 +11,13 @@ use deadpool::Runtime;
 use deadpool::managed::{
     self, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts,
 };
-use dujiang_api::units_file::{LocalUnit, WARMED_UP};
-use dujiang_api::versioned_secret::VersionedSecret;
-use dujiang_api::{Code, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::lock;
 use dujiang_service::sandbox::broker;
+use dujiang_types::units_file::{LocalUnit, WARMED_UP};
+use dujiang_types::versioned_secret::VersionedSecret;
+use dujiang_types::{Code, UnitId};
 use futures_util::future::try_join_all;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -391,7 +391,7 @@ mod tests {
         let write = |generation| {
             let keys = master.export([(
                 &entry.unit,
-                &dujiang_api::AppId::new("app").unwrap(),
+                &dujiang_types::AppId::new("app").unwrap(),
                 generation,
             )]);
             std::fs::write(&file, serde_json::to_vec(&keys).unwrap()).unwrap();

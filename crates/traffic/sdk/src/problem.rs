@@ -1,9 +1,9 @@
 //! Converts failures into RFC 9457 problem responses.
 
 use axum::response::{IntoResponse, Response};
-use dujiang_api::error::ErrorCode;
-use dujiang_api::{Code, Problem};
 use dujiang_service::http::problem_response;
+use dujiang_types::error::ErrorCode;
+use dujiang_types::{Code, Problem};
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, StatusCode};
 

@@ -4,12 +4,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::DcId;
-use dujiang_api::error::chain;
 use dujiang_outbox::{
     Attempt, Backend, Backlog, Envelope, LAST_POSITION, Queues, RelayError, Settings,
 };
 use dujiang_pki::{AllowedPeers, Identity, Role};
+use dujiang_types::DcId;
+use dujiang_types::error::chain;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::Epoch;
 use dujiang_service::lock;
+use dujiang_types::Epoch;
 
 /// No transaction is visible in it: 3 is the first ordinary transaction ID.
 pub(crate) const EMPTY_SNAPSHOT: &str = "3:3:";

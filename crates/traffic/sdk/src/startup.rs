@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::units_file::UnitsFile;
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Identity, Keyring, SpiffeId};
 use dujiang_service::files::read_json;
+use dujiang_types::units_file::UnitsFile;
 
 use crate::units::{Units, UnitsError};
 

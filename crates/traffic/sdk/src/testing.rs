@@ -17,10 +17,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use dujiang_api::{DcId, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Keyring, Role, http_client};
+use dujiang_types::{DcId, UnitId};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
 use sha2::Digest;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::Epoch;
 use dujiang_outbox::{Envelope, Queues};
 use dujiang_service::lock;
+use dujiang_types::Epoch;
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
@@ -395,7 +395,7 @@ pub(crate) async fn with_timeout<T>(
         .await
         .unwrap_or_else(|_| {
             Err(Failure::not_executed(
-                dujiang_api::Code::Overloaded,
+                dujiang_types::Code::Overloaded,
                 "timed out waiting for the database",
             ))
         })

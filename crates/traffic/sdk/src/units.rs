@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
-use dujiang_api::ownership::multirange;
-use dujiang_api::units_file::{LocalUnit, UnitsFile};
-use dujiang_api::{Slot, UnitId};
 use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
+use dujiang_types::ids::multirange;
+use dujiang_types::units_file::{LocalUnit, UnitsFile};
+use dujiang_types::{Slot, UnitId};
 use tokio::sync::{Notify, watch};
 
 use crate::bearer::Verifier;

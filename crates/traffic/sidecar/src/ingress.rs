@@ -12,19 +12,18 @@ use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, Version, h
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use dujiang_api::canary::HEADER_STABLE;
-use dujiang_api::error::chain;
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::protocol::{
-    HEADER_EPOCH, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_UNIT,
-    PROGRAM_RESPONSE_FIELDS_MAX, UPGRADE_TUNNEL,
-};
-use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_routing::direct::{DRAIN_PATH, DrainRequest, HEADER_DIRECT};
 use dujiang_service::http::{Disconnect, Limits, Server, Stream, problem_response};
 use dujiang_service::metrics;
 use dujiang_service::sandbox::Network;
+use dujiang_types::error::chain;
+use dujiang_types::headers::{
+    HEADER_EPOCH, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_STABLE,
+    HEADER_UNIT, PROGRAM_RESPONSE_FIELDS_MAX, UPGRADE_TUNNEL,
+};
+use dujiang_types::{Code, Epoch, Problem, UnitId};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};

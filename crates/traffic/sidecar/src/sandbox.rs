@@ -5,10 +5,10 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::isolation::POLICY_FILE;
 use dujiang_service::files;
 use dujiang_service::sandbox::{APP_DIR, Budget, Limits, Mount, Sandbox, Spec, read_policy};
 use dujiang_service::trash::Trash;
+use dujiang_types::isolation::POLICY_FILE;
 use nix::unistd::geteuid;
 
 use crate::program::Launch;
@@ -40,7 +40,7 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         mounts,
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
-        limits: Limits::of_instance(template),
+        limits: Limits::of_instance(template.cpu_millis, template.memory_mib),
         budget: Budget::from_env(),
         is_required: read_policy(&policy)?.is_required,
         ..Spec::default()

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::UnitId;
 use dujiang_bank_tools::load::HttpRequest as _;
 use dujiang_bank_tools::operations::{Journal, Operation};
-use dujiang_drill::journal::Outcome as ClientOutcome;
 use dujiang_history::{Outcome, Step, Transaction};
+use dujiang_hooks::journal::Outcome as ClientOutcome;
+use dujiang_types::UnitId;
 
 use super::request::{self, Receipt, Request};
 
@@ -127,9 +127,10 @@ fn transaction(key: &str, operation: &Operation<Request>) -> Transaction {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use dujiang_drill::journal::{Ended, Line, Sent};
+    use dujiang_hooks::journal::{Ended, Line, Sent};
     use jiff::Timestamp;
+
+    use super::*;
 
     fn unit() -> UnitId {
         UnitId::new("unit-4").unwrap()

@@ -1,7 +1,7 @@
 //! The requests of the lists application and their HTTP encoding.
 
-use dujiang_api::Slot;
 use dujiang_bank_tools::load::HttpRequest;
+use dujiang_types::Slot;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ impl HttpRequest for Request {
 
     fn slot(&self) -> Option<Slot> {
         let (Self::Transact { owner, .. } | Self::ReadLists { owner, .. }) = self;
-        Some(dujiang_routing::slot_of(owner.as_bytes()))
+        Some(dujiang_types::slot_of(owner.as_bytes()))
     }
 
     fn is_measured_write(&self) -> bool {
@@ -98,7 +98,7 @@ impl HttpRequest for Request {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_drill::journal::Outcome;
+    use dujiang_hooks::journal::Outcome;
 
     use super::*;
 

@@ -11,7 +11,6 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Parser;
-use dujiang_api::error::chain;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::binaries;
 use dujiang_lab::catalog::Equipment;
@@ -22,6 +21,7 @@ use dujiang_lab::soak::SoakResult;
 use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
 use dujiang_lab::{drills, namespaces, observer, page, sequence};
+use dujiang_types::error::chain;
 use jiff::Timestamp;
 use procfs::{Current as _, Meminfo};
 use tokio::time::Instant;

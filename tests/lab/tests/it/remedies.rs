@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use dujiang_api::status::{Status, UnitView};
-use dujiang_api::{Epoch, UnitId};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::{Kind, Process};
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use dujiang_lab::disk::Disk;
 use dujiang_lab::testbed::first_dc;
 use dujiang_lab::topology::Lab;
+use dujiang_local::processes::{Kind, Process};
+use dujiang_types::{Epoch, UnitId};
 use nix::sys::signal::Signal;
 use tokio::time::{sleep, timeout};
 

@@ -6,7 +6,6 @@ use crate::workspace::{dependencies, metadata, reachable};
 /// the hosts communicate only over the network.
 const LAYERS: &[(&str, &[&str])] = &[
     ("tests/", &["apps/", "crates/"]),
-    ("apps/bank/tools", &["apps/bank/", "crates/"]),
     (
         "apps/bank/",
         &["crates/traffic/sdk", "crates/common/", "crates/core/"],
@@ -102,6 +101,21 @@ fn traffic_plane_is_independent_of_the_control_plane() {
         violations(&["crates/traffic/", "apps/bank/server"], forbidden),
         [""; 0]
     );
+}
+
+/// Resource kinds change often. An application's server should not be compiled again for that.
+#[test]
+fn applications_do_not_depend_on_resource_kinds() {
+    let crates = ["apps/bank/server", "crates/traffic/sdk"];
+    assert_eq!(violations(&crates, "crates/core/api"), [""; 0]);
+}
+
+/// Otherwise a change of any server would compile most of the command line again.
+#[test]
+fn client_commands_and_drills_do_not_link_the_servers() {
+    let crates = ["crates/tools/commands", "crates/tools/drill"];
+    let servers = "crates/tools/install crates/host/agent crates/host/postgres crates/traffic/gateway crates/common/store";
+    assert_eq!(violations(&crates, servers), [""; 0]);
 }
 
 #[test]

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::Kind as _;
 use dujiang_api::operation::Operation;
 use dujiang_api::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, Placement, Unit, UnitSpec,
 };
-use dujiang_api::{AppId, DcId, HostId, Kind as _, Revision, SlotRange};
+use dujiang_types::{AppId, DcId, HostId, Revision, SlotRange};
 use dujiang_unit::controller::{Change, ControllerState, Observation, mark_stale};
 use jiff::Timestamp;
 use rand::RngExt;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dujiang_api::{DcId, Epoch, Revision};
+use dujiang_types::{DcId, Epoch, Revision};
 
 use crate::trace::Micros;
 

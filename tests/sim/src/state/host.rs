@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dujiang_api::Epoch;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::ReplicaReport;
 use dujiang_api::unit::{SyncSet, Unit};
+use dujiang_types::Epoch;
 use dujiang_unit::agent::Action;
 use dujiang_unit::lease::{HeldLease, Promises};
 

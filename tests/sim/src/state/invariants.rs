@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{Epoch, Position};
+use dujiang_types::{Epoch, Position};
 
 use crate::state::liveness::Liveness;
 use crate::topology::{Dc, ReplicaId};

@@ -1,6 +1,6 @@
 //! State of the parts on a request's path other than the databases: gateways, application instances and disk space.
 
-use dujiang_api::liveness::Liveness;
+use dujiang_types::liveness::Liveness;
 use dujiang_unit::path::Responses;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;

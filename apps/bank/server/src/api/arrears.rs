@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use axum::{Extension, Json};
-use dujiang_api::app_report::{AppReport, ReportStatus, ReportTable, Text};
 use dujiang_bank_domain::{AccountNumber, Currency};
 use dujiang_sdk::{Failure, InstanceContext, Parameters, Rejection, Transaction, TransactionBody};
+use dujiang_types::app_report::{AppReport, ReportStatus, ReportTable, Text};
 use http::HeaderMap;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};

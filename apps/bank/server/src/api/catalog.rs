@@ -5,10 +5,10 @@ use axum::extract::Path;
 use dujiang_bank_domain::BankCode;
 use dujiang_bank_domain::rules::product::Product;
 use dujiang_bank_domain::rules::product::line::ProductLine;
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write,
 };
+use dujiang_types::slot_of;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -3,9 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dujiang_api::{Epoch, UnitId};
 use dujiang_bank_domain::BankCode;
 use dujiang_sdk::{Code, Failure, Problem, Transaction, TransactionBody, UnitContext};
+use dujiang_types::{Epoch, UnitId};
 use http::{HeaderValue, Method};
 use tokio::sync::RwLock;
 use uuid::{Uuid, Version};

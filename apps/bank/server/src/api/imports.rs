@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::extract::{Path, Query};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use dujiang_api::import::{
-    BATCH_RECORDS_MAX, ImportChange, ImportState, ImportVerdict, RecordBatch, RecordType,
-};
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Code, Failure, KeyedWrite, Rejection, Reply, Transaction, TransactionBody, UnitContext, Write,
 };
+use dujiang_types::import::{
+    BATCH_RECORDS_MAX, ImportChange, ImportState, ImportVerdict, RecordBatch, RecordType,
+};
+use dujiang_types::slot_of;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 

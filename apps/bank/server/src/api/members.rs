@@ -3,10 +3,10 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_domain::parties::MemberId;
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Code, Failure, Rejection, Reply, StoredResponse, Transaction, TransactionBody, Write,
 };
+use dujiang_types::slot_of;
 use http::StatusCode;
 
 use super::access::Access;

@@ -439,7 +439,7 @@ fn is_placeholder(agent: &Agent) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
+    use dujiang_types::Slot;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Json};
-use dujiang_api::app_report::{AppReport, ReportColumn, ReportStatus, ReportTable, Text};
 use dujiang_bank_domain::{AccountNumber, Currency};
 use dujiang_sdk::{InstanceContext, Parameters, Problem, Rejection};
+use dujiang_types::app_report::{AppReport, ReportColumn, ReportStatus, ReportTable, Text};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};

@@ -1,8 +1,8 @@
 //! The bank-wide report of restores, their discarded records and their open discrepancies.
 
 use axum::{Extension, Json};
-use dujiang_api::app_report::{AppReport, ReportStatus, ReportTable, Text};
 use dujiang_sdk::{InstanceContext, Rejection};
+use dujiang_types::app_report::{AppReport, ReportStatus, ReportTable, Text};
 use http::HeaderMap;
 
 use super::reports::{UnitResponses, amount, column, incomplete, query_units};

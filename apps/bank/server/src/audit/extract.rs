@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use dujiang_api::Slot;
 use dujiang_bank_auditor::input::{
     Account, AuditInput, BookingEntity, Clearing, Entry, Exchanges, Kind, Product, Receivables,
     ReportedBalance, ReportedLine,
 };
 use dujiang_sdk::{BoundStatement, Failure, Transaction, TransactionBody, UnitContext};
+use dujiang_types::Slot;
 use jiff::civil::Date;
 use serde_json::Value;
 use tokio_postgres::Row;

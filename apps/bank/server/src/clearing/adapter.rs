@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dujiang_api::UnitId;
+use dujiang_types::UnitId;
 use futures_util::future::BoxFuture;
 
 /// Exchanges ISO 20022 messages with a clearing system.

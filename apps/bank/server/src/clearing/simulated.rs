@@ -16,11 +16,11 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_bank_domain::messages::common::Account;
 use dujiang_bank_domain::messages::pacs008::{self, Transfer, Transfers};
 use dujiang_bank_domain::messages::status::{Outcome, Reason, Report, Status};
 use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
+use dujiang_types::UnitId;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;

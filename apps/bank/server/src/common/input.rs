@@ -1,9 +1,8 @@
 //! Validates request fields: amounts, identifiers, dates and text.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::{AccountNumber, BankCode, Currency, Money, MoneyError};
-use dujiang_routing::slot_of;
 use dujiang_sdk::{Code, Failure, Problem, Unit, UnitContext};
+use dujiang_types::{Slot, slot_of};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -77,7 +76,7 @@ pub(crate) fn resolved_account(text: &str) -> Result<AccountNumber, Problem> {
 
 /// Validates an account or card number of a legacy system. Its length distinguishes it from the bank's own.
 pub(crate) fn legacy_number(text: &str) -> Result<&str, Problem> {
-    if dujiang_api::import::is_alias(text, 18) {
+    if dujiang_types::import::is_alias(text, 18) {
         return Ok(text);
     }
     Err(Problem::new(

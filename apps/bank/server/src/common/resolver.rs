@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use dujiang_api::import::AliasTarget;
 use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::{Failure, Problem, UnitContext};
+use dujiang_types::import::AliasTarget;
 use futures_util::future::join_all;
 
 use super::input;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_sdk::{Failure, Message, Transaction, TransactionBody, UnitContext};
+use dujiang_types::Slot;
 use uuid::Uuid;
 
 const POLL: Duration = Duration::from_millis(500);

@@ -3,10 +3,10 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::Problem;
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, IdempotencyRecord, IdempotencyRecords, Outbox, RequestKey};
+use dujiang_types::Problem;
 use uuid::Uuid;
 
 use super::instruction::{

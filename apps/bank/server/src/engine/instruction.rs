@@ -1,8 +1,8 @@
 //! Posting instructions and their results.
 
-use dujiang_api::{Code, Problem};
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, Reply, RequestKey, StoredResponse, Trace, Unit};
+use dujiang_types::{Code, Problem};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

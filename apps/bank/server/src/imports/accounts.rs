@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::rules::product::ProductKind;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::{BatchResult, Fields};
 use jiff::civil::Date;
 
 use super::contracts::{self, Contract};

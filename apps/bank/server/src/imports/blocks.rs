@@ -1,9 +1,9 @@
 //! Imports blocks of current accounts, such as legal freezes.
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::Money;
 use dujiang_bank_domain::parties::state::{AccountState, Block};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::{BatchResult, Fields};
 use jiff::civil::Date;
 
 use super::error::RecordError;

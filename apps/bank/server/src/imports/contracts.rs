@@ -1,11 +1,11 @@
 //! The contracts of imported time deposits and loans. They keep their agreed rates; all other terms are the product's.
 
-use dujiang_api::import::Fields;
 use dujiang_bank_domain::end_of_day::time_deposits::Holding;
 use dujiang_bank_domain::rules::fixed_term::FixedDeposit;
 use dujiang_bank_domain::rules::product::ProductKind;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::Fields;
 use jiff::civil::Date;
 use serde_json::json;
 

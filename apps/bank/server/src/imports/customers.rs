@@ -1,8 +1,8 @@
 //! Imports the numbers and names of customers.
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::parties::party::Name;
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::{BatchResult, Fields};
 
 use super::error::RecordError;
 use super::record::{Record, Records, accepted, column, fields};

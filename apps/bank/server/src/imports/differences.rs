@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use dujiang_api::import::Fields;
 use dujiang_bank_domain::end_of_day::loans::LoanState;
 use dujiang_bank_domain::rules::loan::schedule::Instalment;
 use dujiang_bank_domain::rules::{Interest, Rate, RuleError};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::Fields;
 use jiff::ToSpan;
 use jiff::civil::Date;
 

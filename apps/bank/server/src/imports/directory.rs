@@ -1,10 +1,10 @@
 //! The directory of legacy account and card numbers, by which gateways route.
 
-use dujiang_api::import::{AliasTarget, BatchResult, Fields, ImportState};
 use dujiang_sdk::{
     AliasQuery, Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, Transaction,
     check_key,
 };
+use dujiang_types::import::{AliasTarget, BatchResult, Fields, ImportState};
 use tokio_postgres::Row;
 
 use super::error::RecordError;

@@ -1,8 +1,8 @@
 //! Hands an import's accounts back to the legacy system: exports their postings, then empties and closes them.
 
-use dujiang_api::import::{ExportPage, ImportState};
-use dujiang_api::protocol::client_key;
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::headers::client_key;
+use dujiang_types::import::{ExportPage, ImportState};
 use jiff::civil::Date;
 use uuid::Uuid;
 

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use dujiang_api::import::{BatchResult, ImportTotals};
 use dujiang_bank_domain::general_ledger::Code;
 use dujiang_bank_domain::{Currency, Money};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::{BatchResult, ImportTotals};
 
 use super::error::RecordError;
 use super::position::{MIGRATION, post, posting};

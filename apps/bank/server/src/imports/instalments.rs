@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::{BatchResult, Fields};
 use jiff::civil::Date;
 
 use super::error::RecordError;

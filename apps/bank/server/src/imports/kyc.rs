@@ -2,10 +2,10 @@
 //!
 //! An import changes only a record that it has created alone. Any other stays as it is, so that a difference becomes a break.
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::parties::party::{KycDocument, Name, PartyKind};
 use dujiang_bank_domain::parties::{Party, PartyId};
 use dujiang_sdk::{Failure, Problem, Transaction};
+use dujiang_types::import::{BatchResult, Fields};
 use jiff::civil::Date;
 use serde::Serialize;
 use tokio_postgres::Row;

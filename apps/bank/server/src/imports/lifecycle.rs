@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{ImportState, ImportStatus, ImportVerdict, OpenImport, RecordBatch};
 use dujiang_sdk::{Code, Failure, Transaction};
+use dujiang_types::import::{ImportState, ImportStatus, ImportVerdict, OpenImport, RecordBatch};
 
 use super::fallback;
 use crate::common::business_day::open_day;

@@ -1,6 +1,5 @@
 //! Imported term loans. They keep their rate, their instalments and their arrears; all other terms are the product's.
 
-use dujiang_api::import::Fields;
 use dujiang_bank_domain::end_of_day::loans::{LoanAgreement, LoanState, PostedTotals, Takeover};
 use dujiang_bank_domain::rules::Interest;
 use dujiang_bank_domain::rules::loan::floating::FloatingRate;
@@ -8,6 +7,7 @@ use dujiang_bank_domain::rules::loan::schedule::{Instalment, LoanTerms, PERIODS_
 use dujiang_bank_domain::rules::product::TermLoan;
 use dujiang_bank_domain::{AccountNumber, Currency};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::Fields;
 use jiff::civil::Date;
 use serde_json::json;
 use tokio_postgres::Row;

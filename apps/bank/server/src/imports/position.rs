@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::import::Fields;
 use dujiang_bank_domain::end_of_day::loans::LoanAgreement;
 use dujiang_bank_domain::end_of_day::time_deposits::Holding;
 use dujiang_bank_domain::general_ledger::Event;
 use dujiang_bank_domain::rules::Rate;
 use dujiang_bank_domain::{Currency, Money};
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::Fields;
 use jiff::civil::Date;
 use serde_json::Value;
 use tokio_postgres::Row;

@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use dujiang_api::import::{BatchResult, Fields};
 use dujiang_bank_domain::rules::Rate;
 use dujiang_bank_domain::{AccountNumber, Currency, Money, SERIAL_LIMIT};
-use dujiang_routing::slot_of;
+use dujiang_types::import::{BatchResult, Fields};
+use dujiang_types::slot_of;
 use jiff::civil::Date;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};

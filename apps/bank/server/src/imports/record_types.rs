@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{BatchResult, Fields, RecordRole, RecordType};
 use dujiang_sdk::{Code, Failure, Transaction};
+use dujiang_types::import::{BatchResult, Fields, RecordRole, RecordType};
 
 use super::record::{Records, fields};
 use super::{

@@ -4,8 +4,8 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::import::BatchResult;
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::BatchResult;
 
 use super::error::RecordError;
 use super::record::{Records, accepted, column};

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::import::Fields;
 use dujiang_sdk::{Failure, Transaction};
+use dujiang_types::import::Fields;
 use tokio_postgres::Row;
 
 /// The second column of a query by its first.

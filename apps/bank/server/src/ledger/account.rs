@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use dujiang_api::Problem;
 use dujiang_bank_domain::parties::state::{AccountAction, AccountState, Lifecycle};
 use dujiang_bank_domain::{AccountNumber, BankCode, Currency, Money};
 use dujiang_sdk::Failure;
+use dujiang_types::Problem;
 use tokio_postgres::Row;
 
 use super::conditions::Conditions;
@@ -294,7 +294,7 @@ impl LockedAccount {
 /// An active CNY account without holds or restrictions.
 #[cfg(test)]
 pub(crate) fn test_account(serial: u64, balance_minor: i64, limit_minor: i64) -> LockedAccount {
-    let slot = dujiang_api::Slot::new(0).unwrap();
+    let slot = dujiang_types::Slot::new(0).unwrap();
     LockedAccount {
         number: AccountNumber::new(slot, serial).unwrap(),
         currency: Currency::CNY,

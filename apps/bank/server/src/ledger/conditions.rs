@@ -1,10 +1,10 @@
 //! Product limits and transaction fees of an account, with its usage counters.
 
-use dujiang_api::Problem;
 use dujiang_bank_domain::rules::product::fee::{Fee, FeeEvent};
 use dujiang_bank_domain::rules::product::limit::{Breach, Limits};
 use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::Failure;
+use dujiang_types::Problem;
 use jiff::civil::Date;
 use tokio_postgres::Row;
 

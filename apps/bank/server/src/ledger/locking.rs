@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use dujiang_api::Problem;
 use dujiang_bank_domain::parties::state::Block;
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{BoundStatement, Code, Failure, Transaction};
+use dujiang_types::Problem;
 use jiff::civil::Date;
 use tokio_postgres::Row;
 

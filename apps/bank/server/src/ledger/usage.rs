@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Problem;
 use dujiang_bank_domain::general_ledger::Event as GlEvent;
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
 use dujiang_bank_domain::rules::product::line::{Agreement, ProductLine};
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{BoundStatement, Failure, Transaction};
+use dujiang_types::Problem;
 use jiff::civil::Date;
 use tokio_postgres::Row;
 use uuid::Uuid;

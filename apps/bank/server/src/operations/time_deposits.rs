@@ -71,7 +71,7 @@ pub(crate) struct NoticeView {
     pub(crate) on: Date,
 }
 
-fn reject<T>(code: impl dujiang_api::ErrorCode, detail: impl Into<String>) -> Result<T, Failure> {
+fn reject<T>(code: impl dujiang_types::ErrorCode, detail: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::rejected(code, detail))
 }
 

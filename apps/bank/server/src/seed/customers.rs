@@ -1,10 +1,9 @@
 //! Fictitious sample customers with well-formed identity documents. Their county codes have never been
 //! assigned.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::parties::identity::{CreditCode, ResidentId};
-use dujiang_routing::slot_of;
 use dujiang_sdk::Problem;
+use dujiang_types::{Slot, slot_of};
 use jiff::ToSpan as _;
 use jiff::civil::{Date, date};
 use serde::Serialize;

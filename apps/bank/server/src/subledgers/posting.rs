@@ -364,8 +364,8 @@ pub(crate) async fn record_receivables(tx: &Transaction, postings: &[Uuid]) -> R
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
     use dujiang_bank_domain::general_ledger::Entry;
+    use dujiang_types::Slot;
     use jiff::civil::date;
 
     use super::*;

@@ -438,8 +438,8 @@ impl Task {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
     use dujiang_bank_domain::Currency;
+    use dujiang_types::Slot;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of product, rate and table publication across units.
 
-use dujiang_routing::slot_of;
+use dujiang_types::slot_of;
 use jiff::ToSpan;
 use jiff::civil::Date;
 use serde_json::{Value, json};

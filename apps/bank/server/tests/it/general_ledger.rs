@@ -1,8 +1,8 @@
 //! Tests of the trial balance, intermember settlement and intraday aggregates.
 
-use dujiang_api::Slot;
 use dujiang_bank::aggregate_entries;
 use dujiang_bank_domain::AccountNumber;
+use dujiang_types::Slot;
 use futures_util::future::join_all;
 use jiff::civil::Date;
 use serde_json::{Value, json};

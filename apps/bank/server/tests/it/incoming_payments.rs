@@ -44,7 +44,7 @@ async fn deliver(world: &World, account: &str, message: &str) -> String {
 fn transaction_ids() -> [String; 2] {
     [0, 1].map(|half| {
         let mut ids = (0..100).map(|number| format!("T{number}"));
-        ids.find(|id| dujiang_routing::slot_of(id.as_bytes()).get() / 8_192 == half)
+        ids.find(|id| dujiang_types::slot_of(id.as_bytes()).get() / 8_192 == half)
             .unwrap()
     })
 }

@@ -1,6 +1,6 @@
 //! Tests of officer limits, maker-checker approval and the business journal.
 
-use dujiang_routing::slot_of;
+use dujiang_types::slot_of;
 use jiff::civil::Date;
 use serde_json::{Value, json};
 

@@ -362,7 +362,7 @@ async fn shared_data_blocks_and_the_journal_survive() {
         ["authority bank", "0.1%", "Renamed", "true"]
     );
 
-    let slot = dujiang_routing::slot_of("汇款-1".as_bytes())
+    let slot = dujiang_types::slot_of("汇款-1".as_bytes())
         .get()
         .to_string();
     assert_eq!(

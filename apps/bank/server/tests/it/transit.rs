@@ -343,7 +343,7 @@ async fn sends_only_after_durable_commit() {
     world.units[0].bank.write_units(&slots, &gateway, port);
 
     let elsewhere = u16::from(slot == 0);
-    let elsewhere = dujiang_api::Slot::new(elsewhere).unwrap();
+    let elsewhere = dujiang_types::Slot::new(elsewhere).unwrap();
     let to = dujiang_bank_domain::AccountNumber::new(elsewhere, 1)
         .unwrap()
         .to_string();

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::{AccountNumber, PayoutSource};
-use dujiang_drill::Failure;
-use dujiang_routing::slot_of;
+use dujiang_types::{Failure, Slot, slot_of};
 use jiff::{SignedDuration, Timestamp};
 
 /// Exports begin this long before the loss. That allows for wrong clocks, and exposes an export that was filtered.

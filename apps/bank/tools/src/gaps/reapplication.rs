@@ -9,9 +9,9 @@ use std::time::Duration;
 use dujiang_api::unit::UnitSpec;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_client::Client;
-use dujiang_drill::Failure;
-use dujiang_drill::environment::Environment;
-use dujiang_drill::losses::{Action, LossReport, LostWrite};
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::losses::{Action, LossReport, LostWrite};
+use dujiang_types::Failure;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio_postgres::types::Json;
@@ -332,9 +332,9 @@ pub async fn approve_reapplication(
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
-    use dujiang_drill::losses::Acknowledged;
-    use dujiang_drill::protocol::LostRecord;
+    use dujiang_hooks::losses::Acknowledged;
+    use dujiang_hooks::protocol::LostRecord;
+    use dujiang_types::Slot;
 
     use super::*;
 

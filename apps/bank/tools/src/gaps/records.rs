@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::protocol::scoped_key;
 use dujiang_bank_domain::PayoutSource;
-use dujiang_drill::Failure;
-use dujiang_sdk::key_scope;
+use dujiang_types::Failure;
+use dujiang_types::headers::{key_scope, scoped_key};
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio_postgres::types::Json;
@@ -187,8 +186,8 @@ fn compare(records: &[&Record], postings: &[Posting]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
     use dujiang_bank_domain::AccountNumber;
+    use dujiang_types::Slot;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! Closes gaps in test data by playing both officers. Their tokens come from the platform, which issues none in production.
 
-use dujiang_api::auth::AppTokenRequest;
-use dujiang_drill::Failure;
-use dujiang_drill::environment::Environment;
-use dujiang_install::data_dir::{is_local_platform, key_dir};
+use dujiang_hooks::environment::Environment;
+use dujiang_local::data_dir::{is_local_platform, key_dir};
 use dujiang_pki::KeyStore;
+use dujiang_types::Failure;
+use dujiang_types::auth::AppTokenRequest;
 use serde_json::json;
 use tokio::process::Command;
 

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
-use dujiang_drill::Failure;
-use dujiang_drill::environment::{Environment, Secret};
-use dujiang_routing::slot_of;
+use dujiang_hooks::environment::{Environment, Secret};
+use dujiang_types::{Failure, Slot, slot_of};
 use jiff::Timestamp;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};

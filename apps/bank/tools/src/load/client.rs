@@ -5,14 +5,12 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::error::chain;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{Code, DcId, Problem, Slot, UnitId};
-use dujiang_drill::Failure;
-use dujiang_drill::environment::{Environment, Gateway};
-use dujiang_drill::journal::{Ended, JournalWriter, Line, Outcome, Sent, now_us};
-use dujiang_routing::slot_of;
+use dujiang_hooks::environment::{Environment, Gateway};
+use dujiang_hooks::journal::{Ended, JournalWriter, Line, Outcome, Sent, now_us};
 use dujiang_service::lock;
+use dujiang_types::error::chain;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
+use dujiang_types::{Code, DcId, Failure, Problem, Slot, UnitId, slot_of};
 use jiff::Timestamp;
 use reqwest::Method;
 use serde::Serialize;
@@ -352,7 +350,7 @@ fn keys_in(prefix: &str, count: usize, owns: impl Fn(Slot) -> bool) -> Vec<Strin
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::SlotRange;
+    use dujiang_types::SlotRange;
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_drill::Failure;
-use dujiang_drill::environment::{Environment, Gateway};
-use dujiang_drill::journal::{JournalWriter, Outcome, new_run};
-use dujiang_drill::summary::{self, Summary};
+use dujiang_hooks::environment::{Environment, Gateway};
+use dujiang_hooks::journal::{JournalWriter, Outcome, new_run};
+use dujiang_hooks::summary::{self, Summary};
 use dujiang_service::lock;
+use dujiang_types::Failure;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 

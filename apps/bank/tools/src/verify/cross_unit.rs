@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::is_alias;
+use dujiang_types::import::is_alias;
 use uuid::Uuid;
 
 use super::report::{Rule, Violations};

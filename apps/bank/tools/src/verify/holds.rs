@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use dujiang_api::protocol::client_key;
-use dujiang_drill::journal::Outcome;
+use dujiang_hooks::journal::Outcome;
+use dujiang_types::headers::client_key;
 use uuid::Uuid;
 
 use super::report::{Rule, Violations};

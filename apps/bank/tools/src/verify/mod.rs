@@ -19,7 +19,7 @@ pub(crate) mod source;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_drill::Failure;
+use dujiang_types::Failure;
 use futures_util::future::try_join_all;
 
 use self::report::Violations;

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use dujiang_api::protocol::client_key;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::Money;
-use dujiang_drill::journal::Outcome;
+use dujiang_hooks::journal::Outcome;
+use dujiang_types::headers::client_key;
 use uuid::Uuid;
 
 use super::report::{JournalReport, Rule, Violations};

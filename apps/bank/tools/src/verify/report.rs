@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 use serde::Serialize;
 

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::protocol::client_key;
-use dujiang_api::{DcId, SlotRange, UnitId};
-use dujiang_drill::Failure;
+use dujiang_types::headers::client_key;
+use dujiang_types::{DcId, Failure, SlotRange, UnitId};
 use futures_util::TryStreamExt as _;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;

@@ -4,11 +4,10 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::{DcId, SlotRange, UnitId};
-use dujiang_drill::Failure;
-use dujiang_drill::environment::{Environment, ReplicaEndpoint};
+use dujiang_hooks::environment::{Environment, ReplicaEndpoint};
 use dujiang_pki::Identity;
 use dujiang_pki::postgres::Tls;
+use dujiang_types::{DcId, Failure, SlotRange, UnitId};
 use tokio::time::Instant;
 use tokio_postgres::types::{FromSqlOwned, ToSql};
 use tokio_postgres::{Client, Config};

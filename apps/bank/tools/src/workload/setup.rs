@@ -1,7 +1,7 @@
 //! Opens and funds the accounts of a load, evenly across units, and starts the load.
 
 use dujiang_bank_domain::{Currency, Money};
-use dujiang_drill::Failure;
+use dujiang_types::Failure;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::generator::BankGenerator;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::{DcId, Slot, UnitId};
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::{Receipt, Request};
 use dujiang_bank_tools::verify::{Options, Report, Server, UnitSource, verify};
-use dujiang_drill::journal::{Ended, Line, Outcome, Sent};
+use dujiang_hooks::journal::{Ended, Line, Outcome, Sent};
+use dujiang_types::{DcId, Slot, UnitId};
 use jiff::Timestamp;
 use tokio_postgres::Client;
 

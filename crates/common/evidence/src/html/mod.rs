@@ -187,11 +187,12 @@ fn signature(report: &Report, envelope: &Envelope) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use dujiang_types::{DcId, Epoch, UnitId};
+    use jiff::Timestamp;
+
     use super::*;
     use crate::envelope::tests::report;
     use crate::{Layer, Requests, SignatureAlgorithm, Signer, TimelineEvent, Verdict};
-    use dujiang_api::{DcId, Epoch, UnitId};
-    use jiff::Timestamp;
 
     fn full() -> Report {
         let event = |ms: u32, layer, name: &str| TimelineEvent {

@@ -6,13 +6,12 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::HostId;
 use dujiang_api::cache::{CacheRoute, CacheStatus, READY};
-use dujiang_api::protocol::Secret;
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer};
 use dujiang_pki::ApplicationKey;
 use dujiang_pki::testing::TestCa;
 use dujiang_redis::{Directive, IDENTITY_FILE, Relay, Server, durable_config, executable};
+use dujiang_types::{HostId, Secret};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::liveness::Activity;
+use dujiang_types::liveness::Activity;
 use procfs::{Current as _, LoadAverage};
 
 /// Bounds the cost of one sample, because a tenant's program decides how many threads it has.

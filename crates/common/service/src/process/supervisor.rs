@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::liveness::{Activity, Hang, Liveness, Probe};
+use dujiang_types::liveness::{Activity, Hang, Liveness, Probe};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 

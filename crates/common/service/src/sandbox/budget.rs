@@ -2,8 +2,8 @@
 
 use std::env;
 
-use dujiang_api::scope::Scope;
-use dujiang_api::{AppId, HostId};
+use dujiang_types::scope::Scope;
+use dujiang_types::{AppId, HostId};
 use serde::{Deserialize, Serialize};
 
 /// The variable in which an agent passes a [`Budget`] to a process that it starts, as JSON.

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use std::{io, thread};
 
-use dujiang_api::isolation::EgressRule;
+use dujiang_types::isolation::EgressRule;
 use socket2::SockRef;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

@@ -17,7 +17,7 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::{env, io};
 
-use dujiang_api::isolation::{DiskEnforcement, EgressRule};
+use dujiang_types::isolation::{DiskEnforcement, EgressRule};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 

@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 use std::{env, io, thread};
 
-use dujiang_api::isolation::{DiskEnforcement, EgressRule, Isolation, SandboxPolicy};
+use dujiang_types::isolation::{DiskEnforcement, EgressRule, Isolation, SandboxPolicy};
 
 use super::egress::Egress;
 use crate::files;

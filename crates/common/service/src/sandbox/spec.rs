@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::instances::InstanceTemplate;
 use serde::{Deserialize, Serialize};
 
 use super::budget::Budget;
@@ -116,11 +115,11 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits of an application's instance.
-    pub fn of_instance(template: &InstanceTemplate) -> Self {
+    /// The limits of an application's instance, given those that its template sets.
+    pub fn of_instance(cpu_millis: Option<u32>, memory_mib: Option<u32>) -> Self {
         Self {
-            cpu_millis: template.cpu_millis,
-            memory_mib: template.memory_mib,
+            cpu_millis,
+            memory_mib,
             disk_mib: Some(EPHEMERAL_STORAGE_MIB),
             is_background: false,
         }

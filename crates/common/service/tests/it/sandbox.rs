@@ -7,10 +7,10 @@ use std::os::unix::fs::{chown, symlink};
 use std::path::Path;
 use std::process::Stdio;
 
-use dujiang_api::Scope;
-use dujiang_api::isolation::{DiskEnforcement, EgressRule, SandboxPolicy};
 use dujiang_service::sandbox::{APP_DIR, Budget, Cgroup, Limits, Mount, Sandbox, Spec, broker};
 use dujiang_service::{files, ports, proc};
+use dujiang_types::Scope;
+use dujiang_types::isolation::{DiskEnforcement, EgressRule, SandboxPolicy};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -1,11 +1,11 @@
 //! Parses a file of SQL, which may be the output of `pg_dump`, and runs squawk's rules on it.
 
-use dujiang_yaml::line_at;
 use squawk_linter::Linter;
 use squawk_syntax::{SourceFile, SyntaxKind, SyntaxNode};
 
 use super::syntax::tokens;
 use crate::input_error::InputError;
+use crate::positions::line_at;
 
 /// A file without syntax errors.
 pub(super) struct Script {

@@ -1,7 +1,7 @@
 //! Conversions between etcd's keys, revisions and entries and the store's.
 
 use bytes::Bytes;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use etcd_client::{KeyValue, ResponseHeader};
 
 use crate::{Entry, Error, LeaseId, Result};

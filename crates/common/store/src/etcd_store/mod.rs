@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dujiang_api::Revision;
 use dujiang_pki::Identity;
+use dujiang_types::Revision;
 use etcd_client::{
     AlarmAction, AlarmMember, AlarmOptions, AlarmType, Channel, Client, ClusterClient,
     CompactionOptions, Compare, CompareOp, ConnectOptions, GetOptions, KvClient, LeaseClient,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use etcd_client::{EventType, WatchClient, WatchOptions, WatchResponse};
 use futures_util::stream::unfold;
 use tokio::sync::mpsc::error::TrySendError;

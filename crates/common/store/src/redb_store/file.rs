@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use redb::{Builder, Database, DatabaseError, ReadableTable};
 use tokio::time::{Instant, sleep};
 use tracing::info;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use futures_util::stream::{Stream, try_unfold};
 use redb::{Database, ReadableDatabase};
 

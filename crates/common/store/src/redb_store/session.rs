@@ -1,6 +1,6 @@
 //! Applies a batch of store writes within one redb transaction.
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use redb::{Durability, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
 use super::tables::{

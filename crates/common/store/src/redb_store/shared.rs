@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use redb::Database;
 use tokio::sync::watch;
 

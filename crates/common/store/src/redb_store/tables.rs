@@ -1,7 +1,7 @@
 //! Table definitions and row formats of the redb file.
 
 use bytes::Bytes;
-use dujiang_api::Revision;
+use dujiang_types::Revision;
 use redb::{ReadableTable, TableDefinition};
 
 use crate::{Entry, Event, LeaseId};

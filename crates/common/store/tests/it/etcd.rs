@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use dujiang_api::Revision;
 use dujiang_pki::testing::TestCa;
 use dujiang_service::ports::free_port;
 use dujiang_store::{Batch, Error, EtcdStore, Result, Store, Txn, Watch};
+use dujiang_types::Revision;
 use tokio::process::Command;
 
 use crate::suite::etcd::EtcdServer;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::Revision;
 use dujiang_store::fenced::{Fenced, FencingToken};
 use dujiang_store::{Check, Error, RedbStore, Store, Txn};
+use dujiang_types::Revision;
 
 #[tokio::test]
 async fn lost_token_blocks_only_writes() {

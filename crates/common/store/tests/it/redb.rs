@@ -6,11 +6,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Revision;
 use dujiang_store::limits::TXN_OPS_MAX;
 use dujiang_store::{
     Batch, Check, Entry, Error, Event, RedbStore, Store, Txn, TxnOutcome, Watch, Write,
 };
+use dujiang_types::Revision;
 use proptest::prelude::*;
 use tokio::time::timeout;
 

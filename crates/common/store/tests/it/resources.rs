@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dujiang_api::operation::{Drain, Operation, OperationSpec, OperationStatus};
-use dujiang_api::{DcId, Revision};
 use dujiang_store::{Error, RedbStore, Resources, Txn, TxnOutcome, resources};
+use dujiang_types::{DcId, Revision};
 
 fn operation(name: &str) -> Operation {
     Operation::new(

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dujiang_api::Revision;
 use dujiang_store::{Error, Event, RedbStore, Store, Txn};
+use dujiang_types::Revision;
 
 use crate::suite::etcd::EtcdServer;
 

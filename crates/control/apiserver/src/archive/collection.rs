@@ -1,8 +1,8 @@
 //! What is archived: collections of store entries that no longer change.
 
-use dujiang_api::{Revision, Scope, ScopeLevel};
 use dujiang_cache::ResourceCache;
 use dujiang_store::Entry;
+use dujiang_types::{Revision, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use dujiang_api::archive::{ARCHIVE_REPOSITORY, Period};
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::keys::{KeyName, KeyVersion};
-use dujiang_api::protocol::Secret;
-use dujiang_api::{Code, Kind as _, Object, tolerant};
+use dujiang_api::{Kind as _, Object};
 use dujiang_backup::{Error, Repository, cipher};
 use dujiang_cluster::Cluster;
 use dujiang_pki::KeyStore;
 use dujiang_store::resources;
+use dujiang_types::keys::{KeyName, KeyVersion};
+use dujiang_types::{Code, Secret, tolerant};
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Code;
 use dujiang_api::archive::Period;
-use dujiang_api::ids::check_name;
 use dujiang_cluster::Cluster;
 use dujiang_store::Entry;
+use dujiang_types::Code;
+use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
 use super::collection::{Collection, Record};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{Condition, Revision};
+use dujiang_api::Condition;
 use dujiang_cluster::{Cluster, codec};
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dujiang_access::member;
-use dujiang_api::protocol::Secret;
 use dujiang_store::{Result, Store};
+use dujiang_types::Secret;
 use ring::hmac;
 
 use super::sessions::{cookie_of, set_cookie};

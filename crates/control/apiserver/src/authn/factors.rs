@@ -2,9 +2,9 @@
 //! every login changes them.
 
 use dujiang_access::totp::{SECRET_BYTES, Secret};
-use dujiang_api::Revision;
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::{Result, Store, Txn};
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

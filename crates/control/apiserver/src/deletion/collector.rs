@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_access::member::tenant_of;
+use dujiang_api::Document;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
-use dujiang_api::{Document, Scope};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_store::{Txn, resources};
+use dujiang_types::Scope;
 
 use super::graph::{DependencyGraph, defined_scope};
 use super::tombstones::reserve_name;

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Document, DynKind, Kind as _, Registry, Scope};
+use dujiang_api::{Document, DynKind, Kind as _, Registry};
 use dujiang_cache::Reader;
 use dujiang_cluster::Cluster;
+use dujiang_types::Scope;
 use jiff::{SignedDuration, Timestamp};
 
 /// The retention period outside any zone: one week.

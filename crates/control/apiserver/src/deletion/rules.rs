@@ -3,9 +3,10 @@
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::validation::join;
-use dujiang_api::{Code, Document, DynKind, Kind as _, ObjectMeta};
+use dujiang_api::{Document, DynKind, Kind as _};
 use dujiang_store::{Txn, resources};
+use dujiang_types::validation::join;
+use dujiang_types::{Code, ObjectMeta};
 
 use super::collector::PURGE_FINALIZER;
 use super::graph::{DependencyGraph, defined_scope};

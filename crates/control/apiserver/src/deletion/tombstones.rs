@@ -6,11 +6,12 @@
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::platform::{ApplicationSpec, Empty};
-use dujiang_api::scope::ScopeLevel;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Document, Kind as _, Object};
+use dujiang_api::{Document, Kind as _, Object};
 use dujiang_cluster::Cluster;
 use dujiang_store::Txn;
+use dujiang_types::Code;
+use dujiang_types::scope::ScopeLevel;
 use uuid::Uuid;
 
 use super::graph::{DependencyGraph, defined_scope};

@@ -7,9 +7,9 @@ use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::api::{AccessToken, AccessTokenList, AccessTokenRequest, AccessTokenResponse};
-use dujiang_api::Code;
 use dujiang_cache::transaction;
 use dujiang_store::Txn;
+use dujiang_types::Code;
 use jiff::Timestamp;
 
 use crate::approval::works_alone;

@@ -14,11 +14,11 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dujiang_api::app_report::{AppReport, ReportsSpec};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
-use dujiang_api::{Code, Problem};
 use dujiang_pki::{anonymous_http_client, read_token_file};
 use dujiang_service::lock;
+use dujiang_types::app_report::{AppReport, ReportsSpec};
+use dujiang_types::{Code, Problem};
 use reqwest::Url;
 
 use super::app_tokens;

@@ -1,9 +1,9 @@
 //! The platform as the issuer of access tokens for applications. It is disabled in production.
 
 use axum::extract::{Path, State};
-use dujiang_api::Code;
-use dujiang_api::auth::{AppToken, AppTokenRequest, Jwks};
 use dujiang_api::platform::Application;
+use dujiang_types::Code;
+use dujiang_types::auth::{AppToken, AppTokenRequest, Jwks};
 
 use crate::body::Json;
 use crate::deletion::require_live;

@@ -3,9 +3,9 @@
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
 use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest};
-use dujiang_api::versioned_secret::HostKeys;
-use dujiang_api::{AppId, Code, HostId};
 use dujiang_pki::{ApplicationKeys, KeyName, Peer, Role, SpiffeId, credential_name};
+use dujiang_types::versioned_secret::HostKeys;
+use dujiang_types::{AppId, Code, HostId};
 
 use crate::body::Json;
 use crate::database_certificates::revoked_serial_numbers;

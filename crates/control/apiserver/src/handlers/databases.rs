@@ -7,13 +7,13 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use dujiang_api::Code;
 use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::host::HostSpec;
-use dujiang_api::loss::{LossManifest, UnitLosses};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_pki::{READ_ONLY_DATABASE_ROLE, SpiffeId};
+use dujiang_types::Code;
+use dujiang_types::loss::{LossManifest, UnitLosses};
 use futures_util::future::join_all;
 
 use crate::body::Json;

@@ -4,9 +4,9 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use dujiang_api::Code;
 use dujiang_api::diagnosis::HostDiagnosis;
 use dujiang_api::host::HostSpec;
+use dujiang_types::Code;
 
 use crate::error::{ApiError, ApiResult};
 use crate::proxy::{self, AgentError};

@@ -10,11 +10,12 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
 use dujiang_api::operation::Join;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
-use dujiang_api::{AuthzAttributes, Code, Kind as _, Revision};
+use dujiang_api::{AuthzAttributes, Kind as _};
 use dujiang_cache::transaction;
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_pki::{Peer, Role, SpiffeId};
 use dujiang_store::Txn;
+use dujiang_types::{Code, Revision};
 use jiff::Timestamp;
 use uuid::Uuid;
 

@@ -1,10 +1,10 @@
 //! `GET /v1/keys`, and the renewal of the two certificates that must outlast a rotation of the platform CA.
 
 use axum::extract::{Extension, State};
-use dujiang_api::Code;
-use dujiang_api::keys::KeyList;
 use dujiang_api::protocol::{AgentRenewal, Certificate, RenewalRequest};
 use dujiang_pki::{CertificateAuthority, Peer, Role, SpiffeId};
+use dujiang_types::Code;
+use dujiang_types::keys::KeyList;
 
 use crate::body::Json;
 use crate::caller::OperatorCertificate;

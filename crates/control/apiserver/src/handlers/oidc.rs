@@ -6,11 +6,12 @@ use axum::response::Response;
 use dujiang_access::Action;
 use dujiang_access::api::Session;
 use dujiang_access::audit::AuthMethod;
-use dujiang_api::Code;
 use dujiang_api::config::OidcConfig;
-use dujiang_api::ids::check_name;
 use dujiang_cluster::codec::{self, Stored};
+use dujiang_service::http::ClientAddr;
 use dujiang_store::Txn;
+use dujiang_types::Code;
+use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 use uuid::Uuid;
 
@@ -22,7 +23,6 @@ use crate::authn::users::{self, User};
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult, chain};
 use crate::state::App;
-use dujiang_service::http::ClientAddr;
 
 /// Starts an OIDC login and returns the authorization URL.
 #[utoipa::path(get, path = "/v1/session/oidc", tag = "users", responses(

@@ -3,8 +3,8 @@
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
-use dujiang_api::{DcId, HostId};
 use dujiang_cluster::leases;
+use dujiang_types::{DcId, HostId};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};

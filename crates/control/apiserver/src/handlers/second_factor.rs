@@ -6,7 +6,7 @@ use dujiang_access::Action;
 use dujiang_access::api::{RecoveryCodes, TotpSetup};
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::totp::Secret;
-use dujiang_api::Code;
+use dujiang_types::Code;
 use jiff::Timestamp;
 use serde::Deserialize;
 use utoipa::ToSchema;

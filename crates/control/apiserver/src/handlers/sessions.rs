@@ -13,9 +13,10 @@ use dujiang_access::lockout::LoginFailures;
 use dujiang_access::member;
 use dujiang_access::quota::Urgency;
 use dujiang_access::{Action, Grant, password};
-use dujiang_api::Code;
 use dujiang_cluster::codec::{self, Stored};
+use dujiang_service::http::ClientAddr;
 use dujiang_store::{Txn, TxnOutcome};
+use dujiang_types::Code;
 use jiff::Timestamp;
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -31,7 +32,6 @@ use crate::body::Json;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
-use dujiang_service::http::ClientAddr;
 
 /// How long login failures are stored after the last one.
 const FAILURE_RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);

@@ -5,11 +5,12 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;
+use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::Status;
-use dujiang_api::{Code, Kind as _};
 use dujiang_cluster::controller::SINGLETON;
 use dujiang_service::http::Disconnect;
+use dujiang_types::Code;
 use serde::Deserialize;
 
 use crate::caller::Caller;

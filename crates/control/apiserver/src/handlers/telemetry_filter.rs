@@ -12,7 +12,7 @@ use dujiang_access::query_cost;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::telemetry::{LogSources, OWNER_LABEL, RESOURCE_LABELS};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Scope};
+use dujiang_types::{Code, Scope};
 use serde_json::Value;
 
 use crate::error::{ApiError, ApiResult};

@@ -7,10 +7,10 @@ use dujiang_access::Role;
 use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_access::member;
 use dujiang_access::person::SUPERVISOR;
-use dujiang_api::Code;
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
 use dujiang_cache::transaction;
 use dujiang_cluster::codec::{self, Stored};
+use dujiang_types::Code;
 use jiff::Timestamp;
 
 use crate::approval::works_alone;

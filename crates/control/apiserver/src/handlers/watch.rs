@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Extension, Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
+use dujiang_api::Document;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::selector::Selector;
-use dujiang_api::{Document, Revision};
 use dujiang_cluster::codec;
 use dujiang_service::http::Disconnect;
 use dujiang_store::{Entry, Event, Watch};
+use dujiang_types::Revision;
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dujiang_api::HostId;
-use dujiang_api::keys::{KeyName, KeyReport, RotateKeys};
 use dujiang_pki::KeyMaterial;
+use dujiang_types::HostId;
+use dujiang_types::keys::{KeyName, KeyReport, RotateKeys};
 
 use crate::error::ApiResult;
 use crate::operations::Context;

@@ -6,16 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
+use dujiang_api::Kind as _;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::keys::{KeyName, Recipient};
-use dujiang_api::{Code, HostId, Kind as _, Revision};
 use dujiang_cache::{REVOKED_HOST_KEYS, ROOT_KEYS_KEY, Record, transaction};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_pki::{IssuancePolicy, RootKeys, seal};
 use dujiang_store::Txn;
+use dujiang_types::keys::{KeyName, Recipient};
+use dujiang_types::{Code, HostId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ApiError, ApiResult};

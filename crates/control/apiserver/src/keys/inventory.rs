@@ -1,7 +1,7 @@
 //! The public state of the root keys, and which of them should be rotated.
 
-use dujiang_api::config::SignatureAlgorithm;
-use dujiang_api::keys::{KeyList, KeyName, KeyView, RotateKeys, RotationReason};
+use dujiang_types::SignatureAlgorithm;
+use dujiang_types::keys::{KeyList, KeyName, KeyView, RotateKeys, RotationReason};
 use jiff::{SignedDuration, Timestamp};
 
 use super::distribution::holders;

@@ -1,11 +1,11 @@
 //! The `revoke-host-key` workflow, for a host that is lost or compromised and cannot be drained and removed yet.
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::host::HostSpec;
-use dujiang_api::keys::RevokeHostKey;
 use dujiang_api::operation::Operation;
 use dujiang_store::Txn;
+use dujiang_types::Code;
+use dujiang_types::keys::RevokeHostKey;
 use dujiang_workflow::{Progress, Step};
 
 use crate::caller::Caller;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
-use dujiang_api::keys::{KeyName, RotateKeys};
 use dujiang_api::operation::Operation;
-use dujiang_api::validation::join;
-use dujiang_api::{Code, upgrade};
+use dujiang_api::upgrade;
 use dujiang_pki::{KeyMaterial, RootKeys, seal};
+use dujiang_types::Code;
+use dujiang_types::keys::{KeyName, RotateKeys};
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
 use super::consumer::{KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts};

@@ -4,10 +4,10 @@
 //! more than any role does, so its approver must have one too.
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::operation::{CertifyOperator, Operation};
 use dujiang_api::protocol::Certificate;
 use dujiang_pki::SpiffeId;
+use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use jiff::SignedDuration;
 

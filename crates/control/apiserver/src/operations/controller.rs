@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_api::{Code, Revision};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_service::lock;
+use dujiang_types::{Code, Revision};
 use dujiang_workflow::Driver as _;
 
 use super::runner::{ServerDriver, StepError};

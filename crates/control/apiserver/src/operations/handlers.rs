@@ -4,14 +4,14 @@ use axum::extract::{Extension, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, OperationStatus,
     WorkflowInfo,
 };
-use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_cache::transaction;
 use dujiang_service::routes;
+use dujiang_types::Code;
+use dujiang_types::headers::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
 

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use dujiang_access::{Action, Grant};
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, Target};
-use dujiang_api::validation::join;
 use dujiang_store::Txn;
+use dujiang_types::Code;
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 

@@ -3,8 +3,8 @@
 //! Only the target of an operation is authorized. Every other resource that it names must therefore be in the same scope,
 //! unless its workflow authorizes it, as a restore does with its `source`.
 
-use dujiang_api::FieldError;
-use dujiang_api::scope::{name_of, sibling_id};
+use dujiang_types::FieldError;
+use dujiang_types::scope::{name_of, sibling_id};
 use serde_json::Value;
 
 use crate::error::ApiResult;

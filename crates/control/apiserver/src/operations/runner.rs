@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_cache::Transaction;
+use dujiang_types::Code;
 use dujiang_workflow::{Driver, Progress, Step};
 use jiff::Timestamp;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StepError {
     #[error("{}", .0.detail)]
-    Failed(dujiang_api::Problem),
+    Failed(dujiang_types::Problem),
     #[error(transparent)]
     TimedOut(#[from] tokio::time::error::Elapsed),
 }

@@ -2,9 +2,9 @@
 
 use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
-use dujiang_api::scope::{name_of, without_tags};
-use dujiang_api::{Code, Scope};
 use dujiang_store::Txn;
+use dujiang_types::scope::{name_of, without_tags};
+use dujiang_types::{Code, Scope};
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -330,7 +330,7 @@ mod tests {
             let first = generate_name("delete", &unit);
             let second = generate_name("delete", &unit);
             assert_ne!(first, second);
-            dujiang_api::OperationId::new(first).unwrap();
+            dujiang_types::OperationId::new(first).unwrap();
         }
     }
 }

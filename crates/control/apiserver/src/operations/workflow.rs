@@ -10,13 +10,14 @@ use dujiang_access::Action;
 use dujiang_api::diff::Diff;
 use dujiang_api::kind::{collect_schemas, json_schema};
 use dujiang_api::operation::{
-    Operation, OperationSpec, OperationState, Params, StepInfo, Target, Verdict, WorkflowInfo,
+    Operation, OperationSpec, OperationState, Params, StepInfo, Target, WorkflowInfo,
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{UnitId, tolerant, validation};
 use dujiang_cluster::cell::WriteGuard;
 use dujiang_store::Txn;
+use dujiang_types::rule::Verdict;
+use dujiang_types::{UnitId, tolerant, validation};
 use dujiang_workflow::{Progress, Step};
 use serde_json::Value;
 use utoipa::ToSchema as _;

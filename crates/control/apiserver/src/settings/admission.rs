@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_access::person::{BREAK_GLASS_LIFETIME, SUPERVISOR};
 use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant, Policies};
+use dujiang_api::Kind as _;
 use dujiang_api::config::{Settings, SettingsSpec};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{FieldError, Kind as _};
 use dujiang_cache::USERS_PREFIX;
+use dujiang_types::FieldError;
 
 use crate::admission::{AdmissionRequest, AdmissionStep};
 use crate::approval::Requirement;

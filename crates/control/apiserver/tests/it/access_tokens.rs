@@ -1,7 +1,7 @@
 //! API tokens of users and service accounts.
 
 use dujiang_access::api::{AccessTokenList, AccessTokenResponse, Session};
-use dujiang_api::Code;
+use dujiang_types::Code;
 use reqwest::Method;
 use reqwest::header::COOKIE;
 use serde_json::json;

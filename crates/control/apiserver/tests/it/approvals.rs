@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use dujiang_access::api::{AuditPage, User};
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationResponse, OperationState};
 use dujiang_store::Txn;
+use dujiang_types::Code;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_access::audit::{self, ChainError};
+use dujiang_api::ConditionStatus;
 use dujiang_api::archive::{ArchiveStatus, Period};
-use dujiang_api::keys::KeyName;
 use dujiang_api::operation::{CordonHost, Operation, OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
-use dujiang_api::{Code, ConditionStatus};
 use dujiang_apiserver::archive::{Archive, ArchiveState};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_backup::StoreBackup;
@@ -20,6 +19,8 @@ use dujiang_iaas::billing::Month;
 use dujiang_pki::SealingKey;
 use dujiang_pki::testing::TestCa;
 use dujiang_store::RedbStore;
+use dujiang_types::Code;
+use dujiang_types::keys::KeyName;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 

@@ -2,8 +2,6 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::versioned_secret::HostKeys;
-use dujiang_api::{HostId, Scope};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cache::{ResourceCache, TASKS_PREFIX};
@@ -13,6 +11,8 @@ use dujiang_fleet::conformance::Suite;
 use dujiang_hosts::placement::HOST_LOST_AFTER;
 use dujiang_hosts::tasks;
 use dujiang_pki::SigningRequest;
+use dujiang_types::versioned_secret::HostKeys;
+use dujiang_types::{HostId, Scope};
 use reqwest::Method;
 use serde_json::{Value, json};
 

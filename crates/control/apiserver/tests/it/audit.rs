@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{ChainError, Entry, Head};
-use dujiang_api::{Code, Problem};
 use dujiang_store::Txn;
+use dujiang_types::{Code, Problem};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_access::Policies;
 use dujiang_api::operation::OperationResponse;
-use dujiang_api::{Code, Problem};
+use dujiang_types::{Code, Problem};
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -3,12 +3,11 @@
 use dujiang_api::discovery::Discovery;
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::{ApplicationSpec, Empty};
-use dujiang_api::{
-    AppId, Code, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{Kind, Object, Reference, ResourceSet};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, Extensions};
+use dujiang_types::{AppId, Code, FieldError, FieldErrors, Scope, ScopeLevel};
 use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

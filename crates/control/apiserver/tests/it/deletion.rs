@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::bindings::LocalBindings;
 use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, TombstoneSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, Scope, UnitId};
 use dujiang_apiserver::admission::new_object;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_pki::{ApplicationKey, Bundle, SigningRequest};
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::release::ReleaseSpec;
 use dujiang_store::{Txn, resources};
+use dujiang_types::{Scope, UnitId};
 use reqwest::Method;
 use serde_json::{Value, json};
 

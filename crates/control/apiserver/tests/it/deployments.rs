@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::release::{ReleaseOrigin, ReleaseSpec};
+use dujiang_types::Code;
 use futures_util::future::select_all;
 use futures_util::stream;
 use nix::unistd::geteuid;

@@ -1,8 +1,8 @@
 //! Drills and planned moves: requests, approval, progress and cancellation.
 
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_evidence::{Envelope, Report};
+use dujiang_types::Code;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 

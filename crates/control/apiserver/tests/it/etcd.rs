@@ -3,13 +3,13 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use dujiang_api::Code;
 use dujiang_api::operation::OperationState;
 use dujiang_api::unit::Phase;
 use dujiang_pki::EtcdFiles;
 use dujiang_pki::testing::TestCa;
 use dujiang_service::ports::free_port;
 use dujiang_store::EtcdStore;
+use dujiang_types::Code;
 use reqwest::Method;
 use serde_json::json;
 

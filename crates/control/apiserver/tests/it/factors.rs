@@ -2,7 +2,7 @@
 
 use dujiang_access::api::{RecoveryCodes, Session, TotpSetup, User};
 use dujiang_access::totp::Secret;
-use dujiang_api::Code;
+use dujiang_types::Code;
 use jiff::Timestamp;
 use reqwest::{Method, Response};
 use serde_json::json;

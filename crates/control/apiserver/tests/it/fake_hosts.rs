@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::routing::get;
-use dujiang_api::HostId;
 use dujiang_api::host::Host;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::{Phase, Unit};
@@ -18,6 +17,7 @@ use dujiang_fleet::{FakeHost, HostOptions, World};
 use dujiang_hosts::work_report;
 use dujiang_pki::{Acceptor, AllowedPeers, TlsListener};
 use dujiang_service::http::{Limits, Server};
+use dujiang_types::HostId;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;

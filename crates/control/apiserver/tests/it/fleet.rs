@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use dujiang_api::keys::KeyReport;
 use dujiang_api::operation::Operation;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::report::{GatewayReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, Epoch, UnitId};
 use dujiang_fleet::replica_report;
+use dujiang_types::keys::KeyReport;
+use dujiang_types::{DcId, Epoch, UnitId};
 use reqwest::Method;
 use serde_json::json;
 

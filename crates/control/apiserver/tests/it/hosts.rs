@@ -1,12 +1,12 @@
 //! Hosts in the API server: placement, per-host credentials, the admission of drains, and revocation.
 
-use dujiang_api::Code;
 use dujiang_api::database_access::DatabaseCredentials;
 use dujiang_api::operation::Operation;
 use dujiang_api::protocol::AgentReply;
 use dujiang_api::unit::Unit;
-use dujiang_api::versioned_secret::HostKeys;
 use dujiang_pki::SigningRequest;
+use dujiang_types::Code;
+use dujiang_types::versioned_secret::HostKeys;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 

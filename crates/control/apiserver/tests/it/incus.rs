@@ -7,7 +7,8 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use dujiang_api::{Code, Document};
+use dujiang_api::Document;
+use dujiang_types::Code;
 use nix::sched::{CloneFlags, setns};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dujiang_api::Code;
 use dujiang_api::join::{JoinToken as StoredToken, JoinTokenList, JoinTokenResponse};
 use dujiang_api::protocol::JoinReply;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Bundle, JoinToken, Role, SigningRequest, http_client};
+use dujiang_types::Code;
 use reqwest::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 

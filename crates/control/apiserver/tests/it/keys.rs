@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::keys::{KeyList, KeyName, RotationReason};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::protocol::{AgentRenewal, JoinReply, JoinRequest};
 use dujiang_client::{Client, Error};
 use dujiang_pki::{Bundle, HostKey, Identity, KeyStore, SealingKey, SigningRequest, seal};
 use dujiang_store::Txn;
+use dujiang_types::keys::{KeyList, KeyName, RotationReason};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

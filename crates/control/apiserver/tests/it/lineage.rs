@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dujiang_api::unit::{LINEAGE_RECORDED, Phase, RESTORED, Unit};
-use dujiang_api::validation::join;
 use dujiang_cache::ResourceCache;
 use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
 use dujiang_fleet::{VERSIONS, World};
 use dujiang_pki::{KeyName, RootKeys};
+use dujiang_types::validation::join;
 use reqwest::Method;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_types::Code;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

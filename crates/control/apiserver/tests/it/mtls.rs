@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::Code;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Bundle, Role, SigningRequest, http_client, plain_http_client};
+use dujiang_types::Code;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::{Code, Problem};
+use dujiang_types::{Code, Problem};
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -4,13 +4,12 @@
 
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::Code;
-use dujiang_api::Scope;
 use dujiang_api::unit::UnitSpec;
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{self, AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::transaction;
+use dujiang_types::{Code, Scope};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tokio::sync::Notify;

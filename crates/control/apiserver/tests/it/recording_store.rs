@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::Revision;
 use dujiang_store::{Entry, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write};
+use dujiang_types::Revision;
 use serde_json::{Value, json};
 
 /// The variable that names the file to which samples are appended, as lines of `[key, value]`.

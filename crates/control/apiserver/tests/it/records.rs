@@ -1,10 +1,10 @@
 //! Records that another version has written: unknown fields change nothing, and an unreadable record removes nothing.
 
-use dujiang_api::tolerant;
 use dujiang_apiserver::UnfencedStore;
 use dujiang_assignment::{Assignment, AssignmentReceiver};
 use dujiang_routing::RoutingTable;
 use dujiang_store::Txn;
+use dujiang_types::tolerant;
 use serde_json::{Value, json};
 
 use crate::fake_hosts::{self, client};

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use dujiang_api::Code;
 use dujiang_artifact::{BuildOutputs, Metadata, pack};
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::Provenance;
+use dujiang_types::Code;
 use jiff::Timestamp;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Reading, writing and deleting resources.
 
-use dujiang_api::{Code, Problem};
+use dujiang_types::{Code, Problem};
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

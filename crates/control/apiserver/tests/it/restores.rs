@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
-use dujiang_api::Scope;
 use dujiang_api::member::{MemberReport, Resumption};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::{UnitSpec, UnitStatus};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver, controller_operation};
 use dujiang_database::kinds::DatabaseSpec;
+use dujiang_types::Scope;
 use dujiang_workflow::{Driver as _, Progress, advance};
 use reqwest::Method;
 use serde_json::{Value, json};

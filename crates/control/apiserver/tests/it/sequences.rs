@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::validation::join;
 use dujiang_client::Client;
 use dujiang_cluster::clock::Clock;
 use dujiang_fleet::{VERSIONS, World};
@@ -16,6 +15,7 @@ use dujiang_sequences::{
     Coverage, Deployment, Fault, InjectedBug, Operator, Simulation, Workload, block_on, run_seeds,
     run_sequence,
 };
+use dujiang_types::validation::join;
 use jiff::Timestamp;
 use serde_json::json;
 use tempfile::TempDir;

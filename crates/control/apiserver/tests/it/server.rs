@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dujiang_api::Problem;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::platform::TimingProfile;
 use dujiang_apiserver::admission::new_object;
@@ -17,6 +16,7 @@ use dujiang_delivery::ArtifactStore;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
 use dujiang_store::Store;
+use dujiang_types::Problem;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

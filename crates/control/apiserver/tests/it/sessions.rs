@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use dujiang_access::api::Session;
-use dujiang_api::Code;
 use dujiang_store::Txn;
+use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
 use serde_json::{Value, json};

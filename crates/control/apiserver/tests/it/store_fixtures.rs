@@ -6,12 +6,12 @@ use std::path::Path;
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unknown_fields::KnownPart;
-use dujiang_api::version::Build;
-use dujiang_api::{Revision, tolerant};
 use dujiang_apiserver::Extensions;
 use dujiang_cache::ResourceCache;
 use dujiang_pki::testing::TestCa;
 use dujiang_store::{Entry, Listing};
+use dujiang_types::version::Build;
+use dujiang_types::{Revision, tolerant};
 use serde_json::{Value, json};
 
 use crate::recording_store::{SAMPLES, shape};

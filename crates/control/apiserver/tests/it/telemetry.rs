@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use axum::http::{Method, Request, Response};
 use dujiang_access::api::AccessTokenResponse;
-use dujiang_api::Code;
 use dujiang_apiserver::shares::Activity;
 use dujiang_pki::{Acceptor, AllowedPeers, Identity};
+use dujiang_types::Code;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;

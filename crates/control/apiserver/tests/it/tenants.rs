@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::{Code, Scope};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::Meter;
 use dujiang_store::Txn;
+use dujiang_types::{Code, Scope};
 use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
 use serde_json::{Value, json};

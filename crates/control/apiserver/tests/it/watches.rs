@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_types::Code;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 

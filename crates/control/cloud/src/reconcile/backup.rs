@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::keys::KeyName;
 use dujiang_apiserver::archive::repository_of;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::{self, Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
 use dujiang_iaas::kinds::{DiskBackupContent, ProvisionState, ProvisionStatus};
+use dujiang_types::keys::KeyName;
 use serde_json::json;
 
 use super::context::{Context, Outcome, Progress, find_owned};

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use dujiang_api::{Code, ConditionStatus, Kind, Object, ObjectMeta};
+use dujiang_api::{ConditionStatus, Kind, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::{PoolSpec, ProvisionState, ProvisionStatus, set_ready};
 use dujiang_iaas::{Allocation, Inventory};
 use dujiang_store::Txn;
+use dujiang_types::{Code, ObjectMeta};
 use serde_json::Value;
 
 use crate::incus::{self, Error, Incus};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dujiang_api::ObjectMeta;
+use dujiang_types::ObjectMeta;
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
-use dujiang_api::isolation::{EgressRule, Isolation};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::kinds::{
     FloatingAddressSpec, LoadBalancerSpec, ProvisionState, ProvisionStatus, is_ready,
 };
+use dujiang_types::isolation::{EgressRule, Isolation};
 
 use super::context::{Context, Outcome, Progress};
 use super::forwarding::{self, Forwarding};

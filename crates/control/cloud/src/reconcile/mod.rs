@@ -19,7 +19,7 @@ mod storage;
 
 use std::sync::Arc;
 
-use dujiang_api::{Kind, Object, Scope};
+use dujiang_api::{Kind, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cluster::Cluster;
 use dujiang_iaas::Inventory;
@@ -32,6 +32,7 @@ use dujiang_iaas::kinds::{
     LoadBalancerSpec, MachineSpec, NetworkSpec, PoolMemberState, PoolSpec, ProjectSpec,
     ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, is_ready, network_of,
 };
+use dujiang_types::Scope;
 
 pub(crate) use self::chassis::has_live_gateway;
 use self::context::Context;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::{ConditionStatus, Object, ObjectMeta};
+use dujiang_api::{ConditionStatus, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::flow;
 use dujiang_iaas::frontend::Frontend;
@@ -11,6 +11,7 @@ use dujiang_iaas::kinds::{
     DNS_DOMAIN, ExternalSystemSpec, NetworkSpec, PoolSpec, PoolStatus, ProvisionState,
     ProvisionStatus, network_of, set_ready,
 };
+use dujiang_types::ObjectMeta;
 use ipnet::Ipv4Net;
 use reqwest::Method;
 use serde_json::{Value, json};

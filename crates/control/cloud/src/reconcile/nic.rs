@@ -4,9 +4,9 @@
 //! forging an address.
 
 use dujiang_api::Object;
-use dujiang_api::validation::join;
 use dujiang_iaas::acl::{Acl, Direction};
 use dujiang_iaas::kinds::{MachineSpec, ProvisionStatus};
+use dujiang_types::validation::join;
 use serde_json::{Value, json};
 
 use super::context::Context;

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::validation::join;
-use dujiang_api::{Code, Object};
+use dujiang_api::Object;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{Orphan, PoolSpec, is_ready};
+use dujiang_types::Code;
+use dujiang_types::validation::join;
 
 use super::context::{Context, Outcome, UID_KEY};
 use super::forwarding;

@@ -6,9 +6,9 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use dujiang_api::error::chain;
 use dujiang_iaas::backups::{Disk, DiskBackup};
 use dujiang_iaas::kinds::{DiskBackupContent, PoolMemberState};
+use dujiang_types::error::chain;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Body, Method, header};

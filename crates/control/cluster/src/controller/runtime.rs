@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dujiang_api::controller::Reconciliation;
-use dujiang_api::{Code, Revision};
 use dujiang_cache::Change;
+use dujiang_types::{Code, Revision};
 use tokio::sync::oneshot;
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 

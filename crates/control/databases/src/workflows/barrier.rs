@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use dujiang_api::AppId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
@@ -14,6 +13,7 @@ use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
 use dujiang_database::kinds::RestoreBarrier;
 use dujiang_database::report::BackupStatus;
+use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 use futures_util::future::join_all;
 use jiff::Timestamp;

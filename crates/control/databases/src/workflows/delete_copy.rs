@@ -3,13 +3,13 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::operation::{DeleteCopy, RestoreApplication};
 use dujiang_database::report::REPLACED_COPY_PREFIX;
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
 use super::steps::{APPROVAL_TTL, check_exclusive, delete_everywhere};

@@ -3,7 +3,6 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_api::{OperationId, UnitId};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::deletion::require_live;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -12,6 +11,7 @@ use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_database::import::{DumpReport, DumpTask, ExportDatabase, ImportDump};
 use dujiang_hosts::tasks;
+use dujiang_types::{OperationId, UnitId};
 use dujiang_workflow::{Progress, Step};
 
 use super::import_steps::{admit_import, check_open, import_target, log_warnings};

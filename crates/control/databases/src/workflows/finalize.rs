@@ -1,7 +1,6 @@
 //! The `finalize-upgrade` workflow: ends the replication that an upgrade has left, and deletes the unit's shadow.
 
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_apiserver::caller::Caller;
@@ -13,6 +12,7 @@ use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::FinalizeUpgrade;
 use dujiang_database::report::BackupStatus;
 use dujiang_store::Check;
+use dujiang_types::UnitId;
 use dujiang_unit::controller::handover;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;

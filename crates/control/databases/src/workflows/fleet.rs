@@ -6,11 +6,9 @@ use std::collections::BTreeSet;
 
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::validation::join;
 use dujiang_apiserver::approval::{self, Requirement};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -19,6 +17,8 @@ use dujiang_apiserver::state::App;
 use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };
+use dujiang_types::UnitId;
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use futures_util::future::try_join_all;
 use serde_json::json;

@@ -6,7 +6,6 @@
 use std::net::IpAddr;
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
@@ -17,6 +16,7 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{ImportCommand, ImportDatabase};
+use dujiang_types::Code;
 use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};

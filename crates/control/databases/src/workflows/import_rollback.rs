@@ -1,7 +1,6 @@
 //! The `roll-back-import` workflow: closes an imported unit, proves that its source has every row, and unseals the source.
 
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -11,6 +10,7 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_database::import::{ImportCommand, RollBackImport};
 use dujiang_hosts::tasks;
+use dujiang_types::UnitId;
 use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 

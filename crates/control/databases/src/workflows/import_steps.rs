@@ -1,16 +1,17 @@
 //! Checks and steps that the import workflows share.
 
+use dujiang_api::Kind as _;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Closure, Unit, UnitSpec};
-use dujiang_api::{Kind as _, OperationId, UnitId};
 use dujiang_apiserver::deletion::require_live;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Admission;
 use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
 use dujiang_database::import::ImportCommand;
+use dujiang_types::{OperationId, UnitId};
 use dujiang_unit::controller::closure;
 use dujiang_workflow::Progress;
 use serde::de::DeserializeOwned;

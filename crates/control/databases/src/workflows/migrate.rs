@@ -4,7 +4,6 @@ use dujiang_access::Action;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -12,6 +11,7 @@ use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
 use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
 use dujiang_database::schema::{SchemaDrift, checksum};
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 

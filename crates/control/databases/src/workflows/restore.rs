@@ -1,8 +1,6 @@
 //! The `restore` workflow: point-in-time recovery of a unit's database into a new copy.
 
 use dujiang_access::Action;
-use dujiang_api::DcId;
-use dujiang_api::ids::check_name;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::Unit;
 use dujiang_apiserver::caller::Caller;
@@ -15,6 +13,8 @@ use dujiang_database::lineage::{BackupSource, LineageError};
 use dujiang_database::operation::RestoreDatabase;
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX, VERIFICATION_COPY};
 use dujiang_database::series::{RecoveryTarget, describe_windows};
+use dujiang_types::DcId;
+use dujiang_types::ids::check_name;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

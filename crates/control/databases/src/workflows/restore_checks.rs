@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use dujiang_access::Action;
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationState, Params as _, Target};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::publication::SubscriptionSpec;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{AppId, Kind as _, Scope, UnitId};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
@@ -20,6 +19,8 @@ use dujiang_database::operation::RestoreApplication;
 use dujiang_database::reconciliation::Purpose;
 use dujiang_database::recovery::check_alone;
 use dujiang_database::series::RecoveryTarget;
+use dujiang_types::scope::name_of;
+use dujiang_types::{AppId, Scope, UnitId};
 
 use super::recovery::{Request, check_former_hosts, owners};
 use super::steps::{EXCLUSIVE, check_exclusive, check_unlinked};

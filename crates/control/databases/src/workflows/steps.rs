@@ -5,7 +5,6 @@ use std::time::Duration;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{Operation, OperationState, Params as _};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{DcId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
@@ -16,6 +15,7 @@ use dujiang_database::operation::{
     SplitUnit, UpdateDatabase, UpgradeDatabase,
 };
 use dujiang_hosts::tasks;
+use dujiang_types::{DcId, UnitId};
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;

@@ -1,18 +1,20 @@
 //! Turns the request for an upgrade, a rollback or a split into a transfer of slots between two units.
 
+use dujiang_api::Kind as _;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Params;
-use dujiang_api::ownership::{SHADOW_SUFFIX, compress, expand, is_shadow};
+use dujiang_api::ownership::{compress, expand};
 use dujiang_api::parameters::major_version;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, Kind as _, SlotRange, UnitId};
 use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
 use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
+use dujiang_types::shadow::{SHADOW_SUFFIX, is_shadow};
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 
 use super::steps::check_unlinked;

@@ -4,11 +4,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, Params as _};
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::Unit;
-use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -18,6 +15,9 @@ use dujiang_database::command::Command;
 use dujiang_database::operation::{RestoreApplication, SplitUnit, VerifyBackup};
 use dujiang_database::reconciliation::Purpose;
 use dujiang_database::report::VERIFICATION_COPY;
+use dujiang_types::UnitId;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
 use super::recovery::{Attempt, Job, Request, decode, delete_copies, owners, undo_restore};

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
@@ -12,6 +11,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_database::operation::GrantWriteAccess;
+use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 
 use super::steps::APPROVAL_TTL;

@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use axum::http::header;
 use dujiang_api::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
-use dujiang_api::error::chain;
-use dujiang_api::operation::{Operation, Verdict};
+use dujiang_api::operation::Operation;
 use dujiang_api::platform::{ANY_HOST, Application};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -20,6 +18,9 @@ use dujiang_apiserver::{App, admission, proxy, restrict_query};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
+use dujiang_types::error::chain;
+use dujiang_types::rule::Verdict;
+use dujiang_types::scope::name_of;
 use dujiang_workflow::Progress;
 use jiff::{SignedDuration, Timestamp};
 

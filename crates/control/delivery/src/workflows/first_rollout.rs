@@ -1,11 +1,12 @@
 //! Undoes a failed first rollout. There is no stable version to return to, and the failed one must not keep running.
 
+use dujiang_api::Kind as _;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::{App, admission};
 use dujiang_release::operation::RolloutProgress;
+use dujiang_types::Code;
 
 /// Stages the suspension of the application, and withdraws its routes. It skips admission, which must not refuse an undo.
 pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {

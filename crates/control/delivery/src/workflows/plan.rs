@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
+use dujiang_api::Kind as _;
 use dujiang_api::diff::{self, Diff, FieldChange};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
-use dujiang_api::scope::name_of;
-use dujiang_api::validation::decode;
-use dujiang_api::{DcId, Kind as _, Scope};
 use dujiang_apiserver::approval::{self, APPROVAL_TTL};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -25,6 +23,9 @@ use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
 use dujiang_standards_service::{input_of_resource, team_and_zone};
 use dujiang_store::Txn;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::decode;
+use dujiang_types::{DcId, Scope};
 use serde_json::json;
 
 use crate::privileges::Grants;

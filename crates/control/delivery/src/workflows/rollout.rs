@@ -5,10 +5,8 @@
 use std::marker::PhantomData;
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::operation::Operation;
-use dujiang_api::operation::Verdict;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::RELEASE;
 use dujiang_api::rollout::RolloutSpec;
@@ -22,6 +20,8 @@ use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
 use dujiang_release::pipeline::is_implicit;
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
+use dujiang_types::Code;
+use dujiang_types::rule::Verdict;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 

@@ -3,9 +3,7 @@
 //! The host is recorded before the build starts, and starts each run at most once. A second leader therefore repeats no step.
 
 use dujiang_access::Action;
-use dujiang_api::HostId;
 use dujiang_api::operation::Operation;
-use dujiang_api::scope::name_of;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
@@ -18,6 +16,8 @@ use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{PipelineSpec, is_implicit};
 use dujiang_release::project::RUN_SECONDS_MAX;
 use dujiang_release::release::ReleaseOrigin;
+use dujiang_types::HostId;
+use dujiang_types::scope::name_of;
 use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -6,11 +6,11 @@ use dujiang_api::operation::{
     Failover, ForcePromote, Move, Operation, OperationEvent, OperationState, SuspendSync,
 };
 use dujiang_api::report::CutoverStats;
-use dujiang_api::{DcId, Epoch, HostId};
 use dujiang_cluster::transitions::Transition;
 use dujiang_evidence::{
     FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,
 };
+use dujiang_types::{DcId, Epoch, HostId};
 use dujiang_unit::safety::Rule;
 use jiff::{SignedDuration, Timestamp};
 
@@ -376,10 +376,11 @@ fn ms_between(from: Timestamp, to: Timestamp) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use Layer::{Access, Application, Control, Data};
-    use dujiang_api::UnitId;
     use dujiang_api::operation::{OperationSpec, OperationStatus, Params};
+    use dujiang_types::UnitId;
+
+    use super::*;
 
     fn dc(name: &str) -> DcId {
         DcId::new(name).unwrap()

@@ -6,7 +6,6 @@ use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::archive::Period;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{Code, OperationId};
 use dujiang_apiserver::caller::{Operator, OperatorCertificate};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -14,6 +13,7 @@ use dujiang_apiserver::state::App;
 use dujiang_apiserver::{archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
 use dujiang_service::routes;
+use dujiang_types::{Code, OperationId};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Failover, Operation, OperationSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, DcId, OperationId, Revision};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Workflows;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_service::lock;
+use dujiang_types::{Code, DcId, OperationId, Revision};
 use jiff::Timestamp;
 
 use super::{compose, reports};

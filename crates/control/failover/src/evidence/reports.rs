@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::Kind as _;
 use dujiang_api::archive::Period;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{Code, Kind as _, Revision};
 use dujiang_apiserver::archive::{self, Collection, Description};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cluster::{Cluster, codec};
 use dujiang_evidence::{Digest, Envelope, Kind, Link, Outcome, Report, SignatureAlgorithm};
 use dujiang_store::{Entry, Txn, TxnOutcome};
+use dujiang_types::{Code, Revision};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 

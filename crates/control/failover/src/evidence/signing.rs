@@ -1,7 +1,6 @@
 //! Signs reports with the active evidence key, which is in memory or in an HSM.
 
 use async_trait::async_trait;
-use dujiang_api::keys::{KeyName, RotateKeys};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::keys::{KeyConsumer, Stage};
@@ -9,6 +8,7 @@ use dujiang_apiserver::operations::Context;
 use dujiang_cluster::Cluster;
 use dujiang_evidence::{Envelope, PublicKey, Report, SignatureAlgorithm, Signer};
 use dujiang_pki::{HsmAlgorithm, KeyMaterial, KeyStore};
+use dujiang_types::keys::{KeyName, RotateKeys};
 
 /// The platform's evidence key, as an extension of the cluster.
 #[derive(Debug, Clone)]

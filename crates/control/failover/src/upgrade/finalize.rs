@@ -3,11 +3,11 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::upgrade::FinalizePlatform;
-use dujiang_api::version::PlatformVersion;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
+use dujiang_types::version::PlatformVersion;
 use dujiang_workflow::{Progress, Step};
 
 use super::record;

@@ -10,7 +10,6 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::upgrade::{
     HostProgress, HostStage, PENDING_GUARD, RollBackPlatform, UpgradeProgress,
 };
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Context, child_operation};
 use dujiang_apiserver::state::App;
@@ -19,6 +18,7 @@ use dujiang_cache::ResourceCache;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
+use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::unit::Phase;
-use dujiang_api::validation::join;
-use dujiang_api::version::{self, BuildInfo, PlatformVersion};
-use dujiang_api::{HostId, tolerant};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::tasks;
+use dujiang_types::validation::join;
+use dujiang_types::version::{self, BuildInfo, PlatformVersion};
+use dujiang_types::{HostId, tolerant};
 use jiff::SignedDuration;
 
 use super::hosts::is_streaming;

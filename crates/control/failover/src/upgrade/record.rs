@@ -2,14 +2,14 @@
 
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::upgrade::{self, UpgradePlatform};
-use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
-use dujiang_api::{Code, Revision};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec::{self, Stored};
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_store::Txn;
+use dujiang_types::version::{PLATFORM_VERSION_KEY, PlatformVersion};
+use dujiang_types::{Code, Revision};
 
 use crate::workflows::rejected;
 

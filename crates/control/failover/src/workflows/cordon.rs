@@ -1,12 +1,12 @@
 //! The `cordon-host` and `uncordon-host` workflows: stop and resume the placement of replicas on a host.
 
 use dujiang_access::Action;
-use dujiang_api::HostId;
 use dujiang_api::host::{Host, HostPhase, HostSpec};
 use dujiang_api::operation::{CordonHost, DrainHost, Operation, UncordonHost};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_types::HostId;
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::rejected;

@@ -8,9 +8,9 @@ use dujiang_api::operation::{
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::Unit;
-use dujiang_api::{Code, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, child_operation};
+use dujiang_types::{Code, UnitId};
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::Step;
 use jiff::Timestamp;

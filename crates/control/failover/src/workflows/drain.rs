@@ -1,12 +1,12 @@
 //! The `drain` and `undrain` workflows: stop and resume directing new clients to a data center.
 
 use dujiang_access::Action;
-use dujiang_api::DcId;
 use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Drained};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_types::DcId;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 

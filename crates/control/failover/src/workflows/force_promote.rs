@@ -1,7 +1,6 @@
 //! The `force-promote` workflow: promotes a replica that may lack acknowledged commits, after four-eyes approval.
 
 use dujiang_access::Action;
-use dujiang_api::OperationId;
 use dujiang_api::operation::{
     Failover, ForcePromote, Operation, OperationSpec, OperationState, Params as _,
 };
@@ -12,6 +11,7 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_types::OperationId;
 use dujiang_unit::controller::{UNKNOWN_EPOCH, check_force_promote, force};
 use dujiang_unit::rpo::potential_data_loss;
 use dujiang_workflow::{Progress, Step};

@@ -7,7 +7,6 @@ use dujiang_access::Action;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_api::{HostId, OperationId, UnitId};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -16,6 +15,7 @@ use dujiang_cluster::Cluster;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
+use dujiang_types::{HostId, OperationId, UnitId};
 use dujiang_unit::controller::{Decision, decide, move_rejection};
 use dujiang_workflow::{Progress, Step};
 

@@ -1,7 +1,6 @@
 //! The `request-rebuild` workflow: stores a rebuild request in the unit's status, where the standby's agent finds it.
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::health::RebuildRequest;
 use dujiang_api::operation::{Operation, RequestRebuild};
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -10,6 +9,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_types::Code;
 use dujiang_unit::controller::request_rebuild;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;

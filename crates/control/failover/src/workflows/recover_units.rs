@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{
     ForcePromote, Operation, OperationSpec, OperationState, RecoverUnits, SuspendSync,
 };
 use dujiang_api::unit::Unit;
-use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
+use dujiang_types::UnitId;
+use dujiang_types::validation::join;
 use dujiang_unit::controller::{Recovery, next_recovery};
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::{Progress, Step};

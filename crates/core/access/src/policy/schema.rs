@@ -8,7 +8,8 @@ use cedar_policy::{
     Authorizer, Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, Request,
     Response, RestrictedExpression, Schema,
 };
-use dujiang_api::{AccessClass, DcId, Scope};
+use dujiang_api::AccessClass;
+use dujiang_types::{DcId, Scope};
 
 use crate::{Action, Grant, Role};
 

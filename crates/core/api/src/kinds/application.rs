@@ -1,13 +1,15 @@
 //! The `Application` kind: validation of its command, routes and DNS names.
 
+use dujiang_types::app_report::ReportsSpec;
+use dujiang_types::auth::AuthSpec;
+use dujiang_types::hooks::HooksSpec;
+use dujiang_types::import::ALIASES_PATH;
+use dujiang_types::validation::{join, suggestion};
+use dujiang_types::{FieldErrors, ScopeLevel};
 use jiff::Timestamp;
 
-use crate::app_report::ReportsSpec;
-use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
-use crate::hooks::HooksSpec;
 use crate::host::HostSpec;
-use crate::import::ALIASES_PATH;
 use crate::instances::{
     ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
 };
@@ -17,8 +19,7 @@ use crate::platform::{
 use crate::publication::{ApiSpec, check_hostname};
 use crate::telemetry::{PLATFORM_PROCESSES, Slo};
 use crate::unit::UnitSpec;
-use crate::validation::{join, suggestion};
-use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, ScopeLevel};
+use crate::{AccessClass, Kind, Reference, ResourceSet};
 
 /// A template is passed in one environment variable, which Linux limits to 128 KiB.
 const TEMPLATE_BYTES_MAX: usize = 96 << 10;

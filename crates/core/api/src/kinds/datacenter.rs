@@ -2,15 +2,15 @@
 
 use std::fmt::Display;
 
+use dujiang_types::validation::{check_url, join};
+use dujiang_types::{DcId, FieldErrors};
 use jiff::Timestamp;
 
-use crate::alerting;
 use crate::host::{Host, HostSpec};
 use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
 use crate::telemetry::TelemetrySpec;
 use crate::unit::UnitSpec;
-use crate::validation::{check_url, join};
-use crate::{AccessClass, AuthzAttributes, DcId, FieldErrors, Kind, ResourceSet};
+use crate::{AccessClass, AuthzAttributes, Kind, ResourceSet, alerting};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
 /// A DMZ gateway runs without privileges.

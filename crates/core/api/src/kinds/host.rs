@@ -1,12 +1,13 @@
 //! The `Host` kind: validation of its address and role, and the conditions for its removal.
 
+use dujiang_types::FieldErrors;
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
-use crate::error::{Code, Problem};
 use crate::host::{Host, HostPhase, HostSpec, HostStatus};
-use crate::ids::check_name;
 use crate::platform::DataCenterSpec;
-use crate::{AccessClass, AuthzAttributes, FieldErrors, Kind, Reference, ResourceSet};
+use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet};
 
 /// Bounds an agent's report, and stays below the number of allocated ports.
 const DATABASES_MAX: u64 = 1_000;

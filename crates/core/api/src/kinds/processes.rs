@@ -1,9 +1,9 @@
 //! Validation of an application's process types.
 
+use dujiang_types::FieldErrors;
+use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
-use crate::FieldErrors;
-use crate::ids::check_name;
 use crate::instances::INSTANCES_MAX;
 use crate::platform::ApplicationSpec;
 use crate::process::{ProcessSpec, RELEASE, TIMEOUT_S_MAX, WEB};

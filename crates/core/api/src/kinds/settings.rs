@@ -3,13 +3,14 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use dujiang_types::FieldErrors;
+use dujiang_types::auth::is_loopback_url;
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::validation::check_url;
 use jiff::Timestamp;
 
-use crate::auth::is_loopback_url;
 use crate::config::{OidcConfig, Settings, SettingsSpec, SettingsStatus};
-use crate::error::{Code, Problem};
-use crate::validation::check_url;
-use crate::{AccessClass, FieldErrors, Kind, ResourceSet};
+use crate::{AccessClass, Kind, ResourceSet};
 
 /// Long enough for a renewal, and short because a leaked certificate is valid until it expires.
 const CERTIFICATE_LIFETIME_S: RangeInclusive<u64> = 60..=7 * 24 * 60 * 60;

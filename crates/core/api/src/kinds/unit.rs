@@ -2,22 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_types::error::{Code, Problem};
+use dujiang_types::shadow::is_shadow;
+use dujiang_types::validation::{join, suggestion};
+use dujiang_types::{DcId, Epoch, FieldError, FieldErrors, Scope, ScopeLevel, Slot, SlotRange};
 use jiff::Timestamp;
 
 use crate::backup::BackupRepositorySpec;
-use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::kind::qualify;
-use crate::ownership::is_shadow;
 use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
 };
-use crate::validation::{join, suggestion};
-use crate::{
-    AccessClass, AuthzAttributes, DcId, Epoch, FieldError, FieldErrors, Kind, Reference,
-    ResourceSet, Scope, ScopeLevel, Slot, SlotRange, parameters,
-};
+use crate::{AccessClass, AuthzAttributes, Kind, Reference, ResourceSet, parameters};
 
 /// Each replica costs the primary a WAL sender and a base backup.
 const REPLICAS_MAX: usize = 8;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use dujiang_api::cache::DurableCacheSpec;
-use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Object};
+use dujiang_types::scope::name_of;
 use jiff::Timestamp;
 use serde::Serialize;
 

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::Kind as _;
 use dujiang_api::bucket::BucketPhase;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, Scope, ScopeLevel};
+use dujiang_types::{Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_types::FieldErrors;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

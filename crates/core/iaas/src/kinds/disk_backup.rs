@@ -1,9 +1,8 @@
 //! Backups of machines and volumes in the repository, and their schedules.
 
 use dujiang_api::kind::{Harmless, qualify};
-use dujiang_api::{
-    AccessClass, FieldError, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
+use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

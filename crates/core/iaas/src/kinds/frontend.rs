@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::kind::qualify;
-use dujiang_api::{
-    AccessClass, FieldError, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, ResourceSet};
+use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -5,10 +5,8 @@ use std::fmt;
 
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::Empty;
-use dujiang_api::{
-    AccessClass, Code, FieldError, FieldErrors, Kind, Object, Problem, Reference, ResourceSet,
-    Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_types::{Code, FieldError, FieldErrors, Problem, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -8,10 +8,8 @@ use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::HostSpec;
 use dujiang_api::kind::{Harmless, qualify};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{
-    AccessClass, AuthzAttributes, Condition, DcId, FieldError, FieldErrors, Kind, Object,
-    ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, AuthzAttributes, Condition, Kind, Object, ResourceSet};
+use dujiang_types::{DcId, FieldError, FieldErrors, Scope, ScopeLevel};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

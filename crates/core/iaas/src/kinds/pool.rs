@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dujiang_api::platform::{DataCenterSpec, Network};
-use dujiang_api::validation::check_url;
-use dujiang_api::{
-    AccessClass, AuthzAttributes, Condition, DcId, FieldErrors, Kind, Object, Reference,
-    ResourceSet,
-};
+use dujiang_api::{AccessClass, AuthzAttributes, Condition, Kind, Object, Reference, ResourceSet};
+use dujiang_types::validation::check_url;
+use dujiang_types::{DcId, FieldErrors};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -202,7 +200,7 @@ impl Kind for PoolSpec {
         );
         errors.check(
             "spec.incus.storage_pool",
-            dujiang_api::ids::check_name(storage_pool).map_err(|error| error.to_string()),
+            dujiang_types::ids::check_name(storage_pool).map_err(|error| error.to_string()),
         );
         errors.require(
             !uplink.is_empty()

@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use dujiang_api::{Condition, ConditionStatus, FieldErrors, ObjectMeta, ResourceSet};
+use dujiang_api::{Condition, ConditionStatus, ResourceSet};
+use dujiang_types::{FieldErrors, ObjectMeta};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

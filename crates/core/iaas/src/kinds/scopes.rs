@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::scope::SEGMENT_LEN_MAX;
-use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_types::scope::SEGMENT_LEN_MAX;
+use dujiang_types::{FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

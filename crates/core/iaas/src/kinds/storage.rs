@@ -1,9 +1,8 @@
 //! Volumes, and snapshots of machines and volumes.
 
 use dujiang_api::kind::{Harmless, qualify};
-use dujiang_api::{
-    AccessClass, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
-};
+use dujiang_api::{AccessClass, Kind, Object, Reference, ResourceSet};
+use dujiang_types::{FieldError, FieldErrors, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

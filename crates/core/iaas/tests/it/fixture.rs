@@ -1,8 +1,9 @@
 //! A cloud with three zones, two tenants and a ready pool per zone, behind the same checks as the API server's.
 
-use dujiang_api::{Document, Problem, ResourceSet, Scope};
+use dujiang_api::{Document, ResourceSet};
 use dujiang_iaas::admission::{Admitted, admit};
 use dujiang_iaas::{Inventory, kinds};
+use dujiang_types::{Problem, Scope};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

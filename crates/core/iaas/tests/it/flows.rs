@@ -2,11 +2,11 @@
 
 use std::net::SocketAddrV4;
 
-use dujiang_api::Scope;
 use dujiang_iaas::acl::Acl;
 use dujiang_iaas::flow::{self, FlowVerdict};
 use dujiang_iaas::kinds::{Endpoint, Protocol};
 use dujiang_iaas::{application_flows, machine_flows};
+use dujiang_types::Scope;
 use proptest::prelude::*;
 use serde_json::json;
 

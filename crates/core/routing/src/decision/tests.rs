@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::SlotRange;
 use dujiang_api::platform::KeyForm;
+use dujiang_types::{SlotRange, slot_of};
 use proptest::prelude::*;
 
 use super::*;
+use crate::UnitRoute;
 use crate::key::tests::{NUMERIC, numeric_key};
 use crate::table::ApplicationRoute;
-use crate::{UnitRoute, slot_of};
 
 fn host(name: &str) -> HostId {
     HostId::new(name).unwrap()
@@ -376,7 +376,7 @@ fn falls_back_to_the_same_data_center_first() {
 
 #[test]
 fn service_names_resolve_within_the_callers_environment_and_subscriptions() {
-    let id = |path: &str| dujiang_api::Scope::PLATFORM.resolve_id(path).unwrap();
+    let id = |path: &str| dujiang_types::Scope::PLATFORM.resolve_id(path).unwrap();
     let caller = id("emei/web/dev/web");
 
     let mut table = table();

@@ -1,8 +1,9 @@
 //! Replaces a unit's database by a copy: the unit is initialized again, from that copy, under a new epoch.
 
+use dujiang_api::Kind as _;
 use dujiang_api::unit::{Activation, Durability, Phase, Unit, UnitStatus};
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, Epoch, Kind as _};
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;
 
 use super::restored::UNKNOWN_EPOCH;

@@ -1,10 +1,9 @@
 //! The controller's output: no change, or one transition with its operation events.
 
-use dujiang_api::OperationId;
-use dujiang_api::operation::{
-    OperationEvent, OperationSpec, OperationState, OperationStatus, Verdict,
-};
+use dujiang_api::operation::{OperationEvent, OperationSpec, OperationState, OperationStatus};
 use dujiang_api::unit::UnitStatus;
+use dujiang_types::OperationId;
+use dujiang_types::rule::Verdict;
 
 use crate::view::View;
 

@@ -8,10 +8,10 @@
 //! | prove | WAL position, in `moves::seal` | logical replication position, in the workflow |
 //! | switch and release | `promotion` | `exchange::commit` and `promotion`; for a split, `handover::commit` |
 
-use dujiang_api::UnitId;
 use dujiang_api::cutover::CutoverStage;
 use dujiang_api::operation::OperationState;
 use dujiang_api::unit::Phase;
+use dujiang_types::UnitId;
 
 use super::change::{Decision, change, change_within_phase, keep};
 use super::handover;

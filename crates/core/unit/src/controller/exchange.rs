@@ -8,7 +8,7 @@ use std::mem::swap;
 
 use dujiang_api::ownership::{Exchange, ReplicationLink};
 use dujiang_api::unit::{Claim, Phase, Placement, Unit};
-use dujiang_api::{DcId, UnitId};
+use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 
 use super::handover::{self, HandoverError};

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::operation::{Failover, OperationSpec, OperationState, Verdict};
+use dujiang_api::operation::{Failover, OperationSpec, OperationState};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
-use dujiang_api::{DcId, OperationId, Position, Revision, UnitId};
+use dujiang_types::rule::Verdict;
+use dujiang_types::{DcId, OperationId, Position, Revision, UnitId};
 
 use super::change::{Decision, change, keep};
 use super::health::is_unusable;

@@ -5,7 +5,7 @@
 
 use dujiang_api::ownership::{Handover, Ownership, ReplicationLink, compress, expand};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
-use dujiang_api::{SlotRange, UnitId};
+use dujiang_types::{SlotRange, UnitId};
 use jiff::{SignedDuration, Timestamp};
 
 use super::change::{Decision, change_within_phase};

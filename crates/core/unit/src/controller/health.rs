@@ -1,10 +1,10 @@
 //! The effect of damage and replay lag on moves, elections and rebuild requests.
 
-use dujiang_api::DcId;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::health::{RebuildRequest, ReplayMode};
 use dujiang_api::report::{DataState, ReplicaReport};
 use dujiang_api::unit::Phase;
+use dujiang_types::DcId;
 
 use crate::rebuild::{irreplaceable, pending};
 use crate::safety::{Rule, RuleViolation, reject};

@@ -3,7 +3,7 @@
 use dujiang_api::operation::{Move, OperationEvent, OperationState};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, UnitStatus};
-use dujiang_api::{DcId, OperationId};
+use dujiang_types::{DcId, OperationId};
 
 use super::change::{Change, Decision, Effect, change, keep};
 use super::cutover::abort;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::DcId;
-use dujiang_api::operation::{OperationState, Verdict};
+use dujiang_api::operation::OperationState;
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
+use dujiang_types::DcId;
+use dujiang_types::rule::Verdict;
 
 use super::change::{Decision, change, is_relocation};
 use super::{mismatch, unverified};

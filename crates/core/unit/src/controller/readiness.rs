@@ -1,7 +1,7 @@
 //! Whether a standby is ready to be the target of a move.
 
-use dujiang_api::DcId;
 use dujiang_api::unit::Phase;
+use dujiang_types::DcId;
 
 use super::health::unfit_target;
 use crate::safety::{self, Rule, RuleViolation, reject};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::Phase;
-use dujiang_api::{DcId, HostId};
+use dujiang_types::{DcId, HostId};
 
 use super::failover::check_force_promote;
 use super::health::is_unusable;

@@ -3,7 +3,7 @@
 use dujiang_api::operation::{Move, OperationSpec, OperationState};
 use dujiang_api::unit::{Phase, UnitStatus};
 use dujiang_api::verdict::{Fault, Health, Part};
-use dujiang_api::{DcId, OperationId, UnitId};
+use dujiang_types::{DcId, OperationId, UnitId};
 
 use super::change::{Decision, RELOCATION_PREFIX, change};
 use super::verdict::assess;

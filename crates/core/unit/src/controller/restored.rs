@@ -10,11 +10,12 @@
 //! acknowledged commit is on one of the replicas, or on the primary of that highest epoch. No commit
 //! acknowledged since the backup is lost, unless an operator forces a promotion before all replicas report.
 
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Failover, OperationSpec, OperationState};
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
-use dujiang_api::{DcId, Epoch, Kind as _, OperationId, UnitId};
+use dujiang_types::{DcId, Epoch, OperationId, UnitId};
 use jiff::Timestamp;
 
 use super::change::{Decision, change, keep};

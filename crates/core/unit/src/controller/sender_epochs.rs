@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::unit::{Unit, UnitStatus};
-use dujiang_api::{Epoch, UnitId};
+use dujiang_types::{Epoch, UnitId};
 
 /// For each of an application's units that has discarded commits, the epoch of its last restore or promotion without proof.
 pub fn required(units: &[Unit]) -> BTreeMap<UnitId, Epoch> {

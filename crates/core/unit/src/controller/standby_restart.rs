@@ -1,7 +1,7 @@
 //! Decides whether a standby can be restarted without blocking commits.
 
-use dujiang_api::DcId;
 use dujiang_api::unit::Phase;
+use dujiang_types::DcId;
 
 use crate::view::{View, streaming_of};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::DcId;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Claim, SyncSet};
+use dujiang_types::DcId;
 
 use super::change::{Decision, change_within_phase};
 use super::promotion::required_acks;

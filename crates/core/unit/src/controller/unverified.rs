@@ -3,9 +3,9 @@
 //! An interval opens when the home reports an override of synchronous replication. It is removed when the sync set
 //! confirms a later commit, and it is closed and retained if another replica is promoted first.
 
-use dujiang_api::DcId;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, UnitStatus, UnverifiedInterval};
+use dujiang_types::DcId;
 
 use super::change::{Decision, change_within_phase};
 use crate::view::View;

@@ -3,7 +3,7 @@
 //! A request passes the gateway, an instance and the primary, needs disk space, and waits for a standby. [`assess`] examines
 //! these parts in turn. The remedies form a ladder:
 //!
-//! 1. **Restart.** The host kills a hung process and starts it again ([`dujiang_api::liveness`]).
+//! 1. **Restart.** The host kills a hung process and starts it again ([`dujiang_types::liveness`]).
 //! 2. **Move.** If the part is still not ready after `restart_ms_max`, or the disk is nearly full, the unit moves.
 //! 3. **Failover.** If the primary cannot be sealed for that move, an election replaces it.
 //!
@@ -13,11 +13,11 @@
 //! For example, the gateway in chengdu-1 hangs at 10:00:00, and is killed at 10:00:05. Its successor cannot start. At 10:00:13
 //! the unit moves to chengdu-2, and the verdict is healthy again.
 
-use dujiang_api::DcId;
 use dujiang_api::health::Stall;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::Phase;
 use dujiang_api::verdict::{Fault, Health, Part, Remedy, Verdict};
+use dujiang_types::DcId;
 
 use super::failover::proven_candidate;
 use super::readiness::move_rejection;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::Kind as _;
 use dujiang_api::health::ReplicaHealth;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::report::{DataState, ReplicaState};
@@ -9,7 +10,7 @@ use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit,
     UnitSpec, UnitStatus,
 };
-use dujiang_api::{AppId, DcId, Epoch, Kind as _, Lsn, Position, Revision, UnitId};
+use dujiang_types::{AppId, DcId, Epoch, Lsn, Position, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::agent::{
     Action, AgentView, Data, LocalState, PROMOTE, Process, next, renewal, report,

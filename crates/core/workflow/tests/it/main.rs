@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_api::operation::OperationState::{Awaiting, Cancelled, Failed, Running, Succeeded};
 use dujiang_api::operation::{Drain, Operation, OperationSpec};
+use dujiang_types::DcId;
 use dujiang_workflow::testing::check_every_step;
 use dujiang_workflow::{
     Driver, Progress, Step, approve, cancel, drive, expire, merge, pause, request, resume,

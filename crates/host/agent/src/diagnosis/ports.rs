@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use dujiang_api::diagnosis::{Check, Finding};
 use dujiang_api::host::HostSpec;
-use dujiang_api::validation::join;
 use dujiang_assignment::Assignment;
+use dujiang_types::validation::join;
 use futures_util::future::join_all;
 use procfs::net::TcpState;
 use tokio::net::TcpStream;

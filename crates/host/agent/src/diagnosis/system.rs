@@ -5,11 +5,11 @@ use std::{env, io};
 
 use dujiang_api::diagnosis::{CLOCK_REMEDY, Check, Finding};
 use dujiang_api::parameters::major_version;
-use dujiang_api::validation::join;
 use dujiang_postgres::backup::pgbackrest_program;
 use dujiang_postgres::{Installation, PostgresError};
 use dujiang_service::files;
 use dujiang_service::sandbox::Support;
+use dujiang_types::validation::join;
 use tokio::process::Command;
 
 pub(super) const CLOCK: Check = Check("clock-sync");

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dujiang_api::hooks::HooksSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
 use dujiang_database::series::BackupType;
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy, restore};
 use dujiang_postgres::{PostgresError, exchange};
 use dujiang_service::lock;
+use dujiang_types::hooks::HooksSpec;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 

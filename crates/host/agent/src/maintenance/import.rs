@@ -5,12 +5,12 @@ use std::future::pending;
 use std::time::Duration;
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
-use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::ImportCommand;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_postgres::{DivergenceMonitor, PostgresError};
 use dujiang_service::lock;
+use dujiang_types::{Epoch, Revision};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -3,18 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Phase;
+use dujiang_local::data_dir::UNARCHIVED_WAL_FILE;
 use dujiang_postgres::PostgresError;
 use dujiang_postgres::backup::{Archiver, Repository};
 use dujiang_service::files;
+use dujiang_types::HostId;
 use tokio::time::timeout;
 
 use super::state::Maintenance;
 
-/// A file in a replica's directory that says why the last shutdown could not archive all WAL. `dujiang down` shows it.
-pub const UNARCHIVED_WAL_FILE: &str = "unarchived-wal.txt";
 /// Together with the fast shutdown, this fits into the time that the agent allows a replica to stop.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 

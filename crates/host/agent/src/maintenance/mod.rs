@@ -11,5 +11,4 @@ mod state;
 mod tasks;
 mod transfer;
 
-pub use last_wal::UNARCHIVED_WAL_FILE;
 pub(crate) use state::Maintenance;

@@ -1,8 +1,8 @@
 //! A replica's part in the preparation of a planned move.
 
 use dujiang_api::host::serving_addresses;
-use dujiang_api::{DcId, HostId};
 use dujiang_postgres::{PostgresError, Upstream};
+use dujiang_types::{DcId, HostId};
 
 use super::state::Maintenance;
 

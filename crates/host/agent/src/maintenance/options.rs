@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::Epoch;
 use dujiang_api::database_options::DatabaseOptions;
+use dujiang_types::Epoch;
 use tokio::time::sleep;
 
 use super::state::Maintenance;

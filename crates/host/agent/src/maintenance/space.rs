@@ -3,9 +3,9 @@
 use std::future::pending;
 use std::time::Duration;
 
-use dujiang_api::Epoch;
 use dujiang_api::unit::Unit;
 use dujiang_postgres::SpaceLimits;
+use dujiang_types::Epoch;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use dujiang_api::unit::Unit;
-use dujiang_api::{HostId, UnitId};
 use dujiang_database::command::Command;
 use dujiang_database::fence::FenceState;
 use dujiang_database::replication::{LinkStatus, ReplicationReport};
@@ -13,6 +12,7 @@ use dujiang_database::report::{DatabaseCopy, DatabaseReport};
 use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer};
 use dujiang_service::lock;
+use dujiang_types::{HostId, UnitId};
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;

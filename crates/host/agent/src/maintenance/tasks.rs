@@ -5,7 +5,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Epoch;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::dependency::DataDependency;
 use dujiang_api::unit::Phase;
@@ -13,6 +12,7 @@ use dujiang_database::replication::ReplicationReport;
 use dujiang_postgres::DivergenceMonitor;
 use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
 use dujiang_service::lock;
+use dujiang_types::Epoch;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::hooks::SplitHooks;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::reconciliation::Peer;
 use dujiang_postgres::PostgresError;
 use dujiang_service::lock;
+use dujiang_types::hooks::SplitHooks;
+use dujiang_types::{Epoch, Revision};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

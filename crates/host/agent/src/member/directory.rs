@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dujiang_api::Revision;
 use dujiang_api::member::Resumption;
 use dujiang_service::files;
+use dujiang_types::Revision;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -72,7 +72,7 @@ impl Confirmation {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use dujiang_api::Revision;
+    use dujiang_types::Revision;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dujiang_api::member::MemberReport;
+use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
-use dujiang_tasks::{TaskError, TaskHandle};
 use serde_json::Value;
 
 use super::fence::Confirmation;

@@ -8,11 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Revision;
-use dujiang_api::error::chain;
 use dujiang_api::member::{EtcdMember, MemberReport, MemberState, Resumption};
 use dujiang_pki::{Identity, Role};
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::Revision;
+use dujiang_types::error::chain;
 use jiff::Timestamp;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -264,7 +264,7 @@ impl Reconciler {
 
             let mut silent = self.record.control_hosts.clone();
             silent.retain(|address| !answers.contains_key(address));
-            return Err(Obstacle::Unconfirmed(dujiang_api::validation::join(
+            return Err(Obstacle::Unconfirmed(dujiang_types::validation::join(
                 &silent,
             )));
         }

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::AppId;
 use dujiang_api::cache::CacheReport;
 use dujiang_pki::ApplicationKey;
 use dujiang_redis::{Directive, Error, Server};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
+use dujiang_types::AppId;
 use dujiang_unit::Timing;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;

@@ -12,10 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use dujiang_api::AppId;
 use dujiang_api::bindings::cache_generation;
 use dujiang_api::platform::Application;
-use dujiang_api::protocol::Secret;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::workload::CacheSpec;
 use dujiang_pki::{ApplicationKey, Bundle, Identity};
@@ -23,6 +21,7 @@ use dujiang_redis::{IDENTITY_FILE, Server, VolatileCache, durable_config, execut
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
 use dujiang_service::sandbox::{self, Budget, Limits, Mount, NetworkMode};
+use dujiang_types::{AppId, Secret};
 use futures_util::future::join_all;
 use nix::unistd::geteuid;
 

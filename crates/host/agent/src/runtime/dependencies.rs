@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_api::{AppId, Epoch, UnitId};
+use dujiang_types::{AppId, Epoch, UnitId};
 
 use crate::cache::ResourceCache;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::isolation::Isolation;
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::{CommandPod, DesiredState, KubernetesRuntime, Workload};
+use dujiang_types::isolation::Isolation;
 
 use super::{HostView, Runtime};
 use crate::commands::{Preparation, Preparations};

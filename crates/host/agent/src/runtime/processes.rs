@@ -12,7 +12,6 @@ use std::{fs, io};
 
 use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::isolation::POLICY_FILE;
 use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
@@ -20,6 +19,7 @@ use dujiang_service::process::{Priority, Record, Spec};
 use dujiang_service::sandbox::{Budget, read_policy};
 use dujiang_service::trash::Trash;
 use dujiang_service::{files, logging, proc};
+use dujiang_types::isolation::POLICY_FILE;
 use futures_util::future::join_all;
 use nix::unistd::geteuid;
 use serde_json::json;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::instances::ReleaseRef;
 use dujiang_artifact::{flush, unpack};
 use dujiang_client::Client;
 use dujiang_service::{files, lock};
+use dujiang_types::HostId;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::download::{DownloadError, download};

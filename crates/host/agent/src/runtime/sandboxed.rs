@@ -6,13 +6,13 @@ use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::{fs, io};
 
-use dujiang_api::canary::ENV_SUPERVISED;
-use dujiang_api::isolation::{ENV_VARIABLES, POLICY_FILE, SandboxPolicy};
-use dujiang_api::units_file::UnitsFile;
 use dujiang_assignment::Assignment;
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_service::files;
 use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Spec, Support};
+use dujiang_types::headers::ENV_SUPERVISED;
+use dujiang_types::isolation::{ENV_VARIABLES, POLICY_FILE, SandboxPolicy};
+use dujiang_types::units_file::UnitsFile;
 use nix::unistd::geteuid;
 use serde_json::json;
 
@@ -148,7 +148,7 @@ pub(super) fn sdk_instance(
         dir: dir.join(format!("{}.sandbox", address.port())),
         mounts,
         workdir: release.unwrap_or_else(|| dir.to_owned()),
-        limits: Limits::of_instance(template),
+        limits: Limits::of_instance(template.cpu_millis, template.memory_mib),
         ..Spec::default()
     };
 

@@ -8,13 +8,12 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTemplate};
 use dujiang_api::platform::{Application, DataCenterSpec};
 use dujiang_api::process::{ProcessType, WEB};
-use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
-use dujiang_api::units_file::UnitsFile;
-use dujiang_api::{AppId, UnitId};
 use dujiang_assignment::Work;
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, ApplicationKeys, Bundle, Keyring};
+use dujiang_types::units_file::UnitsFile;
+use dujiang_types::{AppId, Secret, UnitId};
 use serde::Serialize;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Orders the clones of a restored unit. It serves once it has one standby, which a second clone would only slow down.
 
-use dujiang_api::DcId;
 use dujiang_api::unit::{FailureDomain, Phase, Unit};
+use dujiang_types::DcId;
 use jiff::{SignedDuration, Timestamp};
 
 /// The first standby may be down.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_postgres::backup::Repository;
 use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_postgres::{PostgresError, Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::DcId;
 use dujiang_unit::agent::{self, Action, Process};
 use jiff::Timestamp;
 use tokio::time::Instant;
@@ -435,9 +435,9 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use dujiang_api::Epoch;
     use dujiang_api::unit::{LossHistory, UnverifiedInterval};
     use dujiang_postgres::Replica;
+    use dujiang_types::Epoch;
     use tokio::sync::watch;
 
     use super::*;

@@ -5,11 +5,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, Replica, Settings, backup, test_promotion};
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::HostId;
 use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::HeldLease;
 use tokio::task::{JoinError, JoinHandle};
@@ -284,7 +284,7 @@ fn significant_fields(mut report: ReplicaReport, moving: bool) -> ReplicaReport 
 
     if let ReplicaState::Primary { standbys, .. } = &mut report.state {
         for standby in standbys.values_mut() {
-            standby.flushed = dujiang_api::Lsn(0);
+            standby.flushed = dujiang_types::Lsn(0);
             standby.lag_bytes = 0;
         }
     }
@@ -319,7 +319,7 @@ mod tests {
 
     use dujiang_api::health::ReplicaHealth;
     use dujiang_api::report::{DataState, StandbyReport};
-    use dujiang_api::{DcId, Epoch, Lsn, Position, Revision};
+    use dujiang_types::{DcId, Epoch, Lsn, Position, Revision};
 
     use super::*;
 

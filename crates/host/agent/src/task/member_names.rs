@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::unit::{SyncSet, UnitStatus};
-use dujiang_api::{DcId, HostId};
+use dujiang_types::{DcId, HostId};
 use dujiang_unit::agent::Process;
 
 /// The `application_name` of the replica on a host. The driver's sync sets have the same name type as the record's.
@@ -58,7 +58,7 @@ pub(super) fn to_data_centers(process: &mut Process, status: Option<&UnitStatus>
 #[cfg(test)]
 mod tests {
     use dujiang_api::report::StandbyReport;
-    use dujiang_api::{Epoch, Lsn};
+    use dujiang_types::{Epoch, Lsn};
 
     use super::*;
     use crate::fixtures::unit;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dujiang_api::Lsn;
 use dujiang_api::health::Stall;
 use dujiang_api::unit::Phase;
 use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::Lsn;
 use dujiang_unit::agent::{Action, Process};
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use dujiang_api::ownership::multirange;
 use dujiang_database::lineage::BackupSource;
+use dujiang_types::ids::multirange;
 
 use crate::error::PostgresError;
 use crate::logical::stream::NAME as TRANSFER;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dujiang_api::validation::join;
-use dujiang_api::versioned_secret::FIRST_VERSION;
-use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
 use dujiang_service::lock;
+use dujiang_types::validation::join;
+use dujiang_types::versioned_secret::FIRST_VERSION;
+use dujiang_types::{Lsn, Position};
 use jiff::Timestamp;
 use tokio::sync::Notify;
 

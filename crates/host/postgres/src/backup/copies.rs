@@ -9,11 +9,11 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::ids::check_name;
 use dujiang_api::unit::Activation;
 use dujiang_database::command::CopyEndpoint;
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
 use dujiang_service::files;
+use dujiang_types::ids::check_name;
 use jiff::Timestamp;
 
 use crate::error::{PostgresError, file_error};

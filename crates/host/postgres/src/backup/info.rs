@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use dujiang_api::{Lsn, Position};
 use dujiang_database::series::{BackupSet, BackupType, Series, WalGap, later_gaps};
+use dujiang_types::{Lsn, Position};
 use jiff::Timestamp;
 use serde::Deserialize;
 

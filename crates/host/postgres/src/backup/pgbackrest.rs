@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
-use dujiang_api::ownership::principal_id;
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::series::Series;
 use dujiang_service::process::Priority;
+use dujiang_types::Secret;
+use dujiang_types::shadow::principal_id;
+use dujiang_types::versioned_secret::VersionedSecret;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::sync::Semaphore;

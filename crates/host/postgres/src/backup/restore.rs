@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dujiang_api::Lsn;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::{BackupSet, RecoveryTarget, Series, WalGap};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
+use dujiang_types::Lsn;
 use nix::sys::statvfs::statvfs;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;

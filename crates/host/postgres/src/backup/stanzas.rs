@@ -3,9 +3,9 @@
 //! pgBackRest cannot change the key of a stanza. After a rotation, WAL goes to both the old and the new one until that has a
 //! full backup, so together they have one recovery window.
 
-use dujiang_api::Lsn;
-use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_database::series::{BackupSet, BackupType, Series};
+use dujiang_types::Lsn;
+use dujiang_types::versioned_secret::FIRST_VERSION;
 
 use super::info::name_gap;
 use crate::wal::History;
@@ -111,8 +111,8 @@ impl SeriesParts {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Position;
     use dujiang_database::series::RecoveryTarget;
+    use dujiang_types::Position;
     use jiff::Timestamp;
 
     use super::*;

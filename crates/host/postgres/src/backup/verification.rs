@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use dujiang_api::Lsn;
 use dujiang_service::process::Priority;
+use dujiang_types::Lsn;
 
 use super::info::{DAMAGED, GAP, Stanza};
 use super::pgbackrest::{LONG_TIMEOUT, Repository};

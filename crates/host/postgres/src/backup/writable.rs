@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dujiang_api::dependency::{DataDependency, DependencyKind};
-use dujiang_api::hooks::SplitHooks;
 use dujiang_api::migration::Migration;
 use dujiang_api::unit::SyncSet;
-use dujiang_api::{AppId, Epoch, SlotRange};
 use dujiang_database::command::WritableCopy;
+use dujiang_types::hooks::SplitHooks;
+use dujiang_types::{AppId, Epoch, SlotRange};
 use tokio::time::{Instant, sleep};
 
 use super::copies::{CopyServer, list_copies};

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 use crate::error::PostgresError;
 use crate::schema::IS_APPLICATION_SCHEMA;

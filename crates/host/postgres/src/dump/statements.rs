@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 use crate::column_versions::without_column_version;
 use crate::error::PostgresError;

@@ -2,8 +2,8 @@
 //! the declared roles are compared.
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
-use dujiang_api::validation::join;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
+use dujiang_types::validation::join;
 
 use super::blockers::{blocking_transactions, old_readers};
 use super::connection::Purpose;

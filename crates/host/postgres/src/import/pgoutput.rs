@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 use crate::sql::{identifier, literal};
 

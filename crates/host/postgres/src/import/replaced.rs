@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_api::database_import::DatabaseImport;
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 use tokio::fs;
 
 use crate::dump::restore;

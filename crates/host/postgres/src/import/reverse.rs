@@ -8,7 +8,7 @@ use std::iter;
 use std::pin::pin;
 
 use dujiang_api::database_import::DatabaseImport;
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 use futures_util::{SinkExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryMessage;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
-use dujiang_api::error::chain;
 use dujiang_service::files;
+use dujiang_types::error::chain;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Config;
 

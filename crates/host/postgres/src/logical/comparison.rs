@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::validation::join;
 use dujiang_database::command::Publisher;
+use dujiang_types::validation::join;
 
 use super::inventory::{Privileges, compare_schemas};
 use super::publisher::check_published;

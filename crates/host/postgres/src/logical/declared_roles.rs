@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 use super::catalog_queries::CatalogQueries;
 use super::stream::SETUP_TIMEOUT;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 use super::catalog_queries::CatalogQueries;
 use super::declared_roles::privilege_differences;

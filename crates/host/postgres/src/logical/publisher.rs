@@ -1,6 +1,6 @@
 //! The publishing end: checks that everything can be replicated, publishes it, and forbids schema changes meanwhile.
 
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 use tokio::time::{Instant, sleep};
 
 use super::preflight::{check_replicable, set_full_identity, tables_without_identity};

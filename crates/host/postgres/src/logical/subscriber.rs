@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::hooks::SplitHooks;
-use dujiang_api::validation::join;
-use dujiang_api::{SlotRange, tolerant};
 use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
+use dujiang_types::hooks::SplitHooks;
+use dujiang_types::validation::join;
+use dujiang_types::{SlotRange, tolerant};
 use tokio::time::{Instant, sleep};
 
 use super::comparison::refresh_and_compare;

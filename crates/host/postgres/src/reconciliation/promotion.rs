@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dujiang_api::hooks::HooksSpec;
-use dujiang_api::ownership::multirange;
-use dujiang_api::scope::name_of;
-use dujiang_api::{Epoch, SlotRange};
 use dujiang_database::reconciliation::{Peer, Purpose, Reconciliation, ReconciliationReport};
+use dujiang_types::hooks::HooksSpec;
+use dujiang_types::ids::multirange;
+use dujiang_types::scope::name_of;
+use dujiang_types::{Epoch, SlotRange};
 use jiff::Timestamp;
 use tokio::time::timeout;
 

@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 
-use dujiang_api::hooks::ReconcileHooks;
-use dujiang_api::ownership::multirange;
-use dujiang_api::scope::name_of;
 use dujiang_database::reconciliation::{
     Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
 };
+use dujiang_types::hooks::ReconcileHooks;
+use dujiang_types::ids::multirange;
+use dujiang_types::scope::name_of;
 use futures_util::SinkExt as _;
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
 use dujiang_database::reconciliation::{Reconciliation, ReconciliationReport};
+use dujiang_types::hooks::{HooksSpec, ReconcileHooks};
 use tokio::time::timeout;
 
 use super::reconciler::Reconciler;

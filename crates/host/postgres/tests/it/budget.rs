@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use dujiang_api::Scope;
 use dujiang_postgres::Settings;
 use dujiang_service::proc;
 use dujiang_service::sandbox::Budget;
+use dujiang_types::Scope;
 use tokio_postgres::error::SqlState;
 
 use crate::fixtures::node_with;

@@ -165,7 +165,7 @@ fn run_scenario() {
             Scenario::TestPromotion { replica } => {
                 let never = std::future::pending();
                 let tried =
-                    promote_copy(&replica.settings(), dujiang_api::Epoch(2), never, |_| {}).await;
+                    promote_copy(&replica.settings(), dujiang_types::Epoch(2), never, |_| {}).await;
                 tried.unwrap();
             }
         }

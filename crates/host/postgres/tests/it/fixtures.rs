@@ -67,7 +67,7 @@ pub(crate) async fn promote(node: &Node, epoch: u64, set: &SyncSet, ttl_ms: u64)
 
     let renewal = Renewal::start(node, ttl_ms).await;
     node.replica
-        .promote(dujiang_api::Epoch(epoch), set)
+        .promote(dujiang_types::Epoch(epoch), set)
         .await
         .unwrap();
     renewal

@@ -5,12 +5,12 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 
-use dujiang_api::Epoch;
 use dujiang_postgres::guard::client::Client;
 use dujiang_postgres::guard::{self, Exit, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::files;
 use dujiang_service::proc::{self, is_alive};
+use dujiang_types::Epoch;
 use dujiang_unit::agent::Process;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;

@@ -6,7 +6,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use dujiang_api::Epoch;
 use dujiang_api::database_import::{
     DatabaseImport, DatabaseImportSource, DatabaseImportStage, ExternalDatabase,
     ExternalDatabaseTls,
@@ -15,6 +14,7 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_database::replication::ReplicationState;
 use dujiang_postgres::{DivergenceMonitor, Installation, PostgresError, Replica};
 use dujiang_service::ports::free_address;
+use dujiang_types::Epoch;
 use nix::sys::signal::Signal;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::hooks::SplitHooks;
 use dujiang_api::migration::Migration;
 use dujiang_api::ownership::Ownership;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Kind as _, SlotRange};
 use dujiang_database::fence::FenceMismatch;
 use dujiang_database::lineage::{BackupSource, SourceAccess};
 use dujiang_database::series::{BackupType, RecoveryTarget};
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, restore};
 use dujiang_postgres::{Replica, Settings};
+use dujiang_types::SlotRange;
+use dujiang_types::hooks::SplitHooks;
 use jiff::Timestamp;
 use serde_json::{from_value, json};
 
@@ -35,7 +36,7 @@ fn record(generation: u64, slots: &str) -> Unit {
     let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
     status.ownership = Some(Ownership {
         generation,
-        sender_epochs: [("unit-2".parse().unwrap(), dujiang_api::Epoch(generation))].into(),
+        sender_epochs: [("unit-2".parse().unwrap(), dujiang_types::Epoch(generation))].into(),
         ..Ownership::default()
     });
 

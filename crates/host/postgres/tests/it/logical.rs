@@ -1,10 +1,10 @@
 //! Logical replication of every kind of object: what it carries over, what its checks find, and what its state shows.
 
-use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::replication::ReplicationState;
 use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
 use dujiang_postgres::{DivergenceMonitor, ROLE_REPLICATION, Replica};
+use dujiang_types::Secret;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 

@@ -1,12 +1,11 @@
 //! Tests of the platform's part of a reconciliation, and of the confinement of hooks.
 
-use dujiang_api::Epoch;
-use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
-use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
 use dujiang_postgres::reconciliation::UnprovenPromotion;
 use dujiang_service::clock::boottime_ms;
+use dujiang_types::hooks::{HooksSpec, ReconcileHooks};
+use dujiang_types::{Epoch, Secret};
 use jiff::{SignedDuration, Timestamp};
 use tokio_postgres::Client;
 

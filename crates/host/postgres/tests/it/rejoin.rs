@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use dujiang_api::Epoch;
-use dujiang_api::loss::{LOSSES_FILE, LossManifest};
 use dujiang_postgres::wal::{DivergedWal, SEGMENT_MB};
 use dujiang_postgres::{Installation, Replica, WalCompatibility};
+use dujiang_types::Epoch;
+use dujiang_types::loss::{LOSSES_FILE, LossManifest};
 use dujiang_unit::agent::{Data, Process};
 use tokio::time::{Instant, timeout};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dujiang_api::units_file::WARMED_UP;
-use dujiang_api::{Epoch, Position};
 use dujiang_postgres::Replica;
+use dujiang_types::units_file::WARMED_UP;
+use dujiang_types::{Epoch, Position};
 use dujiang_unit::agent::{Data, Process};
 use tokio_postgres::error::SqlState;
 

@@ -4,14 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::protocol::Secret;
-use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
-use dujiang_api::{AppId, UnitId};
 use dujiang_database::series::{BackupType, RecoveryTarget};
 use dujiang_pki::Keyring;
 use dujiang_postgres::backup::{Archiver, Repository, restore};
 use dujiang_postgres::{Replica, Settings};
 use dujiang_service::files;
+use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
+use dujiang_types::{AppId, Secret, UnitId};
 use jiff::Timestamp;
 use tokio_postgres::error::SqlState;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::unit::SyncSet;
-use dujiang_api::{AppId, DcId, Epoch, Lsn, Position, UnitId};
 use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::testing::TestCa;
@@ -17,6 +16,7 @@ use dujiang_postgres::{
 };
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::ports::free_address;
+use dujiang_types::{AppId, DcId, Epoch, Lsn, Position, UnitId};
 use dujiang_unit::agent::Process;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

@@ -5,11 +5,11 @@ use std::fs;
 use std::future::pending;
 use std::path::PathBuf;
 
-use dujiang_api::Epoch;
 use dujiang_postgres::shared_memory::Segment;
 use dujiang_postgres::test_promotion::{clean_up, promote_copy};
 use dujiang_postgres::{PostgresError, State};
 use dujiang_service::proc::{self, is_alive};
+use dujiang_types::Epoch;
 use dujiang_unit::agent::Process;
 
 use crate::fake_agent::{FakeAgent, ReplicaRef, Scenario};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::Position;
 use dujiang_postgres::{WalCompatibility, wal};
+use dujiang_types::Position;
 use dujiang_unit::agent::Process;
 use tokio::time::{Instant, sleep};
 
@@ -146,7 +146,7 @@ async fn abandoned_timeline_requires_clone() {
     let end = c.position().await;
     c.replica.stop_gracefully(TIMEOUT).await.unwrap();
     let pg_wal = c.data().join("pg_wal");
-    let segment = wal::segment(dujiang_api::Lsn(end.flushed.0 - 1));
+    let segment = wal::segment(dujiang_types::Lsn(end.flushed.0 - 1));
     let named = |timeline: u32| pg_wal.join(format!("{timeline:08X}{segment}"));
     fs::copy(named(end.timeline), named(3)).unwrap();
     let mut history =
@@ -254,7 +254,7 @@ const FILL_WAL: &str = "CREATE TABLE filler AS SELECT generate_series(1, 1000)";
 fn write_partial_segment(node: &Node, end: Position, timeline: u32) {
     let pg_wal = node.data().join("pg_wal");
     let last = end.flushed.0 - 1;
-    let segment = wal::segment(dujiang_api::Lsn(last));
+    let segment = wal::segment(dujiang_types::Lsn(last));
     let named = |timeline: u32| pg_wal.join(format!("{timeline:08X}{segment}"));
     let mut text = fs::read(named(end.timeline)).unwrap();
     let received = usize::try_from(last % wal::SEGMENT_BYTES / 8192 * 8192).unwrap();
@@ -300,14 +300,14 @@ async fn start_removes_partial_segment() {
         &b,
         Position {
             timeline: 3,
-            flushed: dujiang_api::Lsn(end.flushed.0 + 64),
+            flushed: dujiang_types::Lsn(end.flushed.0 + 64),
         },
         4,
     );
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
 
-    let segment = wal::segment(dujiang_api::Lsn(end.flushed.0 - 1));
+    let segment = wal::segment(dujiang_types::Lsn(end.flushed.0 - 1));
     assert!(
         !b.data().join(format!("pg_wal/00000003{segment}")).exists(),
         "the partial segment remains"
@@ -395,7 +395,7 @@ async fn promotion_skips_timeline_without_wal() {
     let end = b.position().await;
     // The timeline forked later, in WAL that only the crashed primary had.
     let begins = Position {
-        flushed: dujiang_api::Lsn(end.flushed.0 + 64),
+        flushed: dujiang_types::Lsn(end.flushed.0 + 64),
         ..end
     };
     write_history(&b, begins, 3);

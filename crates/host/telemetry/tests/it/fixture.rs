@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use axum::routing::post;
 use axum::{Json, Router};
-use dujiang_api::DcId;
 use dujiang_api::host::HostSpec;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use dujiang_telemetry::{Options, TelemetryError, run};
+use dujiang_types::DcId;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};

@@ -1,10 +1,10 @@
 //! `dujiang agent`: entry point of the host agent.
 
-use dujiang_install::data_dir::is_installed_host;
-use dujiang_install::{Failure, host};
+use dujiang_commands::context::{Context, shutdown_signal};
+use dujiang_install::host;
+use dujiang_local::data_dir::is_installed_host;
 use dujiang_service::logging;
-
-use crate::context::{Context, shutdown_signal};
+use dujiang_types::Failure;
 
 /// Two threads, so that write probes continue while another task blocks on disk I/O. Leases have a third.
 const THREADS: usize = 2;

@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use dujiang_api::Kind as _;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::diff::{self, Diff};
-use dujiang_api::{Code, Kind as _, Scope, ScopeLevel};
 use dujiang_client::{Client, Error, Precondition};
+use dujiang_commands::context::Context;
+use dujiang_commands::output;
+use dujiang_commands::provision::awaits_approval;
+use dujiang_commands::resources::{ResourceFormat, discover, find_kind, name, path, scope, text};
 use dujiang_install::manifest::ResourceFile;
-use dujiang_install::{Failure, validate_batch};
+use dujiang_install::validate_batch;
+use dujiang_types::{Code, Failure, Scope, ScopeLevel};
 use serde_json::{Value, json};
-
-use crate::context::Context;
-use crate::output;
-use crate::provision::awaits_approval;
-use crate::resources::{ResourceFormat, discover, find_kind, name, path, scope, text};
 
 /// Create or update resources from a file
 #[derive(Debug, clap::Args)]

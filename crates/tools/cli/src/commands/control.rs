@@ -3,15 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use dujiang_api::DcId;
 use dujiang_apiserver::{Options, Trust};
+use dujiang_commands::context::Context;
 use dujiang_delivery::ArtifactStore;
-use dujiang_install::Failure;
-use dujiang_install::data_dir::REDB_FILE;
+use dujiang_local::data_dir::REDB_FILE;
 use dujiang_pki::{Identity, KeyName, KeyStore, Role, SpiffeId};
 use dujiang_service::logging;
-
-use crate::context::Context;
+use dujiang_types::{DcId, Failure};
 
 /// Run a control server (started by `up`)
 #[derive(Debug, clap::Args)]

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use dujiang_install::Failure;
+use dujiang_commands::changes;
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Paint};
+use dujiang_types::Failure;
 
 use super::apply;
-use crate::changes;
-use crate::context::Context;
-use crate::output::{self, Paint};
 
 /// Show what `apply` would change
 #[derive(Debug, clap::Args)]

@@ -1,13 +1,13 @@
 //! `dujiang doctor`: examines a machine before its installation, or a whole platform after it.
 
 use dujiang_api::diagnosis::{Finding, Outcome};
-use dujiang_install::Failure;
-use dujiang_install::data_dir::{is_installed_host, is_local_platform};
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::table::{Cell, Table, Tone};
+use dujiang_local::data_dir::{is_installed_host, is_local_platform};
+use dujiang_types::Failure;
 
-use crate::context::Context;
 use crate::diagnosis::{GATEWAY_PORT, examine_machine, examine_platform};
-use crate::output::{self, Format};
-use crate::table::{Cell, Table, Tone};
 
 /// Check this machine before installation, or the platform after it
 #[derive(Debug, clap::Args)]

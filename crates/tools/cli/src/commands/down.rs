@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dujiang_install::{DataDir, Failure, supervisor};
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::{Progress, confirm};
+use dujiang_commands::terminal::escape;
+use dujiang_install::supervisor;
+use dujiang_local::DataDir;
+use dujiang_types::Failure;
 use serde_json::json;
-
-use crate::context::Context;
-use crate::output::{self, Format};
-use crate::progress::{Progress, confirm};
-use crate::terminal::escape;
 
 /// Stop the local platform gracefully; its data remains
 #[derive(Debug, clap::Args)]
@@ -72,7 +73,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let unarchived = warn_of_unarchived_wal(&data);
     if args.purge {
         progress.update(format_args!("deleting {}", data.path().display()));
-        data.purge()?;
+        dujiang_install::purge(&data)?;
     } else {
         data.check_intact()?;
     }

@@ -5,13 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use dujiang_api::HostId;
-use dujiang_api::loss::RESPONSES_FILE;
+use dujiang_commands::context::Context;
 use dujiang_gateway::{AccessLog, HostGateway, Options};
-use dujiang_install::Failure;
 use dujiang_service::{control_servers, logging};
-
-use crate::context::Context;
+use dujiang_types::loss::RESPONSES_FILE;
+use dujiang_types::{Failure, HostId};
 
 /// Run a host's gateway (started by its agent)
 #[derive(Debug, clap::Args)]

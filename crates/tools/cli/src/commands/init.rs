@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
-use dujiang_api::HostId;
-use dujiang_install::data_dir::DataDir;
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::Progress;
 use dujiang_install::initial_keys::import_secret;
 use dujiang_install::manifest::{Checks, Manifest};
-use dujiang_install::{Failure, first_user, host};
+use dujiang_install::{first_user, host};
+use dujiang_local::data_dir::DataDir;
+use dujiang_types::{Failure, HostId};
 use serde_json::json;
 
-use crate::context::Context;
 use crate::installation::InstallOptions;
-use crate::output::{self, Format};
-use crate::progress::Progress;
 
 /// Install a new platform's first control host on this machine
 #[derive(Debug, clap::Args)]

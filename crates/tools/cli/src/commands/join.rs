@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use dujiang_install::{Failure, host};
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::Progress;
+use dujiang_commands::token;
+use dujiang_install::host;
+use dujiang_types::Failure;
 use serde_json::json;
 
-use crate::context::Context;
 use crate::installation::InstallOptions;
-use crate::output::{self, Format};
-use crate::progress::Progress;
-use crate::token;
 
 /// Add this machine to a platform as a host
 #[derive(Debug, clap::Args)]

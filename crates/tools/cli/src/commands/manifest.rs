@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
 use dujiang_install::manifest::{Checks, Manifest};
+use dujiang_types::Failure;
 use serde_json::json;
-
-use crate::context::Context;
-use crate::output::{self, Format};
 
 /// Validate a platform manifest
 #[derive(Debug, clap::Args)]

@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use dujiang_install::Failure;
+use dujiang_commands::context::{Context, shutdown_signal};
 use dujiang_s3::Options;
 use dujiang_service::logging;
-
-use crate::context::{Context, shutdown_signal};
+use dujiang_types::Failure;
 
 /// Run a host's S3 gateway (started by its agent)
 #[derive(Debug, clap::Args)]

@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::operation::{OperationSpec, RepairMember};
 use dujiang_client::Method;
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, StartOptions};
+use dujiang_commands::output::{self, Format};
+use dujiang_types::{Failure, HostId};
 use serde_json::json;
 
 use super::store_backup;
 use super::store_recovery::{self, RecoverArgs, RestoreArgs, ResumeArgs};
-use crate::context::Context;
-use crate::operations::{self, StartOptions};
-use crate::output::{self, Format};
 
 /// Defragmenting a full etcd member takes about 20 s on a busy host.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(180);

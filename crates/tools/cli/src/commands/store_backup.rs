@@ -6,13 +6,12 @@ use std::time::Duration;
 use dujiang_api::ConditionStatus;
 use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
 use dujiang_client::Method;
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::table::{Cell, Table, Tone};
 use dujiang_service::files;
+use dujiang_types::Failure;
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::output::{self, Format};
-use crate::table::{Cell, Table, Tone};
 
 const PATH: &str = "/v1/store/backup";
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -6,21 +6,20 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
-use dujiang_api::validation::join;
-use dujiang_api::{HostId, UnitId};
 use dujiang_backup::StoreBackup;
 use dujiang_client::Client;
-use dujiang_install::data_dir::{is_local_platform, key_dir};
+use dujiang_commands::context::Context;
+use dujiang_commands::format;
+use dujiang_commands::operations::{self, FollowOptions};
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::{Progress, confirm};
 use dujiang_install::store::{self, ControlHost, RestoreOptions, recovery};
-use dujiang_install::{DataDir, Failure};
+use dujiang_local::DataDir;
+use dujiang_local::data_dir::{is_local_platform, key_dir};
 use dujiang_pki::{KeyStore, SealingKey};
 use dujiang_store::backup::{BACKUP_BYTES_MAX, Header};
-
-use crate::context::Context;
-use crate::format;
-use crate::operations::{self, FollowOptions};
-use crate::output::{self, Format};
-use crate::progress::{Progress, confirm};
+use dujiang_types::validation::join;
+use dujiang_types::{Failure, HostId, UnitId};
 
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 const UNITS_TIMEOUT: Duration = Duration::from_secs(600);

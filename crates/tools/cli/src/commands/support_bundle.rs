@@ -7,18 +7,18 @@ use std::time::Duration;
 use dujiang_api::diagnosis::Finding;
 use dujiang_api::discovery::Discovery;
 use dujiang_client::{Client, Error, Method};
-use dujiang_install::Failure;
-use dujiang_install::data_dir::is_installed_host;
+use dujiang_commands::context::Context;
+use dujiang_commands::output;
+use dujiang_local::data_dir::is_installed_host;
 use dujiang_logs::Page;
 use dujiang_service::{build, files};
+use dujiang_types::Failure;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::context::Context;
 use crate::diagnosis::redaction::{self, Paths};
 use crate::diagnosis::{GATEWAY_PORT, examine_machine, examine_platform};
-use crate::output;
 
 /// Each part that is one response: its name, its path, and what is kept of it.
 const RESPONSES: [(&str, &str, Paths); 4] = [

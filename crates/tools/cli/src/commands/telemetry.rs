@@ -2,12 +2,10 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::DcId;
-use dujiang_install::Failure;
+use dujiang_commands::context::{Context, shutdown_signal};
 use dujiang_service::logging;
 use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
-
-use crate::context::{Context, shutdown_signal};
+use dujiang_types::{DcId, Failure};
 
 /// Run a host's telemetry process (started by its agent)
 #[derive(Debug, clap::Args)]

@@ -3,19 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::join::{JoinToken, JoinTokenList};
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::format::parse_duration;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::table::{Cell, Table, Tone};
+use dujiang_commands::token;
 use dujiang_install::host::create_token;
+use dujiang_types::{Failure, HostId};
 use jiff::Timestamp;
 use serde_json::json;
-
-use crate::context::Context;
-use crate::format::parse_duration;
-use crate::output::{self, Format};
-use crate::table::{Cell, Table, Tone};
-use crate::token;
 
 /// Manage join tokens for new hosts
 #[derive(Debug, clap::Args)]

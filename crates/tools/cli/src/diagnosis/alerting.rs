@@ -3,7 +3,7 @@
 use dujiang_api::alerting::CRITICAL;
 use dujiang_api::diagnosis::{Check, Finding};
 use dujiang_api::platform::DataCenter;
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 pub(super) const RECEIVERS: Check = Check("alert-receivers");
 

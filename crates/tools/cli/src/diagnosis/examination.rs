@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
-use dujiang_api::error::chain;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
 use dujiang_client::{Client, Error, Method};
-use dujiang_install::Failure;
-use dujiang_install::data_dir::is_installed_host;
+use dujiang_local::data_dir::is_installed_host;
+use dujiang_types::error::chain;
+use dujiang_types::{Failure, HostId};
 use tokio::task::JoinSet;
 
 use super::{alerting, quorum, rules};

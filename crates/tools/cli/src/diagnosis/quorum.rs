@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dujiang_api::diagnosis::{Check, Finding};
 use dujiang_api::platform::DataCenter;
 use dujiang_api::status::Status;
-use dujiang_api::validation::join;
+use dujiang_types::validation::join;
 
 pub(super) const PLACEMENT: Check = Check("quorum");
 

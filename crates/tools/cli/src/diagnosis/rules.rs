@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::ConditionStatus;
 use dujiang_api::archive::ArchiveStatus;
 use dujiang_api::config::Settings;
 use dujiang_api::controller::ControllerView;
 use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
-use dujiang_api::keys::{KeyList, RotationReason};
 use dujiang_api::status::{HostView, Status, UnitView};
 use dujiang_api::unit::{DATA_INTACT, Unit, VERSIONS_MATCH};
-use dujiang_api::validation::join;
-use dujiang_api::{ConditionStatus, HostId};
-use dujiang_databases::BACKUPS_INTACT;
+use dujiang_database::series::BACKUPS_INTACT;
+use dujiang_types::HostId;
+use dujiang_types::keys::{KeyList, RotationReason};
+use dujiang_types::validation::join;
 
 pub(super) const ARCHIVE: Check = Check("archive");
 pub(super) const CONTROLLERS: Check = Check("controllers");

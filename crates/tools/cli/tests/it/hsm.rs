@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use dujiang_api::keys::KeyName;
 use dujiang_pki::KeyStore;
+use dujiang_types::keys::KeyName;
 use serde_json::json;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use dujiang_api::{Code, Problem};
-use dujiang_install::DataDir;
+use dujiang_local::DataDir;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Acceptor, AllowedPeers, Role};
+use dujiang_types::{Code, Problem};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{

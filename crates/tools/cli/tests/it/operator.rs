@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::PlatformId;
 use dujiang_pki::{Bundle, IssuancePolicy, KeyStore};
+use dujiang_types::PlatformId;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::timeout;
 

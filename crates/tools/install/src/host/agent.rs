@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_agent::{MemberOptions, Options};
+use dujiang_local::data_dir::{DataDir, control_urls};
 use dujiang_service::process::{ENV_RECORD, rotate};
+use dujiang_types::Failure;
 use tokio::task::spawn_blocking;
 
 use super::config::HostConfig;
 use super::etcd_admin;
-use crate::data_dir::{DataDir, control_urls};
-use crate::failure::Failure;
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
 
 /// The standard error of the packaged systemd unit.

@@ -4,13 +4,11 @@ use std::path::{Path, PathBuf};
 
 use dujiang_agent::IdentityDir;
 use dujiang_api::host::HostSpec;
-use dujiang_api::{HostId, PlatformId};
+use dujiang_local::data_dir::{DataDir, HOST_FILE, is_local_platform};
 use dujiang_pki::{Identity, Role, SpiffeId};
 use dujiang_service::files;
+use dujiang_types::{Failure, HostId, PlatformId};
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::{DataDir, HOST_FILE, is_local_platform};
-use crate::failure::Failure;
 
 /// Content of `host.json`. It is written last, so an agent can start as soon as it exists.
 #[derive(Debug, Clone, Serialize, Deserialize)]

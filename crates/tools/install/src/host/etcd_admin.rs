@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_agent::EtcdAdmin;
+use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
 use dujiang_api::member::EtcdMember;
-use dujiang_api::{Kind as _, Revision};
 use dujiang_pki::Identity;
 use dujiang_store::{EtcdStore, LeaseId, Store as _, Txn};
+use dujiang_types::Revision;
 use futures_util::future::BoxFuture;
 
 /// Only the holder of this key restarts, so that the others keep the quorum.

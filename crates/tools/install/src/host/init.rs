@@ -5,15 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_agent::member;
-use dujiang_api::HostId;
-use dujiang_api::validation::join;
+use dujiang_api::host::control_urls;
 use dujiang_client::Client;
+use dujiang_local::data_dir::{DataDir, control_urls};
 use dujiang_service::control_servers;
+use dujiang_types::validation::join;
+use dujiang_types::{Failure, HostId};
 
 use super::config::HostConfig;
 use super::service::{ServiceManager, check_machine, create_directory};
-use crate::data_dir::{DataDir, control_urls};
-use crate::failure::Failure;
 use crate::identities::Issuer;
 use crate::manifest::Manifest;
 use crate::reporter::Reporter;
@@ -52,7 +52,7 @@ pub fn init(
     issuer.renew_operator()?;
 
     if let Some(config) = &new_host {
-        let own = control_servers::nearest_first([&config.spec], &config.spec.dc);
+        let own = control_urls([&config.spec], &config.spec.dc);
         control_servers::save(data.path(), &own)
             .and_then(|()| member::found(data.path()))
             .map_err(Failure::file("write to", path))?;

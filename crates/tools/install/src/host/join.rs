@@ -5,15 +5,16 @@ use std::path::Path;
 
 use dujiang_agent::member;
 use dujiang_api::host::HostSpec;
+use dujiang_api::host::control_urls;
 use dujiang_api::status::HostView;
 use dujiang_client::Client;
+use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{JoinToken, SpiffeId};
 use dujiang_service::control_servers;
+use dujiang_types::Failure;
 
 use super::config::HostConfig;
 use super::service::{ServiceManager, check_machine, create_directory};
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::readiness;
 use crate::reporter::Reporter;
 
@@ -60,7 +61,7 @@ pub async fn join(
     let status = format!("/v1/agents/{}/status", config.name);
 
     // A control host's own server starts last, and can take over only once it receives reports.
-    let own = control_servers::nearest_first([&config.spec], &config.spec.dc).pop();
+    let own = control_urls([&config.spec], &config.spec.dc).pop();
     let own = own.map(|url| client.only(url));
 
     for server in std::iter::once(client).chain(own) {

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use dujiang_agent::member;
+use dujiang_local::data_dir::DataDir;
+use dujiang_types::Failure;
 
 use super::config::HostConfig;
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 
 /// The data directory in the packaged systemd unit.
 const SERVICE_DATA: &str = "/var/lib/dujiang";

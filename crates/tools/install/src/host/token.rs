@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::join::{JoinTokenRequest, JoinTokenResponse};
 use dujiang_client::Client;
 use dujiang_pki::{Bundle, JoinToken, SigningRequest};
-
-use crate::failure::Failure;
+use dujiang_types::{Failure, HostId};
 
 /// Returns a token that admits `host` once within `ttl`, and the server's record of it.
 pub async fn create_token(

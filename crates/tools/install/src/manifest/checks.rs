@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use dujiang_access::Policies;
+use dujiang_api::Kind;
 use dujiang_api::host::HostSpec;
-use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
-use dujiang_api::{FieldError, Kind};
+use dujiang_types::FieldError;
+use dujiang_types::ids::SLOT_COUNT;
 use jiff::Timestamp;
 use nix::unistd::{AccessFlags, access};
 use serde_json::Value;

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::str::FromStr;
 
 use dujiang_api::config::SettingsSpec;
-use dujiang_api::validation::suggestion;
-use dujiang_api::{Document, FieldError, Kind, Registry, ResourceSet};
+use dujiang_api::{Document, Kind, Registry, ResourceSet};
+use dujiang_types::FieldError;
+use dujiang_types::validation::suggestion;
 use jiff::Timestamp;
 use serde_json::Value;
 

@@ -5,13 +5,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use dujiang_api::Document;
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::{HostCapacity, HostSpec};
 use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, Document, HostId, PlatformId, UnitId};
 use dujiang_pki::ServerCertificate;
+use dujiang_types::{AppId, DcId, HostId, PlatformId, UnitId};
 
 /// The smallest etcd cluster that tolerates the loss of a member.
 pub const MEMBERS_MIN: usize = 3;

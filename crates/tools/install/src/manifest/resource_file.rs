@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use dujiang_api::FieldError;
-use dujiang_yaml::Positions;
+use dujiang_standards::positions::Positions;
+use dujiang_types::FieldError;
 use serde_json::Value;
 
 use super::diagnostics::{Diagnostic, InvalidManifest};

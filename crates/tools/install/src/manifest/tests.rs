@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_api::unit::FailoverPolicy::{Automatic, Strict};
 use dujiang_pki::testing::TestCa;
+use dujiang_types::{DcId, Failure};
 
 use super::{Checks, ControlPlane, Diagnostic, Manifest};
-use crate::failure::Failure;
 
 const CONTROL: &str = "control: { listen: 127.0.1.1:7000 }";
 const TIMING: &str = "timing: patient";

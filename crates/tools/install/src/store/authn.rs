@@ -2,10 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{Acceptor, AllowedPeers, Connector, Identity, KeyStore, Role, SpiffeId};
-
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
+use dujiang_types::Failure;
 
 /// Holds a complete handshake, so that neither side blocks.
 const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;

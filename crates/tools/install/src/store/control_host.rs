@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dujiang_agent::member::{MemberDir, MemberRecord, Peers};
-use dujiang_api::Revision;
 use dujiang_api::member::{MemberReport, MemberState};
+use dujiang_local::data_dir::DataDir;
 use dujiang_service::files;
 use dujiang_store::backup::Snapshot;
+use dujiang_types::{Failure, Revision};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::etcd;
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::host::HostConfig;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dujiang_agent::member::{etcd_program, peer_url};
-use dujiang_api::Revision;
+use dujiang_local::data_dir::DataDir;
 use dujiang_pki::{EtcdFiles, Identity, KeyStore, Role, SpiffeId};
 use dujiang_service::ports;
 use dujiang_store::backup::Snapshot;
 use dujiang_store::{EtcdStore, Store as _};
+use dujiang_types::{Failure, Revision};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::host::HostConfig;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use dujiang_api::Kind as _;
 use dujiang_api::host::{Host, HostSpec};
-use dujiang_api::{HostId, Kind as _, Revision};
 use dujiang_failover::restore::{self, RestorePlan};
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::offline::OfflineRecords;
+use dujiang_types::{Failure, HostId, Revision};
 use serde::Serialize;
-
-use crate::failure::Failure;
 
 /// The result of a restore or recovery.
 #[derive(Debug, Serialize)]

@@ -12,13 +12,13 @@ use dujiang_api::member::MemberReport;
 use dujiang_api::operation::{Operation, OperationSpec, RecoverStore, RecoverUnits};
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::status::{Restored, Status, UnitView};
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, HostId, Revision, UnitId};
 use dujiang_apiserver::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::offline::OfflineRecords;
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, Failure, HostId, Revision, UnitId};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,6 @@ use tokio::time::{Instant, sleep};
 
 use super::control_host::{ControlHost, POLL_INTERVAL, is_listening};
 use super::records::{self, Replacement};
-use crate::failure::Failure;
 
 const REQUEST_FILE: &str = "run/store-recover.json";
 const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);

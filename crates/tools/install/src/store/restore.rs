@@ -8,26 +8,26 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use bytes::Bytes;
+use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
+use dujiang_api::host::control_urls;
 use dujiang_api::operation::{OperationSpec, RestoreStore};
-use dujiang_api::protocol::Secret;
 use dujiang_api::status::Restored;
-use dujiang_api::{HostId, Kind as _, Revision, UnitId};
 use dujiang_apiserver::carry_audit_log;
 use dujiang_failover::restore::RestorePlan;
+use dujiang_local::data_dir::{DataDir, REDB_FILE, is_installed_host, is_local_platform};
+use dujiang_local::os_user::current_user;
 use dujiang_pki::KeyStore;
 use dujiang_service::{control_servers, files};
 use dujiang_store::backup::Snapshot;
 use dujiang_store::{Backup, RedbStore, Store as _};
+use dujiang_types::{Failure, HostId, Revision, Secret, UnitId};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::control_host::{ControlHost, is_listening};
 use super::records::{self, Replacement};
-use crate::data_dir::{DataDir, REDB_FILE, is_installed_host, is_local_platform};
-use crate::failure::Failure;
 use crate::host::HostConfig;
-use crate::os_user::current_user;
 use crate::processes;
 
 /// What the operator knows, and a backup does not.
@@ -60,7 +60,7 @@ pub fn reinstall(
     let data = DataDir::create(path)?;
     let keys = KeyStore::import(data.path(), keys)
         .map_err(|error| Failure::because("cannot install the root keys", &error))?;
-    let servers = control_servers::nearest_first(hosts.values(), &spec.dc);
+    let servers = control_urls(hosts.values(), &spec.dc);
     control_servers::save(data.path(), &servers).map_err(Failure::file("write to", path))?;
 
     let config = HostConfig {
@@ -260,7 +260,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::data_dir::tests::scratch;
 
     const PLATFORM: &str = "test";
 
@@ -292,7 +291,8 @@ mod tests {
 
     #[tokio::test]
     async fn restores_on_empty_disk_once_all_members_are_stopped() {
-        let (_dir, path) = scratch();
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("platform");
         let backup = backup(&[("a", "127.0.251.1"), ("b", "127.0.251.2")]);
         let options = RestoreOptions::default();
         reinstall(&path, &"a".parse().unwrap(), &backup, &keys()).unwrap();
@@ -318,7 +318,8 @@ mod tests {
 
     #[tokio::test]
     async fn keeps_old_redb_file_whether_or_not_it_fails() {
-        let (_dir, path) = scratch();
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("platform");
         let data = DataDir::create(&path).unwrap();
         KeyStore::import(&path, &keys()).unwrap();
         let options = RestoreOptions::default();
@@ -334,7 +335,7 @@ mod tests {
         fs::write(&obstacle, "left by an interrupted restore").unwrap();
         restore(&data, &backup(&[]), &options).await.unwrap();
 
-        let mut kept = crate::data_dir::children(files::parent(&file));
+        let mut kept = dujiang_local::data_dir::children(files::parent(&file));
         assert!(kept.any(|other| other != file && fs::read(&other).unwrap() == b"old"));
         assert_ne!(fs::read(&file).unwrap(), b"old");
     }

@@ -6,16 +6,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_local::data_dir::DataDir;
+use dujiang_local::processes::{ENV_DATA, ENV_DC};
 use dujiang_pki::plain_http_client;
 use dujiang_service::process::{Priority, Process, ProcessSupervisor, Spec};
+use dujiang_types::{DcId, Failure};
 use futures_util::future::join_all;
 
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::host::{HostConfig, ServiceManager};
 use crate::manifest::{ControlPlane, Manifest};
-use crate::processes::{self, ENV_DATA, ENV_DC};
+use crate::processes;
 
 /// Poll interval for power-off markers; shorter than the restart backoff.
 pub(super) const POWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -297,7 +297,7 @@ fn exit_reason(process: &ProcessSupervisor) -> Option<String> {
 
 /// Returns an identifier that changes whenever the binary is rebuilt.
 fn build_id(program: &Path) -> String {
-    let version = crate::data_dir::VERSION;
+    let version = dujiang_local::data_dir::VERSION;
     match std::fs::metadata(program) {
         Ok(meta) => format!("{version}-{}-{}-{}", meta.ino(), meta.mtime(), meta.size()),
         Err(_) => version.to_owned(),

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
 use dujiang_client::Client;
+use dujiang_local::data_dir::DataDir;
 use dujiang_pki::JoinToken;
 use dujiang_service::files;
+use dujiang_types::{Failure, HostId};
 
-use crate::data_dir::DataDir;
-use crate::failure::Failure;
 use crate::host::{self, ServiceManager};
 use crate::reporter::Reporter;
 

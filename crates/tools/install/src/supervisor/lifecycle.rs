@@ -5,11 +5,15 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dujiang_api::DcId;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
+use dujiang_local::data_dir::{
+    DataDir, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION, host_dirs,
+    is_installed_host, key_dir, operator_file,
+};
 use dujiang_pki::ca_file;
 use dujiang_service::{files, logging};
+use dujiang_types::{DcId, Failure};
 use futures_util::future::try_join_all;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -19,11 +23,6 @@ use tokio::time::sleep;
 use super::children::{self, Children, POWER_POLL_INTERVAL};
 use super::enrollment::enroll;
 use super::preflight;
-use crate::data_dir::{
-    DataDir, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION, host_dirs,
-    is_installed_host, key_dir, operator_file,
-};
-use crate::failure::Failure;
 use crate::host::{self, HostConfig};
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
 use crate::initial_keys::import_secret;

@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use dujiang_api::validation::join;
+use dujiang_local::data_dir::{DataDir, REDB_FILE};
 use dujiang_service::proc;
+use dujiang_types::Failure;
+use dujiang_types::validation::join;
 
-use crate::data_dir::{DataDir, REDB_FILE};
-use crate::failure::Failure;
 use crate::host::HostConfig;
 use crate::manifest::{ControlPlane, MEMBERS_MIN, Manifest};
 use crate::processes;

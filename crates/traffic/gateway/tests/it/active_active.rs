@@ -1,8 +1,8 @@
 //! An application with one unit behind sidecars, which the instances of every host serve.
 
 use dujiang_api::platform::KeySource;
-use dujiang_api::{Code, Revision};
 use dujiang_routing::{Mode, RoutingTable};
+use dujiang_types::{Code, Revision};
 
 use crate::support::{Action, Fixture, Instance, RawClient, get, host, post, shop, sidecar_table};
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_api::Code;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Bundle, SigningRequest, anonymous_http_client};
+use dujiang_types::Code;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

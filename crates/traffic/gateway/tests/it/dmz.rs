@@ -1,9 +1,9 @@
 //! The DMZ gateway: what it learns, and what it reaches even if it is compromised.
 
 use data_encoding::HEXLOWER;
-use dujiang_api::{AppId, Code};
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_routing::table::{ApplicationRoute, BackendRoute, Grant};
+use dujiang_types::{AppId, Code};
 use sha2::{Digest as _, Sha256};
 
 use crate::support::{

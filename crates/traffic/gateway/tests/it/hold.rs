@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use dujiang_api::{Code, Epoch, Revision};
 use dujiang_routing::{Mode, RoutingTable};
+use dujiang_types::{Code, Epoch, Revision};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::{AppId, Code, Scope};
 use dujiang_routing::table::ApplicationRoute;
+use dujiang_types::{AppId, Code, Scope};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_pki::{Acceptor, AllowedPeers, Role};
+use dujiang_types::Code;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
-
-use dujiang_pki::{Acceptor, AllowedPeers, Role};
 
 use crate::support::{
     Action, Fixture, Instance, RawClient, TIMEOUT, authority, get, post, table, wait_until,

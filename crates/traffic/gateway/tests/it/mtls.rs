@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dujiang_api::Code;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Bundle, Connector, Identity, Role, SigningRequest};
 use dujiang_routing::table::BackendRoute;
+use dujiang_types::Code;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::protocol::{
+use dujiang_routing::{Mode, RoutingTable};
+use dujiang_types::headers::{
     HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_PROGRAM_ERROR, HEADER_SENDER,
 };
-use dujiang_api::{Code, Problem};
-use dujiang_routing::{Mode, RoutingTable};
+use dujiang_types::{Code, Problem};
 use tokio::sync::Semaphore;
 
 use crate::support::{

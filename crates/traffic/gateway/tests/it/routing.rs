@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_routing::Mode;
+use dujiang_routing::table::BackendRoute;
+use dujiang_types::{Code, Epoch, Revision};
+
 use crate::support::{
     Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, table, unit,
     wait_until,
 };
-use dujiang_api::{Code, Epoch, Revision};
-use dujiang_routing::Mode;
-use dujiang_routing::table::BackendRoute;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adds_unit_and_epoch_headers() {

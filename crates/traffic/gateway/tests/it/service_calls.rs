@@ -8,12 +8,12 @@ use std::sync::Arc;
 use axum::body::Body;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::process::ProcessType;
-use dujiang_api::{AppId, Epoch, Revision};
 use dujiang_pki::{AllowedPeers, Role, http_client, plain_http_client};
 use dujiang_routing::table::{ApplicationRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable};
 use dujiang_service::ports::free_port;
 use dujiang_sidecar::{Launch, Options};
+use dujiang_types::{AppId, Epoch, Revision};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
@@ -334,7 +334,7 @@ async fn response_with_many_header_fields_passes_or_names_the_limit() {
         ] {
             let response = post(path, header).await.unwrap();
             assert_eq!(response.status(), 502, "{path} {header}");
-            let problem: dujiang_api::Problem = response.json().await.unwrap();
+            let problem: dujiang_types::Problem = response.json().await.unwrap();
             assert_eq!(problem.code, "response.too_large");
             assert!(problem.detail.contains(limit), "{}", problem.detail);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_s3_protocol::xml;
+use dujiang_service::s3::xml;
 
 use crate::error::Error;
 use crate::request::S3Request;

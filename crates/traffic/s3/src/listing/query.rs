@@ -1,8 +1,8 @@
 //! The parameters and responses of `ListObjects` and `ListObjectsV2`, as the Amazon S3 API Reference defines them.
 
 use data_encoding::BASE64URL_NOPAD;
-use dujiang_s3_protocol::signature::{Query, encode_path};
-use dujiang_s3_protocol::xml;
+use dujiang_service::s3::signature::{Query, encode_path};
+use dujiang_service::s3::xml;
 
 use super::walk::{Directories, Object, Walk};
 use crate::error::Error;

@@ -1,7 +1,7 @@
 //! Reads one directory of a bucket through the S3 API of SeaweedFS.
 
 use axum::http::Method;
-use dujiang_s3_protocol::xml;
+use dujiang_service::s3::xml;
 
 use super::walk::{Directories, DirectoryPage, Object, Read};
 use crate::error::Error;

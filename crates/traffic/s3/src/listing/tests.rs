@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::http::Method;
-use dujiang_api::protocol::Secret;
 use dujiang_assignment::StorageAssignment;
-use dujiang_s3_protocol::signature::Query;
-use dujiang_s3_protocol::xml;
+use dujiang_service::s3::signature::Query;
+use dujiang_service::s3::xml;
+use dujiang_types::Secret;
 use futures_util::FutureExt as _;
 use proptest::collection::vec;
 use proptest::prelude::*;

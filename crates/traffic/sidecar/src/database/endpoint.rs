@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use dujiang_api::validation::join;
-use dujiang_api::{Epoch, UnitId};
 use dujiang_service::lock;
+use dujiang_types::validation::join;
+use dujiang_types::{Epoch, UnitId};
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

@@ -7,16 +7,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode};
-use dujiang_api::error::chain;
-use dujiang_api::protocol::{
-    HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER,
-    HEADER_UNIT,
-};
 use dujiang_api::workload::JobSpec;
-use dujiang_api::{Problem, UnitId};
 use dujiang_outbox::{
     Attempt, Backend, Envelope, JOBS, LAST_POSITION, Queues, RelayError, Settings,
 };
+use dujiang_types::error::chain;
+use dujiang_types::headers::{
+    HEADER_AT_LEAST_ONCE, HEADER_DEADLINE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_SENDER,
+    HEADER_UNIT,
+};
+use dujiang_types::{Problem, UnitId};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::bindings::SECRETS_FILE;
-use dujiang_api::isolation::POLICY_FILE;
 use dujiang_pki::{CertificateReloader, Identity, PublicAcceptor};
 use dujiang_service::files;
 use dujiang_service::sandbox::read_policy;
+use dujiang_types::isolation::POLICY_FILE;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};

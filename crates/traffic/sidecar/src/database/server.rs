@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dujiang_api::bindings::{DRAIN_SESSION_NAME, DatabaseRoute};
-use dujiang_api::ownership::multirange;
-use dujiang_api::{Epoch, UnitId};
 use dujiang_pki::{AGENT_DATABASE_ROLE, Connector};
+use dujiang_types::ids::multirange;
+use dujiang_types::{Epoch, UnitId};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

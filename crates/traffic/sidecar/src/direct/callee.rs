@@ -10,11 +10,6 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
-use dujiang_api::protocol::{
-    HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_UNIT,
-    HEADER_WRITTEN,
-};
-use dujiang_api::{Code, Problem, UnitId};
 use dujiang_pki::Peer;
 use dujiang_routing::Mode;
 use dujiang_routing::boundary::{is_forwarding_header, is_proxy_header};
@@ -22,6 +17,11 @@ use dujiang_routing::counts::CallCounts;
 use dujiang_routing::direct::{CallerIdentity, DrainRequest, HEADER_DIRECT};
 use dujiang_service::http::{ClientAddr, problem_response};
 use dujiang_service::lock;
+use dujiang_types::headers::{
+    HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_UNIT,
+    HEADER_WRITTEN,
+};
+use dujiang_types::{Code, Problem, UnitId};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;

@@ -8,9 +8,9 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_IDEMPOTENCY_KEY};
 use dujiang_routing::HeaderText;
 use dujiang_routing::boundary::is_hop_by_hop;
+use dujiang_types::headers::{HEADER_AT_LEAST_ONCE, HEADER_IDEMPOTENCY_KEY};
 use tokio::time::timeout;
 
 /// Marks a response of the callee's sidecar after which the caller may send the call to the gateway.

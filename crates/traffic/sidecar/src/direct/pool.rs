@@ -7,11 +7,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use axum::body::Body;
-use dujiang_api::protocol::RELAYED_RESPONSE_FIELDS_MAX;
 use dujiang_pki::{AllowedPeers, Connector, Identity, Role, connect_uds};
 use dujiang_routing::direct::DirectRoute;
 use dujiang_service::http::Stream;
 use dujiang_service::lock;
+use dujiang_types::headers::RELAYED_RESPONSE_FIELDS_MAX;
 use futures_util::FutureExt as _;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes::Kind;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::process::Command;

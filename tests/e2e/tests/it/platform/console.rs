@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use dujiang_api::DcId;
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes::Kind;
+use dujiang_types::DcId;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
-use dujiang_drill::health::{self, ClientExt as _};
-use dujiang_drill::processes::{self, Kind};
+use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS};
+use dujiang_local::processes::{self, Kind};
+use dujiang_types::HostId;
 use tokio::process::Child;
 
 use super::hosts::install;
@@ -26,7 +26,7 @@ struct Operator<'a> {
 impl Operator<'_> {
     fn client(&self) -> Client {
         let identity = self.platform.data().join("operator.pem");
-        health::connect(self.machine.data(), Some(&identity)).unwrap()
+        dujiang_hooks::connect(self.machine.data(), Some(&identity)).unwrap()
     }
 
     async fn run(&self, line: &str) {

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, Epoch, UnitId};
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::faults::Freeze;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::journal::{self, Line, Outcome, now_us};
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_hooks::journal::{self, Line, Outcome, now_us};
+use dujiang_local::processes::Kind;
+use dujiang_types::{DcId, Epoch, UnitId};
 use tokio::time::Instant;
 
 use super::support::{RATE, assert_clean, fast_cluster};

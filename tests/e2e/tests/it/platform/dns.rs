@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr as _;
 use std::time::Duration;
 
-use dujiang_api::DcId;
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::journal::{self, Line, now_us};
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_hooks::journal::{self, Line, now_us};
+use dujiang_types::DcId;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::net::UdpSocket;

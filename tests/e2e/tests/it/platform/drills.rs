@@ -5,8 +5,8 @@ use std::time::Duration;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::Scenario;
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::TIMEOUT;
+use dujiang_local::processes;
 use nix::sys::signal::Signal;
 
 use super::support::{RATE, assert_clean, dc, drill, fast_cluster, measured, unit};

@@ -6,12 +6,12 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use dujiang_api::drill::{Drill, DrillTarget};
-use dujiang_api::hooks::TokenSpec;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes;
 use dujiang_pki::KeyStore;
 use dujiang_pki::testing::TestProvider;
+use dujiang_types::hooks::TokenSpec;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};

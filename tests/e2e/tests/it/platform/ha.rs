@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::{DcId, Epoch, UnitId};
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::Scenario;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::{Kind, Process};
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
 use dujiang_e2e::etcd;
+use dujiang_local::processes::{Kind, Process};
+use dujiang_types::{DcId, Epoch, UnitId};
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 

@@ -1,12 +1,12 @@
 //! A control host that has missed a rotation of both CAs returns by itself.
 
-use dujiang_api::HostId;
 use dujiang_api::member::MemberReport;
 use dujiang_api::status::Status;
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
-use dujiang_install::data_dir::control_urls;
+use dujiang_local::data_dir::control_urls;
+use dujiang_local::processes;
+use dujiang_types::HostId;
 
 use super::support::{dc, expire_certificates, json_of};
 

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
-use dujiang_api::versioned_secret::HostKeys;
 use dujiang_client::Client;
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes;
 use dujiang_pki::{Identity, anonymous_http_client};
+use dujiang_types::versioned_secret::HostKeys;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Child;

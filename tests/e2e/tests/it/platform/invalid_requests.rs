@@ -1,13 +1,13 @@
 //! Well-formed HTTP requests that the bank must reject with a specific problem code.
 
-use dujiang_api::Problem;
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::Request;
-use dujiang_drill::journal::Outcome;
 use dujiang_e2e::cluster::Cluster;
+use dujiang_hooks::journal::Outcome;
+use dujiang_types::Problem;
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
+use dujiang_types::headers::HEADER_IDEMPOTENCY_KEY;
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Client, Response};
 

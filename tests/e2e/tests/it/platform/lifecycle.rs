@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_bank_tools::verify::Report;
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::processes;
+use dujiang_local::processes;
 
 use super::support::{RATE, assert_clean, cluster, dc, expire_certificates};
 

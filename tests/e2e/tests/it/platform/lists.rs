@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes;
 
 use super::support::{RATE, assert_clean, dc, unit};
 

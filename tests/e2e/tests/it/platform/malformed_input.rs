@@ -2,8 +2,8 @@
 //! continued service.
 
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::environment::Credentials;
-use dujiang_drill::processes::{self, Kind};
+use dujiang_hooks::environment::Credentials;
+use dujiang_local::processes::{self, Kind};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::Scenario;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes::Kind;
+use dujiang_types::{DcId, UnitId};
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -6,14 +6,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::status::Status;
-use dujiang_api::version::Build;
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT, binaries};
 use dujiang_e2e::etcd::edit_record;
 use dujiang_fleet::NEXT_BUILD;
+use dujiang_local::processes::Kind;
+use dujiang_types::version::Build;
+use dujiang_types::{DcId, UnitId};
 
 use super::support::{assert_clean, dc, failure, stop_without_failure, unit, until_acknowledged};
 

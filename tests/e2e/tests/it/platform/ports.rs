@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use dujiang_api::error::PROBLEM_MEDIA_TYPE;
-use dujiang_drill::environment::Credentials;
-use dujiang_drill::processes::{self, Kind};
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_hooks::environment::Credentials;
+use dujiang_local::processes::{self, Kind};
+use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;

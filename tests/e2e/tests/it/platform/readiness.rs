@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::time::Instant;

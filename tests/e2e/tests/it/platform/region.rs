@@ -7,15 +7,15 @@ use dujiang_api::member::MemberState;
 use dujiang_api::operation::{ForcePromote, OperationSpec};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::RECONCILED;
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::Scenario;
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_drill::processes::Kind;
 use dujiang_drill::violations;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT, WITNESS};
+use dujiang_local::processes::Kind;
+use dujiang_types::{DcId, UnitId};
 use tokio::time::Instant;
 
 use super::runbook::Operators;

@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use dujiang_agent::member::Peers;
-use dujiang_api::DcId;
 use dujiang_api::member::MemberState;
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes;
 use dujiang_pki::Identity;
+use dujiang_types::DcId;
 use tokio::process::Command;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

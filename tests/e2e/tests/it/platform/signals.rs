@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use dujiang_bank_tools::workload::Mix;
+use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes::{Kind, Process};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-
-use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::processes::{Kind, Process};
-use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use tokio::time::Instant;
 
 use super::support::{RATE, assert_clean, fast_cluster};

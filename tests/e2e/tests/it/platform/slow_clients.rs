@@ -1,7 +1,7 @@
 //! Slowloris clients, which never complete their request.
 
-use dujiang_api::protocol::{HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
-use dujiang_drill::environment::Credentials;
+use dujiang_hooks::environment::Credentials;
+use dujiang_types::headers::{HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;

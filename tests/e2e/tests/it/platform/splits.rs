@@ -4,8 +4,8 @@ use dujiang_bank_domain::{Currency, Money};
 use dujiang_bank_tools::load::Options;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
-use dujiang_drill::journal::Outcome;
 use dujiang_e2e::cluster::Cluster;
+use dujiang_hooks::journal::Outcome;
 
 use super::support::{
     RATE, close_day, cluster, failure, json_of, query, stop_without_failure, until_acknowledged,

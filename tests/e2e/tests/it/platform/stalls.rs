@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::Epoch;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::faults::Freeze;
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes;
+use dujiang_types::Epoch;
 use tokio::process::Command;
 
 use super::support::{assert_clean, until_acknowledged};

@@ -8,11 +8,11 @@ use std::time::Duration;
 use dujiang_agent::member::MemberDir;
 use dujiang_api::member::MemberState;
 use dujiang_api::operation::Failover;
-use dujiang_api::{DcId, Epoch, UnitId};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes::Kind;
+use dujiang_types::{DcId, Epoch, UnitId};
 
 use super::runbook::{Operators, request_in};
 use super::support::{RATE, assert_clean, cluster, dc, set_region_power, unit, until_acknowledged};

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
@@ -11,8 +10,9 @@ use dujiang_bank_tools::verify::Report;
 use dujiang_bank_tools::verify::UnitSource;
 use dujiang_drill::Scenario;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
-use dujiang_install::data_dir::key_dir;
+use dujiang_local::data_dir::key_dir;
 use dujiang_pki::{Bundle, KeyStore, Role};
+use dujiang_types::{DcId, UnitId};
 
 /// Keeps every unit busy without saturating two slow CPUs in a debug build.
 pub(super) const RATE: u32 = 20;

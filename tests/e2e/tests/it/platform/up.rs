@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_local::processes::Kind;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout};

@@ -3,13 +3,13 @@
 use std::env;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::status::Status;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use dujiang_local::processes::Kind;
+use dujiang_types::UnitId;
 
 use super::alerts::{NEED_UPGRADE, assert_fixtures_match};
 use super::support::{

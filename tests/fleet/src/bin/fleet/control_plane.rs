@@ -7,12 +7,12 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::{DcId, PlatformId};
 use dujiang_client::Client;
 use dujiang_pki::{
     CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, KeyStore, Role, SpiffeId,
 };
 use dujiang_service::ports::free_port;
+use dujiang_types::{DcId, PlatformId};
 use tempfile::TempDir;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

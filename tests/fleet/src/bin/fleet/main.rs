@@ -8,11 +8,11 @@ mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::HostId;
 use dujiang_api::status::Status;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_client::Client;
 use dujiang_fleet::World;
+use dujiang_types::HostId;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_client::{Client, Method};
 use dujiang_fleet::{FakeHost, HostOptions, World};
+use dujiang_types::{DcId, HostId, UnitId};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

@@ -7,9 +7,9 @@ use dujiang_bank_tools::gaps;
 use dujiang_bank_tools::load::{Client, HttpRequest as _, RetryPolicy};
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::{self, UnitSource};
-use dujiang_drill::journal::Outcome;
-use dujiang_routing::slot_of;
+use dujiang_hooks::journal::Outcome;
 use dujiang_sequences::{SLOTS, UnitData, Workload, Write, block_on};
+use dujiang_types::slot_of;
 
 use super::deployment::wait_until;
 use super::primaries::{Primary, environment};

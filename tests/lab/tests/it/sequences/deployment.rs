@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use dujiang_api::UnitId;
 use dujiang_api::status::Status;
 use dujiang_api::unit::{BUFFERS_MB_MIN, Unit};
 use dujiang_client::Client;
-use dujiang_drill::health::{self, ClientExt as _};
-use dujiang_drill::processes;
+use dujiang_drill::health::ClientExt as _;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, Networks, TIMEOUT};
+use dujiang_local::processes;
 use dujiang_sequences::{Deployment, Fault, Workload, block_on};
+use dujiang_types::UnitId;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -172,7 +172,7 @@ impl Deployment for RealDeployment {
             block_on(self.cluster.dujiang(&create)).unwrap();
         }
 
-        let approver = health::connect(self.cluster.data(), Some(&file));
+        let approver = dujiang_hooks::connect(self.cluster.data(), Some(&file));
         (self.cluster.control().unwrap(), approver.unwrap())
     }
 

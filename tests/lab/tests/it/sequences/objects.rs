@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_api::Slot;
-use dujiang_api::ownership::multirange;
 use dujiang_e2e::cluster::Cluster;
 use dujiang_sequences::{SLOTS, UnitData, Workload, Write};
+use dujiang_types::Slot;
+use dujiang_types::ids::multirange;
 use serde_json::json;
 
 use super::primaries::{Primary, environment};

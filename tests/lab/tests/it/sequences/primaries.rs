@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use dujiang_api::SlotRange;
 use dujiang_bank_tools::verify::UnitSource;
-use dujiang_drill::environment::Environment;
+use dujiang_hooks::environment::Environment;
 use dujiang_sequences::{UnitData, block_on};
+use dujiang_types::SlotRange;
 use tokio_postgres::{Client, Row};
 
 use super::deployment::NEXT_VERSION;

@@ -1,6 +1,5 @@
 //! Tests of the business-day state machine.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::day::{RANGES_MAX, SliceExtent};
 use dujiang_bank_domain::end_of_day::{DayError, Phase, Step, UnitDay};
 use dujiang_bank_domain::general_ledger::{
@@ -8,6 +7,7 @@ use dujiang_bank_domain::general_ledger::{
 };
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_types::Slot;
 use jiff::civil::{Date, date};
 use proptest::prelude::*;
 

@@ -1,6 +1,5 @@
 //! Tests of deposit accrual, settlement, backdated corrections and their postings.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::deposits::{
     self, DepositRow, DepositSlice, DepositState, History, accrue,
 };
@@ -18,6 +17,7 @@ use dujiang_bank_domain::rules::{
     DayCount, InterestTerms, Opening, PostedRates, RateRule, RateSource, Settlement, Timeline,
 };
 use dujiang_bank_domain::{AccountNumber, Currency};
+use dujiang_types::Slot;
 use jiff::ToSpan;
 use jiff::civil::{Date, date};
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::loans::{
     CreditTerms, LoanAgreement, LoanParameters, LoanRow, LoanSlice, LoanState, close_day,
 };
@@ -25,6 +24,7 @@ use dujiang_bank_domain::rules::{
     DayCount, Interest, InterestTerms, PostedRates, RateRule, RateSource, Settlement,
 };
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_types::Slot;
 use jiff::ToSpan;
 use jiff::civil::{Date, date};
 

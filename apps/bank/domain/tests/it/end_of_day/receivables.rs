@@ -1,6 +1,5 @@
 //! Tests of scheduled fees and receivable collection.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::posting::{AccountRef, INTRADAY_PART, PostingKind};
 use dujiang_bank_domain::end_of_day::receivables::{
     CollectionRun, Debtor, OpenItem, month_fee, opening_fee,
@@ -12,6 +11,7 @@ use dujiang_bank_domain::general_ledger::{
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::rules::product::fee::{Fee, FeeAmount, FeeEvent};
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_types::Slot;
 use jiff::civil::{Date, date};
 use proptest::prelude::*;
 

@@ -1,6 +1,5 @@
 //! Tests that time deposit accruals match payouts at maturity and on withdrawal.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::end_of_day::posting::{AccountRef, PostingKind};
 use dujiang_bank_domain::end_of_day::time_deposits::{Holding, TimeDeposit, accrue};
 use dujiang_bank_domain::end_of_day::{Posting, PostingRules, ProcessingError};
@@ -14,6 +13,7 @@ use dujiang_bank_domain::rules::fixed_term::FixedDeposit;
 use dujiang_bank_domain::rules::notice::{Notice, NoticeDeposit};
 use dujiang_bank_domain::rules::product::{Product, ProductKind};
 use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_types::Slot;
 use jiff::civil::{Date, date};
 
 /// GL codes of time deposit principal and interest payable.

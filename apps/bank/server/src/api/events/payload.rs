@@ -1,8 +1,8 @@
 //! Event payloads in the `CloudEvents` 1.0 format, built from database rows.
 
-use dujiang_api::UnitId;
 use dujiang_bank_domain::{Currency, Money};
 use dujiang_sdk::Failure;
+use dujiang_types::UnitId;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::Serialize;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_sdk::{BoundStatement, Code, Failure, Transaction, TransactionBody, UnitContext};
+use dujiang_types::UnitId;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{Code, Slot};
 use dujiang_bank_domain::parties::state::Lifecycle;
 use dujiang_bank_domain::rules::product::fee::{Fee, FeeAmount};
 use dujiang_bank_domain::rules::product::limit::Limits;
 use dujiang_bank_domain::{BankCode, Currency};
+use dujiang_types::{Code, Slot};
 use proptest::prelude::*;
 
 use super::*;

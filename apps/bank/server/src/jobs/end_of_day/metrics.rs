@@ -1,7 +1,7 @@
 //! Prometheus metrics of end-of-day processing.
 
-use dujiang_api::UnitId;
 use dujiang_bank_domain::end_of_day::{Step, UnitDay};
+use dujiang_types::UnitId;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -169,7 +169,7 @@ fn split_points(bounds: &[AccountNumber], ranges: usize) -> Vec<AccountNumber> {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::Slot;
+    use dujiang_types::Slot;
 
     use super::*;
 

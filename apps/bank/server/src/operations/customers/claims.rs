@@ -2,11 +2,10 @@
 //!
 //! A claim is made just before the document is stored. If that transaction then fails, the claim stays with the same customer.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::controls::journal::Digest;
-use dujiang_routing::slot_of;
 use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Transaction, UnitContext};
+use dujiang_types::{Slot, slot_of};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;

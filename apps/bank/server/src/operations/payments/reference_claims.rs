@@ -3,12 +3,11 @@
 //! A claim binds a reference to the payment's content, which includes the creditor's account. All deliveries that hold
 //! a claim therefore meet in that account's unit. A claim moves no money, and a retry after a crash gets it again.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
-use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Failure, Message, MessageOutcome, RequestKey, Transaction, TransactionBody, UnitContext,
 };
+use dujiang_types::{Slot, slot_of};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

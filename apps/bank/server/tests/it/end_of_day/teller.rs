@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
+use dujiang_types::Slot;
 use jiff::ToSpan;
 use jiff::civil::Date;
 use serde_json::json;

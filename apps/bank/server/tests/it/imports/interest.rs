@@ -1,7 +1,7 @@
 //! Tests that a reconciliation compares a time deposit's accrued interest with the bank's own calculation.
 
-use dujiang_api::import::ImportState;
 use dujiang_migration::{Extract, Scope, reconcile};
+use dujiang_types::import::ImportState;
 use jiff::civil::date;
 use serde_json::json;
 

@@ -5,11 +5,11 @@ mod interest;
 
 use std::fs::File;
 
-use dujiang_api::import::ImportState;
 use dujiang_mainframe::{Layout, encode};
 use dujiang_migration::{
     Break, Endpoints, Extract, Mapping, RejectedRecord, Scope, Target, load, reconcile,
 };
+use dujiang_types::import::ImportState;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 

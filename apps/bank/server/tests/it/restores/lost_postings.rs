@@ -1,7 +1,6 @@
 //! Tests that a posting of the loss report is booked exactly once.
 
-use dujiang_api::protocol::scoped_key;
-use dujiang_sdk::key_scope;
+use dujiang_types::headers::{key_scope, scoped_key};
 use serde_json::{Value, json};
 
 use super::{close_day_and_audit, column};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::Slot;
 use dujiang_bank_auditor::input::Kind;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
@@ -10,6 +9,7 @@ use dujiang_bank_domain::end_of_day::{Line, Posting, PostingKind};
 use dujiang_bank_domain::general_ledger::{BookingEntity, Code, ProductClass, Side};
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::rules::value_date::ValueDatedBalances;
+use dujiang_types::Slot;
 use jiff::civil::Date;
 
 /// General ledger codes.

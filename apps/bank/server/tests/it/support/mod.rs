@@ -250,7 +250,7 @@ impl World {
                 ON CONFLICT (import_id) DO UPDATE SET state = excluded.state;
             INSERT INTO legacy_numbers (number, account, import_id) VALUES ('{number}', '{account}', '{number}') ON CONFLICT DO NOTHING"
         );
-        let slot = usize::from(dujiang_routing::slot_of(number.as_bytes()).get());
+        let slot = usize::from(dujiang_types::slot_of(number.as_bytes()).get());
         let unit = &self.units[slot * self.units.len() / 16_384];
         unit.postgres
             .admin()

@@ -1,7 +1,5 @@
 //! Restores units with the platform's reconciler. A backup is a copy of the database within the unit's server.
 
-use dujiang_api::hooks::ReconcileHooks;
-use dujiang_api::protocol::Secret;
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{
     Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
@@ -9,6 +7,8 @@ use dujiang_database::reconciliation::{
 use dujiang_postgres::PostgresError;
 use dujiang_postgres::reconciliation::Reconciler;
 use dujiang_sdk::testing::DATABASE;
+use dujiang_types::Secret;
+use dujiang_types::hooks::ReconcileHooks;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio_postgres::{Client, NoTls};

@@ -10,8 +10,8 @@ pub(crate) mod watches;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Revision;
 use dujiang_store::{Batch, Event, RedbStore, Result, Store, Txn, TxnOutcome, Watch};
+use dujiang_types::Revision;
 use tempfile::TempDir;
 use tokio::time::timeout;
 

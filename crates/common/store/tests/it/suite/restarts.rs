@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::Revision;
 use dujiang_store::{Error, RedbStore, Store, Txn};
+use dujiang_types::Revision;
 use tokio::time::sleep;
 
 use super::etcd::EtcdServer;

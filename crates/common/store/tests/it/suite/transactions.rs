@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dujiang_api::Revision;
 use dujiang_store::limits::VALUE_BYTES_MAX;
 use dujiang_store::{Txn, TxnOutcome};
+use dujiang_types::Revision;
 
 use super::{Fixture, commit, put, within};
 

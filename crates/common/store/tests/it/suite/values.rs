@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dujiang_api::Revision;
 use dujiang_store::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
 use dujiang_store::{Error, Txn, TxnOutcome};
+use dujiang_types::Revision;
 
 use super::{Fixture, commit, next, put, within};
 

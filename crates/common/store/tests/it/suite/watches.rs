@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dujiang_api::Revision;
 use dujiang_store::{Batch, Error, Store, Txn};
+use dujiang_types::Revision;
 use tokio::task::JoinHandle;
 
 use super::{Fixture, commit, describe, first, next, put, within};

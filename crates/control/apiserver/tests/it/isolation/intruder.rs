@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_access::Role;
-use dujiang_api::scope::sibling_id;
-use dujiang_api::{Document, Scope};
+use dujiang_api::Document;
 use dujiang_store::{Txn, resources};
+use dujiang_types::Scope;
+use dujiang_types::scope::sibling_id;
 use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
 use dujiang_assignment::Work;
 use dujiang_cache::TASKS_PREFIX;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::kinds::{DatabaseOrigin, DatabaseSpec, DatabaseState};
-use dujiang_database::series::WalGap;
-use dujiang_databases::BACKUPS_INTACT;
+use dujiang_database::series::{BACKUPS_INTACT, WalGap};
 use dujiang_fleet::{Database, SESSION_PID, VERSIONS};
 use dujiang_pki::SigningRequest;
+use dujiang_types::UnitId;
 use reqwest::Method;
 use serde_json::{Value, json};
 

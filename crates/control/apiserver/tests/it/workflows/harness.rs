@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver, controller_operation};
+use dujiang_types::Scope;
 use dujiang_workflow::testing::FaultPlan;
 use dujiang_workflow::{Driver, Progress, Step};
 use jiff::Timestamp;

@@ -1,10 +1,10 @@
 //! Cases for the rotation of root keys, and for the revocation of a host key.
 
 use async_trait::async_trait;
-use dujiang_api::Scope;
-use dujiang_api::keys::KeyName;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver, controller_operation};
+use dujiang_types::Scope;
+use dujiang_types::keys::KeyName;
 use dujiang_workflow::{Driver as _, Progress, advance};
 use serde_json::{Value, json};
 

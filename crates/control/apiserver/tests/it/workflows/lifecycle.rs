@@ -1,13 +1,13 @@
 //! The generic endpoints of operations: dry runs, pauses, cancellation and resumption after a crash.
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target};
 use dujiang_api::report::ReplicaState;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_store::Txn;
+use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use reqwest::Method;
 

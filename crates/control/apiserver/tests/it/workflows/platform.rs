@@ -4,10 +4,10 @@ use async_trait::async_trait;
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LastFailover, UnitSpec};
-use dujiang_api::{Epoch, HostId};
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_pki::SigningRequest;
 use dujiang_store::Txn;
+use dujiang_types::{Epoch, HostId};
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -1,11 +1,11 @@
 //! Fault injection into the workflows that follow the loss of hosts, and their admission.
 
 use async_trait::async_trait;
-use dujiang_api::HostId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, PARENT_LABEL};
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_assignment::Work;
+use dujiang_types::HostId;
 use serde_json::{Value, json};
 
 use super::harness::{Case, cases};

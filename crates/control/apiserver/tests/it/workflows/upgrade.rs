@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use dujiang_api::HostId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
 use dujiang_api::upgrade::UpgradeProgress;
-use dujiang_api::version::{Build, PLATFORM_VERSION_KEY, format_of};
 use dujiang_apiserver::UnfencedStore;
 use dujiang_cache::ResourceCache;
 use dujiang_fleet::NEXT_BUILD;
 use dujiang_store::versioned::{RecordTypes, VersionedStore};
+use dujiang_types::HostId;
+use dujiang_types::version::{Build, PLATFORM_VERSION_KEY, format_of};
 use reqwest::Method;
 use serde_json::{Value, json};
 

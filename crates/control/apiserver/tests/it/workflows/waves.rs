@@ -1,8 +1,8 @@
 //! Fault injection into the cutover of a wave and its fallback, while customers keep changing its record.
 
 use async_trait::async_trait;
-use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
+use dujiang_types::import::ImportState;
 use jiff::{SignedDuration, Timestamp};
 use reqwest::Method;
 use serde_json::{Value, json};

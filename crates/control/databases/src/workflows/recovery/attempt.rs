@@ -1,14 +1,14 @@
 //! One attempt at a step of a recovery, which runs a command for each unit in parallel.
 
 use dujiang_api::operation::Operation;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{HostId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_database::command::Command;
 use dujiang_hosts::tasks;
+use dujiang_types::scope::name_of;
+use dujiang_types::{HostId, UnitId};
 use dujiang_workflow::Progress;
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};

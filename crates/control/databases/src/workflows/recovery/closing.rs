@@ -1,15 +1,15 @@
 //! The steps that stop an application from changing its databases during the reconciliation.
 
-use dujiang_api::OperationId;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Closure, Phase, Unit};
-use dujiang_api::validation::join;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::report::BackupStatus;
 use dujiang_store::Txn;
+use dujiang_types::OperationId;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::join;
 use dujiang_unit::controller::{closure, sender_epochs, undrained_gateways};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;

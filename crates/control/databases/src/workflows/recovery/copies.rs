@@ -4,11 +4,7 @@ use std::net::SocketAddr;
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::protocol::Secret;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::Unit;
-use dujiang_api::validation::join;
-use dujiang_api::{DcId, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
@@ -18,6 +14,9 @@ use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
 use dujiang_database::recovery::{common_until, missing_migrations};
 use dujiang_database::schema::checksum;
 use dujiang_database::series::RecoveryTarget;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::join;
+use dujiang_types::{DcId, Secret, UnitId};
 use dujiang_workflow::Progress;
 use futures_util::future::join_all;
 

@@ -3,11 +3,11 @@
 //! Every message passes a gateway, which stops sending those of a unit as soon as it routes by a table in which that unit is closed.
 
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::validation::join;
-use dujiang_api::{HostId, Revision};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::state::App;
 use dujiang_database::operation::{FORMER_HOSTS, RestoreApplication};
+use dujiang_types::validation::join;
+use dujiang_types::{HostId, Revision};
 
 use crate::agents::rejected;
 use crate::lineage;

@@ -3,9 +3,9 @@
 //! A copy has the pages of the primary's last backup with all later WAL, so it has the primary's corruption too.
 
 use dujiang_api::unit::{DATA_INTACT, Unit, UnitSpec};
-use dujiang_api::validation::join;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_database::command::Command;
+use dujiang_types::validation::join;
 use dujiang_workflow::Progress;
 
 use super::attempt::{Attempt, Job, decode};

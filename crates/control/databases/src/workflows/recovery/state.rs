@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dujiang_api::{AppId, DcId, Epoch, HostId, UnitId, tolerant};
 use dujiang_apiserver::operations::Context;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::RecoveryTarget;
+use dujiang_types::{AppId, DcId, Epoch, HostId, UnitId, tolerant};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

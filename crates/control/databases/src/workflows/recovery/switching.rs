@@ -1,8 +1,6 @@
 //! The steps that put the checked copies of a recovery into service.
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Phase, RECONCILED, Unit};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::unit_state::ObservedState;
@@ -10,6 +8,8 @@ use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::RestoreRecord;
 use dujiang_database::report::REPLACED_COPY_PREFIX;
+use dujiang_types::UnitId;
+use dujiang_types::scope::name_of;
 use dujiang_unit::controller::activate;
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;

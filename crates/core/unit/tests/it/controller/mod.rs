@@ -30,9 +30,8 @@ use dujiang_api::unit::{
     BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, LastFailover, Phase,
     Placement, SyncSet, Unit, UnitSpec, UnitStatus,
 };
-use dujiang_api::{
-    AppId, ConditionStatus, DcId, Epoch, Kind as _, Lsn, OperationId, Position, Revision, UnitId,
-};
+use dujiang_api::{ConditionStatus, Kind as _};
+use dujiang_types::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{
     Change, ControllerState, Decision, Observation, View, check_force_promote, decide, force,

@@ -98,7 +98,7 @@ fn aborts_only_the_move_that_the_home_has_declined() {
     };
     harness.receive(
         "a",
-        declining(dujiang_api::OperationId::new("earlier").ok()),
+        declining(dujiang_types::OperationId::new("earlier").ok()),
     );
     harness.assert_waits("being sealed");
 

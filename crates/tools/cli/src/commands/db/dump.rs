@@ -6,19 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState};
 use dujiang_artifact::sha256_of_file;
 use dujiang_client::{Client, Method};
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, FollowOptions, StartOptions};
+use dujiang_commands::output::{self, Format};
 use dujiang_database::import::{DumpReport, ExportDatabase, ImportDump};
-use dujiang_install::Failure;
 use dujiang_service::files;
+use dujiang_types::{Failure, UnitId};
 use tempfile::NamedTempFile;
 use tokio::time::sleep;
-
-use crate::context::Context;
-use crate::operations::{self, FollowOptions, StartOptions};
-use crate::output::{self, Format};
 
 /// The API server's limit for an upload.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);

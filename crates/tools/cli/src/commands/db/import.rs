@@ -5,20 +5,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::{env, fs};
 
-use dujiang_api::UnitId;
 use dujiang_api::database_import::{ExternalDatabase, ExternalDatabaseTls};
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::protocol::Secret;
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, StartOptions};
 use dujiang_database::import::{
     FinalizeImport, ImportDatabase, ImportSourceRequest, RollBackImport,
 };
-use dujiang_install::Failure;
+use dujiang_types::{Failure, Secret, UnitId};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
 use super::dump;
-use crate::context::Context;
-use crate::operations::{self, StartOptions};
 
 const DEFAULT_PORT: u16 = 5432;
 

@@ -3,23 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_api::UnitId;
-use dujiang_api::scope::name_of;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::validation::join;
 use dujiang_client::Method;
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::Progress;
+use dujiang_commands::table::{Cell, Table, Tone};
+use dujiang_commands::{format, scopes};
 use dujiang_database::report::{BackupStatus, DatabaseSession, DatabaseView};
 use dujiang_database::series::{BackupType, Series, describe_windows};
-use dujiang_install::Failure;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::join;
+use dujiang_types::{Failure, UnitId};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
-
-use crate::context::Context;
-use crate::format;
-use crate::output::{self, Format};
-use crate::progress::Progress;
-use crate::scopes;
-use crate::table::{Cell, Table, Tone};
 
 /// These requests wait for agents, and for the repository.
 pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(25);
@@ -48,7 +45,7 @@ pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<
 
 pub(super) fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
     let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/database-status", context)?;
-    let id = scopes::qualify(&context.selected()?.scope, unit)?;
+    let id = scopes::qualify(&context.selected_scope()?, unit)?;
 
     all.remove(&id).ok_or_else(|| {
         Failure::failed(format!("there is no unit {unit}")).hint("see `dujiang db list`")

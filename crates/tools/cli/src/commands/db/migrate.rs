@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::scope::name_of;
-use dujiang_api::validation::join;
-use dujiang_api::{AppId, UnitId};
+use dujiang_commands::context::Context;
+use dujiang_commands::edit::edit;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::scopes;
+use dujiang_commands::table::{Cell, Table, Tone};
 use dujiang_database::operation::{FleetJob, MigrationPlan};
 use dujiang_database::schema::SchemaDrift;
-use dujiang_install::Failure;
+use dujiang_types::scope::name_of;
+use dujiang_types::validation::join;
+use dujiang_types::{AppId, Failure, UnitId};
 
 use super::list::{get, or_dash};
 use super::selection::Selection;
-use crate::context::Context;
-use crate::edit::edit;
-use crate::output::{self, Format};
-use crate::scopes;
-use crate::table::{Cell, Table, Tone};
 
 /// How long a migration waits for a lock, unless the user says otherwise.
 pub(crate) const LOCK_TIMEOUT_MS: u32 = 500;

@@ -11,18 +11,17 @@ mod selection;
 mod upgrade;
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{DcId, UnitId};
+use dujiang_commands::context::Context;
+use dujiang_commands::format::parse_pair;
+use dujiang_commands::operations::{self, StartOptions};
+use dujiang_commands::output::Format;
 use dujiang_database::operation::{
     CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess, ReindexDatabase,
 };
-use dujiang_install::Failure;
+use dujiang_types::{DcId, Failure, UnitId};
 
 use self::list::UnitArgs;
 use self::selection::Selection;
-use crate::context::Context;
-use crate::format::parse_pair;
-use crate::operations::{self, StartOptions};
-use crate::output::Format;
 
 /// Back up, restore, import, export, query, configure, migrate or upgrade databases
 #[derive(Debug, clap::Args)]

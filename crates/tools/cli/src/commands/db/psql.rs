@@ -5,16 +5,15 @@ use std::net::SocketAddr;
 use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::host::HostSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::scopes;
 use dujiang_pki::{Bundle, DBA_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, SigningRequest};
+use dujiang_types::{DcId, Failure, UnitId};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::restore::open_copy;
-use crate::context::Context;
-use crate::scopes;
 
 /// Open a psql session, read-only by default
 ///

@@ -6,16 +6,14 @@ use dujiang_api::health::{Quarantine, RebuildRequest};
 use dujiang_api::operation::RequestRebuild;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::run_inline;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::Progress;
+use dujiang_commands::scopes;
+use dujiang_types::{DcId, Failure, UnitId};
 use serde_json::json;
-
-use crate::context::Context;
-use crate::operations::run_inline;
-use crate::output::{self, Format};
-use crate::progress::Progress;
-use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -1,18 +1,17 @@
 //! `dujiang db restore`.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_api::{DcId, UnitId};
 use dujiang_client::Method;
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, StartOptions};
+use dujiang_commands::progress::Progress;
 use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
 use dujiang_database::operation::RestoreDatabase;
 use dujiang_database::series::RecoveryTarget;
-use dujiang_install::Failure;
+use dujiang_types::{DcId, Failure, UnitId};
 use jiff::Timestamp;
 
 use super::list::AGENT_TIMEOUT;
-use crate::context::Context;
-use crate::operations::{self, StartOptions};
-use crate::progress::Progress;
 
 /// Restore a unit's database into a new read-only copy
 ///
@@ -70,7 +69,7 @@ pub(super) fn open_copy(
     dc: Option<DcId>,
     context: &Context,
 ) -> Result<CopyEndpoint, Failure> {
-    dujiang_api::ids::check_name(copy).map_err(|error| Failure::usage(error.to_string()))?;
+    dujiang_types::ids::check_name(copy).map_err(|error| Failure::usage(error.to_string()))?;
     let client = context.client()?;
     let progress = Progress::new();
     progress.update(format_args!("starting {copy}"));

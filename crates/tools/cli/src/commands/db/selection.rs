@@ -1,12 +1,10 @@
 //! Starts a job on one unit, or on several in waves.
 
-use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
+use dujiang_commands::context::Context;
+use dujiang_commands::operations::{self, StartOptions};
 use dujiang_database::operation::{FleetJob, FleetOperation};
-use dujiang_install::Failure;
-
-use crate::context::Context;
-use crate::operations::{self, StartOptions};
+use dujiang_types::{Failure, UnitId};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Selection {
@@ -36,7 +34,7 @@ impl Selection {
         let spec = if let Some(unit) = &self.unit {
             job.for_unit(unit)
         } else {
-            if !context.selected()?.scope.is_platform() {
+            if !context.selected_scope()?.is_platform() {
                 return Err(
                     Failure::usage("--all and --selector cover the units of every scope")
                         .hint("name one unit, or pass --scope ''"),

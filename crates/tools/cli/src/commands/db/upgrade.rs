@@ -1,12 +1,12 @@
 //! `dujiang db upgrade`: minor and major upgrades, and the rollback and finalization of a major one.
 
+use dujiang_commands::context::Context;
+use dujiang_commands::operations;
 use dujiang_database::operation::FleetJob;
-use dujiang_install::Failure;
+use dujiang_types::Failure;
 
 use super::list;
 use super::selection::Selection;
-use crate::context::Context;
-use crate::operations;
 
 /// Switch to another release of PostgreSQL without a failed request
 ///

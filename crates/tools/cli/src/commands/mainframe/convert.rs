@@ -4,16 +4,15 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use dujiang_install::Failure;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::progress::Progress;
+use dujiang_commands::table::Table;
 use dujiang_mainframe::{
     CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject, StreamError, Totals,
     decode, encode,
 };
+use dujiang_types::Failure;
 use serde_json::json;
-
-use crate::output::{self, Format};
-use crate::progress::Progress;
-use crate::table::Table;
 
 const BUFFER_BYTES: usize = 256 << 10;
 

@@ -3,25 +3,25 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::auth::AppToken;
-use dujiang_api::import::ImportState;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
-use dujiang_drill::environment::{Environment, Secret};
+use dujiang_commands::context::Context;
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::scopes;
+use dujiang_commands::table::Table;
+use dujiang_hooks::environment::{Environment, Secret};
 use dujiang_iaas::kinds::ExternalSystemSpec;
-use dujiang_install::Failure;
 use dujiang_migration::{
     Endpoints, Error, Extract, Mapping, ReplayReport, Scope, Target, load, reconcile, replay,
 };
+use dujiang_types::Failure;
+use dujiang_types::auth::AppToken;
+use dujiang_types::import::ImportState;
 use dujiang_waves::WaveSpec;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::report::{self, FindingsFile};
-use crate::context::Context;
-use crate::output::{self, Format};
-use crate::scopes;
-use crate::table::Table;
 
 /// Longer than a gateway holds a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
@@ -183,7 +183,7 @@ impl Import {
         self.require_own(client).await?;
 
         let target = self.connect(client, data).await?;
-        let progress = crate::progress::Progress::new();
+        let progress = dujiang_commands::progress::Progress::new();
         let units = target.partial_status().await.map_err(failed)?;
         let is_rehearsed = units
             .iter()
@@ -422,7 +422,7 @@ fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
     for (side, outcomes) in [("legacy", &result.legacy), ("target", &result.target)] {
         output::line(format_args!(
             "{side}: {}",
-            dujiang_api::validation::join(
+            dujiang_types::validation::join(
                 outcomes
                     .iter()
                     .map(|(name, count)| format!("{count} {name}"))

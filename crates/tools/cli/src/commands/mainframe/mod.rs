@@ -5,9 +5,8 @@ mod import;
 mod report;
 mod wave;
 
-use dujiang_install::Failure;
-
-use crate::context::Context;
+use dujiang_commands::context::Context;
+use dujiang_types::Failure;
 
 /// Read mainframe datasets, load and reconcile them, and cut over in waves
 #[derive(Debug, clap::Args)]

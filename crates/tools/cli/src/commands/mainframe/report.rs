@@ -5,14 +5,13 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
+use dujiang_commands::output;
+use dujiang_commands::progress::Progress;
+use dujiang_commands::table::Table;
 use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report, SignatureAlgorithm};
-use dujiang_install::Failure;
 use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, RejectedRecord};
+use dujiang_types::Failure;
 use jiff::Timestamp;
-
-use crate::output;
-use crate::progress::Progress;
-use crate::table::Table;
 
 /// Breaks that a terminal and a signed report show.
 const BREAKS_SHOWN: usize = 20;

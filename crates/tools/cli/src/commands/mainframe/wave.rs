@@ -2,21 +2,21 @@
 
 use std::path::PathBuf;
 
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::resource::API_VERSION;
-use dujiang_api::{AppId, Kind as _};
 use dujiang_client::Method;
-use dujiang_install::Failure;
+use dujiang_commands::context::Context;
+use dujiang_commands::edit;
+use dujiang_commands::operations::{self, StartOptions};
+use dujiang_commands::output::{self, Format};
+use dujiang_commands::provision::awaits_approval;
 use dujiang_migration::Mapping;
+use dujiang_types::{AppId, Failure};
 use dujiang_waves::{FallBack, MigrateWave, RecoverWave, WaveProgress, WaveSpec};
 use serde_json::{Value, json};
 
 use super::report;
-use crate::context::Context;
-use crate::edit;
-use crate::operations::{self, StartOptions};
-use crate::output::{self, Format};
-use crate::provision::awaits_approval;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

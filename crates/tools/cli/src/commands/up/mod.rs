@@ -5,21 +5,24 @@ mod schema;
 
 use std::convert::Infallible;
 use std::io::{BufRead as _, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use dujiang_api::unit::{RECONCILED, UnitSpec};
-use dujiang_install::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_commands::commands::{app, status};
+use dujiang_commands::context::{Context, shutdown_signal};
+use dujiang_commands::output::{self, Format, Paint};
+use dujiang_commands::progress::Progress;
 use dujiang_install::supervisor::{Options, STOPPING, Started, Supervisor};
-use dujiang_install::{DataDir, Failure, Reporter as _, RunState, VERSION, first_user, readiness};
+use dujiang_install::{Reporter as _, first_user, readiness};
+use dujiang_local::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_local::{DataDir, RunState, VERSION};
+use dujiang_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::{Message, Output, Summary};
-use super::status;
-use crate::context::{Context, shutdown_signal};
-use crate::output::{self, Format, Paint};
-use crate::progress::Progress;
+use super::apply;
 
 /// Start a complete platform on this machine
 #[derive(Debug, clap::Args)]
@@ -148,9 +151,12 @@ async fn serve(
         output.send(&match prepare.await {
             Ok(()) => {
                 let summary = summarize(&platform, &supervisor.data, started, output).await;
+                let apply_file = async |file: &Path| {
+                    apply::apply(&platform.client, apply::read(file)?, false, drop).await
+                };
                 for project in projects {
                     output.send(&Message::Note(
-                        match super::app::install(&platform.client, project).await {
+                        match app::install(&platform.client, project, &apply_file).await {
                             Ok(urls) => {
                                 format!("{} is starting at {}", project.display(), urls.join(" "))
                             }
@@ -209,7 +215,7 @@ async fn summarize(
         }
     }
 
-    let smoke_test = dujiang_drill::smoke_test(&serving, data.path()).await;
+    let smoke_test = dujiang_hooks::smoke_test(&serving, data.path()).await;
     let smoke_test =
         smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
     let smoke_test_ms = elapsed_ms();

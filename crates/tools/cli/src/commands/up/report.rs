@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_client::Client;
+use dujiang_commands::commands::status;
+use dujiang_commands::format::seconds;
+use dujiang_commands::output::{self, Format, Paint};
+use dujiang_commands::progress::Progress;
+use dujiang_install::Reporter;
 use dujiang_install::first_user::{FirstUser, PASSWORD_HINT};
-use dujiang_install::{Failure, Reporter};
+use dujiang_types::Failure;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Deserialize, Serialize};
-
-use crate::commands::status;
-use crate::format::seconds;
-use crate::output::{self, Format, Paint};
-use crate::progress::Progress;
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::{AppId, UnitId};
 use dujiang_client::Client;
+use dujiang_commands::edit::edit;
+use dujiang_commands::operations::{self, FollowOptions};
+use dujiang_commands::output::Format;
 use dujiang_database::operation::{FleetJob, MigrationPlan};
 use dujiang_database::schema::SchemaDrift;
+use dujiang_install::Reporter as _;
 use dujiang_install::supervisor::Started;
-use dujiang_install::{Failure, Reporter as _};
+use dujiang_types::{AppId, Failure, UnitId};
 use tokio::process::Command;
 
 use super::report::Output;
 use crate::commands::db::migrate::{LOCK_TIMEOUT_MS, read_migrations};
-use crate::edit::edit;
-use crate::operations::{self, FollowOptions};
-use crate::output::Format;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// With JSON output, the wait for an operation prints nothing.

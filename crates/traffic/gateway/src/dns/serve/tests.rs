@@ -1,20 +1,20 @@
 //! Tests of the DNS listeners over real sockets.
 
 use std::net::Ipv4Addr;
+use std::str::FromStr as _;
 
 use dujiang_api::dns::{DnsEndpoint, DnsSpec};
-use dujiang_api::{RegionId, Revision};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{Acceptor, AllowedPeers, Role};
+use dujiang_types::{RegionId, Revision};
 use hickory_proto::op::{MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use std::str::FromStr as _;
 
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-fn dc(name: &str) -> dujiang_api::DcId {
+fn dc(name: &str) -> dujiang_types::DcId {
     name.parse().unwrap()
 }
 

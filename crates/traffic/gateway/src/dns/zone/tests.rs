@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::dns::{DnsEndpoint, DnsSpec};
-use dujiang_api::{RegionId, Revision};
+use dujiang_types::{RegionId, Revision};
 use proptest::prelude::*;
 
 use super::*;
 
-fn dc(name: &str) -> dujiang_api::DcId {
+fn dc(name: &str) -> dujiang_types::DcId {
     name.parse().unwrap()
 }
 

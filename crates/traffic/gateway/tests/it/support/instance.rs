@@ -47,7 +47,7 @@ pub(crate) enum Action {
     /// Wait for a permit, then respond with 200.
     Wait(Arc<Semaphore>),
     /// Respond with problem details.
-    Problem(dujiang_api::Code),
+    Problem(dujiang_types::Code),
 }
 
 impl Action {
@@ -220,7 +220,8 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
                 (ok("waited"), false)
             }
             Action::Problem(code) => {
-                let problem = serde_json::to_string(&dujiang_api::Problem::new(code, "")).unwrap();
+                let problem =
+                    serde_json::to_string(&dujiang_types::Problem::new(code, "")).unwrap();
                 let head = format!(
                     "HTTP/1.1 {} X\r\ncontent-type: application/problem+json\r\n",
                     code.status()

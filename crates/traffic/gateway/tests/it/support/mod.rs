@@ -9,12 +9,12 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dujiang_api::platform::{CheckDigit, KeyForm, KeySource, RouteRule};
-use dujiang_api::{AppId, Code, Epoch, HostId, Problem, Revision, UnitId};
 use dujiang_gateway::{Gateway, HostGateway, Options};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
 use dujiang_routing::table::ApplicationRoute;
-use dujiang_routing::{Mode, RoutingTable, UnitRoute, slot_of};
+use dujiang_routing::{Mode, RoutingTable, UnitRoute};
+use dujiang_types::{AppId, Code, Epoch, HostId, Problem, Revision, UnitId, slot_of};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 

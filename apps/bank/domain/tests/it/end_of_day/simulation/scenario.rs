@@ -1,6 +1,5 @@
 //! Random scenario generation: accounts, rates, loans and daily postings around the cut-off.
 
-use dujiang_api::Slot;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::loans::LoanAgreement;
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
@@ -15,6 +14,7 @@ use dujiang_bank_domain::rules::terms::{BalanceBasis, BalanceTier, Fixing, Remai
 use dujiang_bank_domain::rules::{
     DatedValue, DayCount, InterestTerms, PostedRates, RateRule, RateSource, Settlement, Timeline,
 };
+use dujiang_types::Slot;
 use jiff::ToSpan;
 use jiff::civil::{Date, date};
 

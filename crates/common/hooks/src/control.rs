@@ -1,0 +1,18 @@
+//! Connects to the control plane of the platform in a data directory.
+
+use std::path::Path;
+
+use dujiang_client::Client;
+use dujiang_local::data_dir::{control_urls, operator_file};
+use dujiang_pki::Identity;
+use dujiang_types::Failure;
+
+/// A client of the platform running in `data`, with the certificate `identity` or the default operator's.
+pub fn connect(data: &Path, identity: Option<&Path>) -> Result<Client, Failure> {
+    let endpoints = control_urls(data)?;
+    let file = identity.map_or_else(|| operator_file(data), Path::to_owned);
+    Ok(Client::new(
+        &endpoints,
+        &Identity::from_file(&file).map_err(Failure::file("read", &file))?,
+    )?)
+}

@@ -1,0 +1,368 @@
+//! The endpoints and credentials of one application. This module reads them from a local platform's data directory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_local::RunState;
+use dujiang_local::data_dir::key_dir;
+use dujiang_pki::{Connector, KeyStore, Keyring, anonymous_http_client, ca_file, read_token_file};
+use dujiang_service::files::{parent, read_json};
+use dujiang_types::hooks::HooksSpec;
+use dujiang_types::units_file::UnitsFile;
+use dujiang_types::{DcId, Failure, Slot, SlotRange, UnitId};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+/// The `sub` claim of hook tokens. Idempotency keys are scoped to it, so it never changes.
+pub const SUBJECT: &str = "dujiang-load";
+/// The database role that can read every table.
+const SUPERUSER: &str = "dujiang";
+/// Below the 75 s after which a gateway closes an idle connection, so that no request races with that (RFC 9112, section 9.5).
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Everything a hook needs to reach its application and the application's databases.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Environment {
+    /// The application's name.
+    pub application: String,
+    /// The application's executable.
+    pub command: PathBuf,
+    /// The `dujiang` executable that runs the platform.
+    pub cli: PathBuf,
+    /// The directory for journals and evidence: the data directory of a local platform.
+    pub data: PathBuf,
+    /// Client credentials for the gateways.
+    pub credentials: Credentials,
+    /// One gateway per host.
+    pub gateways: Vec<Gateway>,
+    /// The application's units.
+    pub units: BTreeMap<UnitId, UnitEndpoints>,
+    /// The hooks that the application declares. Not sent to the hooks themselves.
+    #[serde(skip)]
+    pub hooks: HooksSpec,
+    /// Holds the files of credentials that came from the API.
+    #[serde(skip)]
+    pub(crate) _credentials_dir: Option<Arc<TempDir>>,
+}
+
+/// A gateway's client endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gateway {
+    /// Its data center.
+    pub dc: DcId,
+    /// Base URL, such as `https://host:port`.
+    pub url: String,
+}
+
+/// A unit's slots and replicas.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct UnitEndpoints {
+    /// The slots it owns.
+    pub slots: Vec<SlotRange>,
+    /// Replicas by data center.
+    pub replicas: BTreeMap<DcId, ReplicaEndpoint>,
+}
+
+impl UnitEndpoints {
+    /// Whether the unit owns `slot`.
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.iter().any(|range| range.contains(slot))
+    }
+}
+
+/// PostgreSQL connection settings of a replica.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReplicaEndpoint {
+    /// Host name or address.
+    pub host: String,
+    /// TCP port.
+    pub port: u16,
+    /// Database name.
+    pub database: String,
+    /// Role name.
+    pub user: String,
+    /// The role's password.
+    pub password: Secret,
+    /// PEM file with the client certificate, its key and the CA.
+    pub certificate: PathBuf,
+}
+
+/// A string that `Debug` redacts.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<redacted>")
+    }
+}
+
+/// The CA certificate and access token of a client.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Credentials {
+    /// PEM file with the platform's CA certificate.
+    pub ca_file: PathBuf,
+    /// Bearer token; one issued by the platform is valid for 24 hours. `None` if an OIDC provider's token is not available.
+    pub token: Option<Secret>,
+    /// File in which the operator keeps an OIDC provider's token up to date.
+    pub token_file: Option<PathBuf>,
+}
+
+impl Credentials {
+    /// The current bearer token.
+    pub fn token(&self) -> String {
+        let renewed = self
+            .token_file
+            .as_deref()
+            .and_then(|file| read_token_file(file).ok());
+        renewed
+            .or_else(|| Some(self.token.clone()?.0))
+            .unwrap_or_default()
+    }
+
+    /// An HTTP client that trusts the platform's CA. The caller adds [`Self::token`]. Fails if there is no token.
+    pub fn http_client(&self) -> Result<reqwest::ClientBuilder, Failure> {
+        if self.token.is_none() {
+            return Err(Failure::failed(
+                "the application only accepts tokens from its OIDC provider; set auth.drill_token_file to a readable file",
+            ));
+        }
+        Ok(anonymous_http_client(&self.ca()?)
+            .map_err(Failure::file("read", &self.ca_file))?
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .https_only(false))
+    }
+
+    /// A TLS connector that trusts the platform's CA.
+    pub fn connector(&self) -> Result<Connector, Failure> {
+        Connector::anonymous(&self.ca()?).map_err(Failure::file("read", &self.ca_file))
+    }
+
+    fn ca(&self) -> Result<String, Failure> {
+        fs::read_to_string(&self.ca_file).map_err(Failure::file("read", &self.ca_file))
+    }
+}
+
+impl Environment {
+    /// The environment of the application `name` in the data directory of a platform that runs or has run.
+    pub fn open(data: &Path, name: &str) -> Result<Self, Failure> {
+        let spec = applications(data)?.remove(name);
+        Self::new(
+            data,
+            name,
+            spec.ok_or_else(|| not_found(format_args!("application {name}")))?,
+        )
+    }
+
+    pub(crate) fn new(data: &Path, name: &str, spec: ApplicationSpec) -> Result<Self, Failure> {
+        let hooks = spec.hooks.unwrap_or_default();
+        let token_file = spec
+            .auth
+            .as_ref()
+            .and_then(|auth| auth.drill_token_file.as_ref())
+            .map(PathBuf::from);
+        let token = if spec.auth.is_some() {
+            token_file
+                .as_deref()
+                .and_then(|file| read_token_file(file).ok())
+        } else {
+            let issuer =
+                KeyStore::open(&key_dir(data)).and_then(|keys| keys.current().token_issuer());
+            let token = issuer.and_then(|issuer| issuer.issue(name, &hooks.token.request(SUBJECT)));
+            Some(token.map_err(|error| Failure::because("cannot issue an access token", &error))?)
+        };
+
+        let cli = RunState::read(data).map_or_else(
+            |_| std::env::current_exe().unwrap_or_default(),
+            |state| state.program,
+        );
+        let files = units_files(data)?;
+        Ok(Self {
+            application: name.to_owned(),
+            command: resolve(&cli, &spec.command),
+            cli,
+            data: data.to_owned(),
+            credentials: Credentials {
+                ca_file: ca_file(data),
+                token: token.map(Secret),
+                token_file,
+            },
+            gateways: files
+                .iter()
+                .map(|file| Gateway {
+                    dc: file.dc.clone(),
+                    url: file.gateway.clone(),
+                })
+                .collect(),
+            units: units(data, name, files)?,
+            hooks,
+            _credentials_dir: None,
+        })
+    }
+}
+
+/// Looks for a bare command name beside the `dujiang` executable; otherwise `PATH` applies.
+pub(crate) fn resolve(cli: &Path, command: &str) -> PathBuf {
+    let sibling = parent(cli).join(command);
+    if !command.contains('/') && sibling.is_file() {
+        sibling
+    } else {
+        command.into()
+    }
+}
+
+fn units(
+    data: &Path,
+    application: &str,
+    files: Vec<UnitsFile>,
+) -> Result<BTreeMap<UnitId, UnitEndpoints>, Failure> {
+    let mut units = BTreeMap::<UnitId, UnitEndpoints>::new();
+    for file in files {
+        for entry in file
+            .units
+            .into_iter()
+            .filter(|entry| entry.application.as_str() == application)
+        {
+            let path = data.join(format!("dc/{}/keyring.json", file.dc));
+            let keyring = Keyring::read(&path).map_err(Failure::file("read", &path))?;
+            let replica = ReplicaEndpoint {
+                host: entry.host,
+                port: entry.port,
+                database: entry.database,
+                user: SUPERUSER.to_owned(),
+                password: Secret(keyring.password(&entry.unit, SUPERUSER)),
+                certificate: data.join(format!("dc/{}/identity/agent.pem", file.dc)),
+            };
+            let unit = units.entry(entry.unit).or_default();
+            unit.slots = entry.slots;
+            unit.replicas.insert(file.dc.clone(), replica);
+        }
+    }
+
+    Ok(units)
+}
+
+/// The newest spec of each application that any agent has cached.
+fn applications(data: &Path) -> Result<BTreeMap<String, ApplicationSpec>, Failure> {
+    #[derive(Deserialize)]
+    struct ResourceCache {
+        applications: Vec<Application>,
+    }
+
+    let caches = agent_files::<ResourceCache>(data, "resource-cache.json")?;
+    let mut all: Vec<_> = caches
+        .into_iter()
+        .flat_map(|cache| cache.applications)
+        .collect();
+    all.sort_by_key(|application| {
+        (
+            application.metadata.created_at,
+            application.metadata.generation,
+        )
+    });
+    Ok(all
+        .into_iter()
+        .map(|application| (application.id().to_owned(), application.spec))
+        .collect())
+}
+
+fn units_files(data: &Path) -> Result<Vec<UnitsFile>, Failure> {
+    agent_files(data, "units.json")
+}
+
+/// Reads a JSON file from each data center whose agent has written it.
+fn agent_files<T: serde::de::DeserializeOwned>(data: &Path, name: &str) -> Result<Vec<T>, Failure> {
+    let mut files = Vec::new();
+    for dir in subdirs(&data.join("dc")).map_err(Failure::file("read", data))? {
+        let path = dir.join(name);
+        files.extend(read_json::<T>(&path).map_err(Failure::file("read", &path))?);
+    }
+
+    if files.is_empty() {
+        return Err(no_platform(data));
+    }
+
+    Ok(files)
+}
+
+/// Subdirectories in name order; empty if `dir` does not exist.
+pub fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<_>>()?,
+    };
+    paths.retain(|path| path.is_dir());
+    paths.sort_unstable();
+
+    Ok(paths)
+}
+
+/// The failure for a data directory in which no agent has written its files.
+pub fn no_platform(data: &Path) -> Failure {
+    Failure::failed(format!("no platform has run in {}", data.display()))
+        .hint("start one with `dujiang up -f MANIFEST`, or select its directory with --data")
+}
+
+/// The failure for a unit, data center or application that does not exist.
+pub fn not_found(object: impl fmt::Display) -> Failure {
+    Failure::usage(format!("{object} was not found"))
+        .hint("`dujiang status` lists units and data centers")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn reads_replicas_from_data_dir() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path();
+        for (dc, host) in [("a", "127.0.11.1"), ("c", "127.0.13.1")] {
+            let unit = json!({"unit": "unit-1", "application": "shop", "host": host, "port": 5401, "database": "shop",
+                "role": "shop", "slots": ["0-5460"]});
+            let file = json!({"dc": dc, "gateway": format!("http://{host}:8080"), "mesh": "", "units": [unit]});
+            fs::create_dir_all(data.join("dc").join(dc)).unwrap();
+            fs::write(data.join("dc").join(dc).join("keyring.json"), "s3cret\n").unwrap();
+            fs::write(
+                data.join("dc").join(dc).join("units.json"),
+                file.to_string(),
+            )
+            .unwrap();
+        }
+
+        fs::create_dir(data.join("dc/b")).unwrap();
+
+        let units = |application| units(data, application, units_files(data).unwrap()).unwrap();
+        assert_eq!((units("shop").len(), units("other").len()), (1, 0));
+
+        let replicas = units("shop").pop_first().unwrap().1.replicas;
+        let replica = &replicas[&DcId::new("c").unwrap()];
+        assert_eq!((replicas.len(), replica.host.as_str()), (2, "127.0.13.1"));
+
+        // printf unit-1/dujiang | openssl dgst -sha256 -hmac s3cret
+        assert_eq!(
+            replica.password.0,
+            "716dea9c26d2a7eb8fdf707a3f0aa4eabe96346112c2391bef886c479a67a218"
+        );
+        assert!(!format!("{replica:?}").contains(&replica.password.0));
+    }
+
+    #[test]
+    fn rejects_dir_without_platform() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(
+            Environment::open(dir.path(), "shop")
+                .unwrap_err()
+                .message()
+                .starts_with("no platform has run")
+        );
+    }
+}

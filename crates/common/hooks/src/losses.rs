@@ -1,0 +1,506 @@
+//! Reports the data loss of a forced promotion by joining decoded loss manifests with the gateways' response journals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::host::HostSpec;
+use dujiang_api::unit::UnverifiedInterval;
+use dujiang_client::{Client, Method};
+use dujiang_types::headers::client_key;
+use dujiang_types::loss::{ID_PREFIX, LossManifest, LostCommit, ResponseRecord, UnitLosses};
+use dujiang_types::{Failure, UnitId};
+use serde::Serialize;
+
+use crate::Hook;
+use crate::environment::{Environment, subdirs};
+use crate::protocol::{DecodeRequest, DecodedLosses, LostRecord};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Whether the client received a successful response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Acknowledged {
+    /// A gateway returned success.
+    Yes,
+    /// Every response was a rejection.
+    No,
+    /// The response was indeterminate or is not in any journal.
+    Unknown,
+}
+
+/// The proposed handling of a lost record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    /// Apply the correction, because the write was acknowledged.
+    Reapply,
+    /// Confirm with the client whether to apply the correction.
+    Confirm,
+    /// None: the record is present again, or the client saw a rejection.
+    None,
+}
+
+/// A lost record and its assessment.
+#[derive(Debug, Serialize)]
+pub struct LostWrite {
+    /// The record. Its correction is empty if no action is needed.
+    #[serde(flatten)]
+    pub record: LostRecord,
+    /// Whether the client saw a success.
+    pub acknowledged: Acknowledged,
+    /// The proposed handling.
+    pub action: Action,
+}
+
+/// The known data loss of one unit.
+#[derive(Debug, Default, Serialize)]
+pub struct LossReport {
+    /// The loss manifests that were read, as `HOST:PATH`.
+    pub manifests: Vec<String>,
+    /// Names of each record's values.
+    pub columns: Vec<String>,
+    /// The lost records.
+    pub lost: Vec<LostWrite>,
+    /// The lost transactions that no record explains.
+    pub transactions: Vec<LostCommit>,
+    /// Reasons why the list may be incomplete.
+    pub unknown: Vec<String>,
+}
+
+impl LossReport {
+    /// Reads and decodes the unit's loss manifests. `unverified` intervals that no manifest covers are reported as unknown.
+    pub async fn read(
+        client: &Client,
+        environment: &Environment,
+        unit: &UnitId,
+        unverified: &[UnverifiedInterval],
+    ) -> Result<Self, Failure> {
+        let decoder = &environment.hooks.loss_decoder;
+        let request = client
+            .request(Method::GET, &format!("/v1/units/{unit}/losses"))
+            .timeout(READ_TIMEOUT);
+        let losses: UnitLosses = request.json().await?;
+        let undecoded = decoder
+            .is_empty()
+            .then_some("the application declares no hooks.loss_decoder");
+        let mut report = Self::without_records(&losses, unverified, undecoded);
+
+        let mut result = DecodedLosses::default();
+        if !decoder.is_empty() {
+            let request = DecodeRequest {
+                environment: environment.clone(),
+                unit: unit.clone(),
+                manifests: losses.manifests.into_values().collect(),
+            };
+            result = Hook::start(environment, "loss_decoder", decoder)?
+                .call(&request)
+                .await?;
+        }
+
+        let mut responses = Responses::default();
+        if !result.records.is_empty() {
+            let hosts = client.resources::<HostSpec>().list(None).await?;
+            for host in hosts.iter().filter(|host| !host.spec.witness) {
+                if let Err(failure) = responses.download(client, host.name(), unit).await {
+                    report.unknown.push(format!(
+                        "the responses of {} are missing: {}",
+                        host.name(),
+                        failure.message()
+                    ));
+                    responses.is_incomplete = true;
+                }
+            }
+        }
+
+        report.columns = result.columns;
+        report.lost = responses.assess(result.records);
+        Ok(report)
+    }
+
+    /// Lists only the lost transactions, for a caller who cannot read the database because of `cause`.
+    pub async fn read_transactions(
+        client: &Client,
+        unit: &UnitId,
+        unverified: &[UnverifiedInterval],
+        cause: &str,
+    ) -> Result<Self, Failure> {
+        let request = client
+            .request(Method::GET, &format!("/v1/units/{unit}/lost-transactions"))
+            .timeout(READ_TIMEOUT);
+        let losses: UnitLosses = request.json().await?;
+        Ok(Self::without_records(&losses, unverified, Some(cause)))
+    }
+
+    /// Everything but the decoded records. `undecoded` is the reason why there will be none.
+    fn without_records(
+        losses: &UnitLosses,
+        unverified: &[UnverifiedInterval],
+        undecoded: Option<&str>,
+    ) -> Self {
+        let uncovered = unverified.iter().filter(|interval| {
+            !losses.manifests.values().any(|manifest| {
+                manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch)
+            })
+        });
+        let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
+        for (host, cause) in &losses.unreachable {
+            unknown.push(format!("{host} may have loss manifests: {cause}"));
+        }
+
+        // Several replicas may hold the same commit.
+        let mut transactions = BTreeMap::new();
+        for (file, manifest) in &losses.manifests {
+            let count = manifest.commits.len();
+            if let Some(reason) = &manifest.incomplete {
+                unknown.push(format!(
+                    "{file} lists {count} transactions and is incomplete: {reason}"
+                ));
+            } else if let Some(reason) = undecoded
+                && count > 0
+            {
+                unknown.push(format!(
+                    "{file} lists {count} transactions and cannot be decoded: {reason}"
+                ));
+            }
+
+            for commit in &manifest.commits {
+                if !commit.has_rows || undecoded.is_some() {
+                    transactions.insert((&commit.committed_at, commit.xid), commit);
+                }
+            }
+        }
+
+        Self {
+            manifests: losses.manifests.keys().cloned().collect(),
+            transactions: transactions.into_values().cloned().collect(),
+            unknown,
+            ..Self::default()
+        }
+    }
+
+    /// A row that has no record and needs an investigation.
+    fn investigation_row(&self, id: String, description: &str) -> Vec<String> {
+        let mut row = vec![id, String::new()];
+        row.resize(row.len() + self.columns.len(), String::new());
+        row.extend(["unknown", "unknown", "investigate", description].map(str::to_owned));
+        row
+    }
+
+    /// A header row followed by one row per record and per unexplained transaction.
+    pub fn rows(&self) -> Vec<Vec<String>> {
+        let row = |head: [&str; 2], values: &[String], tail: [&str; 4]| {
+            head.into_iter()
+                .chain(values.iter().map(String::as_str))
+                .chain(tail)
+                .map(str::to_owned)
+                .collect()
+        };
+        let mut rows = vec![row(
+            ["id", "key"],
+            &self.columns,
+            ["acknowledged", "present", "action", "correction"],
+        )];
+
+        for LostWrite {
+            record,
+            acknowledged,
+            action,
+        } in &self.lost
+        {
+            let [acknowledged, action] = [format!("{acknowledged:?}"), format!("{action:?}")]
+                .map(|name| name.to_lowercase());
+            let head = [&record.id, record.key.as_deref().unwrap_or_default()];
+            rows.push(row(
+                head,
+                &record.values,
+                [
+                    &acknowledged,
+                    &record.present.to_string(),
+                    &action,
+                    &record.correction,
+                ],
+            ));
+        }
+
+        for commit in &self.transactions {
+            let tables: Vec<_> = commit.tables.iter().map(String::as_str).collect();
+            let description = format!(
+                "committed at {}; known to have changed [{}]",
+                commit.committed_at,
+                tables.join(", ")
+            );
+            rows.push(self.investigation_row(format!("xid {}", commit.xid), &description));
+        }
+
+        rows
+    }
+
+    /// [`Self::rows`] as CSV, with client-supplied text escaped against spreadsheet formula injection.
+    /// Each reason why the list may be incomplete is a further row, so that the file cannot pass for a complete one.
+    pub fn to_csv(&self) -> io::Result<Vec<u8>> {
+        let mut writer = csv::Writer::from_writer(Vec::new());
+        let gaps = self
+            .unknown
+            .iter()
+            .map(|reason| self.investigation_row("incomplete".to_owned(), reason));
+        for row in self.rows().into_iter().chain(gaps) {
+            writer.write_record(row.into_iter().map(|cell| {
+                if cell.starts_with(['=', '+', '@']) {
+                    format!("'{cell}")
+                } else {
+                    cell
+                }
+            }))?;
+        }
+
+        writer.into_inner().map_err(csv::IntoInnerError::into_error)
+    }
+}
+
+/// The unit's loss manifests in the data directory of a local platform, with their paths.
+pub fn manifests(data: &Path, unit: &UnitId) -> io::Result<Vec<(PathBuf, LossManifest)>> {
+    let mut manifests = Vec::new();
+    for dc in subdirs(&data.join("dc"))? {
+        manifests.extend(dujiang_local::loss_manifests(&dc, unit)?);
+    }
+    Ok(manifests)
+}
+
+/// The journaled responses of one unit.
+#[derive(Default)]
+struct Responses {
+    statuses: BTreeMap<String, BTreeSet<u16>>,
+    /// ID prefixes of the records that successful bulk requests wrote.
+    written: BTreeSet<String>,
+    /// Whether a journal is missing, which may hold a success after a rejection.
+    is_incomplete: bool,
+}
+
+impl Responses {
+    async fn download(
+        &mut self,
+        client: &Client,
+        host: &str,
+        unit: &UnitId,
+    ) -> Result<(), Failure> {
+        let request = client
+            .request(Method::GET, &format!("/v1/hosts/{host}/responses"))
+            .timeout(READ_TIMEOUT);
+        let journal = request.send().await?.text().await;
+        self.add(
+            &journal.map_err(|error| Failure::because("the download failed", &error))?,
+            unit,
+        );
+
+        Ok(())
+    }
+
+    fn add(&mut self, journal: &str, unit: &UnitId) {
+        // A killed gateway may leave a truncated line.
+        let records = journal
+            .lines()
+            .filter_map(|line| serde_json::from_str::<ResponseRecord>(line).ok());
+        for record in records.filter(|record| record.unit == *unit) {
+            if (200..300).contains(&record.status) {
+                self.written.extend(
+                    record
+                        .written
+                        .iter()
+                        .flat_map(|ids| ids.split(','))
+                        .map(str::to_owned),
+                );
+            }
+            self.statuses
+                .entry(record.key)
+                .or_default()
+                .insert(record.status);
+        }
+    }
+
+    fn acknowledged(&self, record: &LostRecord) -> Acknowledged {
+        if record
+            .id
+            .get(..ID_PREFIX)
+            .is_some_and(|prefix| self.written.contains(prefix))
+        {
+            return Acknowledged::Yes;
+        }
+
+        let Some(key) = &record.key else {
+            return Acknowledged::Unknown;
+        };
+
+        // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
+        let unscoped = self.statuses.get(client_key(key));
+        let rejected =
+            |statuses: &BTreeSet<u16>| statuses.iter().all(|status| (400..500).contains(status));
+        match self.statuses.get(key) {
+            Some(statuses) if statuses.iter().any(|status| (200..300).contains(status)) => {
+                Acknowledged::Yes
+            }
+            Some(statuses)
+                if !self.is_incomplete && rejected(statuses) && unscoped.is_none_or(rejected) =>
+            {
+                Acknowledged::No
+            }
+            // A missing line proves nothing: journals rotate, and a killed gateway loses its buffer.
+            _ => Acknowledged::Unknown,
+        }
+    }
+
+    fn assess(&self, mut records: Vec<LostRecord>) -> Vec<LostWrite> {
+        // A restarted rewind writes a second manifest with the same records.
+        let mut ids = BTreeSet::new();
+        records.retain(|record| ids.insert(record.id.clone()));
+
+        let assess = |mut record: LostRecord| {
+            let acknowledged = self.acknowledged(&record);
+            let action = match (record.present, acknowledged) {
+                (false, Acknowledged::Yes) => Action::Reapply,
+                (false, Acknowledged::Unknown) => Action::Confirm,
+                _ => {
+                    record.correction.clear();
+                    Action::None
+                }
+            };
+
+            LostWrite {
+                record,
+                acknowledged,
+                action,
+            }
+        };
+
+        records.into_iter().map(assess).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn record(id: &str, key: &str) -> LostRecord {
+        let values = vec!["=1,\"x\"".to_owned()];
+        LostRecord {
+            id: id.into(),
+            key: Some(key.into()),
+            values,
+            present: key == "retried",
+            correction: "fix".into(),
+        }
+    }
+
+    #[test]
+    fn lists_each_unexplained_transaction_once() {
+        let commit = |xid: u32| LostCommit {
+            xid,
+            has_rows: xid == 1,
+            ..LostCommit::default()
+        };
+        let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
+            "transactions": 2, "commits": [commit(1), commit(2)], "rows": {}});
+        let losses = json!({"manifests": {"a": manifest, "b": manifest}, "unreachable": {}});
+        let losses: UnitLosses = serde_json::from_value(losses).unwrap();
+        let ids = |undecoded: Option<&str>| -> Vec<String> {
+            let csv = LossReport::without_records(&losses, &[], undecoded)
+                .to_csv()
+                .unwrap();
+            let text = String::from_utf8(csv).unwrap();
+            text.lines()
+                .map(|line| line.split(',').next().unwrap().to_owned())
+                .collect()
+        };
+
+        assert_eq!(ids(None), ["id", "xid 2"]);
+        assert_eq!(
+            ids(Some("no decoder")),
+            ["id", "xid 1", "xid 2", "incomplete", "incomplete"]
+        );
+    }
+
+    #[test]
+    fn scopes_responses_to_caller() {
+        let statuses = [("~li 1", 201), ("~wu 1", 422), ("~wu 2", 409), ("2", 504)];
+        let statuses = statuses
+            .map(|(key, status)| (key.to_owned(), BTreeSet::from([status])))
+            .into();
+        let responses = Responses {
+            statuses,
+            ..Responses::default()
+        };
+        assert_eq!(
+            ["~li 1", "~wu 1", "~gu 1", "~wu 2"]
+                .map(|key| responses.acknowledged(&record("id", key))),
+            [
+                Acknowledged::Yes,
+                Acknowledged::No,
+                Acknowledged::Unknown,
+                Acknowledged::Unknown
+            ]
+        );
+    }
+
+    #[test]
+    fn proposes_action_for_each_lost_record() {
+        let unit = UnitId::new("unit-1").unwrap();
+        let mut responses = Responses::default();
+        let bulk_id = "0190a1b2-c3d4-7e5f-8a6b-7c8d9e0f0001";
+        let line = |key: &str, status: u16| {
+            let written = (key == "bulk").then_some(&bulk_id[..ID_PREFIX]);
+            json!({"at": "t", "unit": unit, "epoch": 1, "key": key, "status": status, "written": written})
+                .to_string()
+        };
+        responses.add(&line("ok", 504), &unit);
+
+        let lines = [
+            line("ok", 201),
+            line("rejected", 422),
+            line("timeout", 504),
+            line("bulk", 200),
+            "{partial".into(),
+        ];
+        responses.add(&lines.join("\n"), &unit);
+
+        let mut records = Vec::from(
+            ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"]
+                .map(|key| record(key, key)),
+        );
+        records.push(record(bulk_id, "item-1"));
+
+        let lost = responses.assess(records);
+        assert_eq!(
+            lost.iter()
+                .map(|lost| (
+                    lost.acknowledged,
+                    lost.action,
+                    lost.record.correction.as_str()
+                ))
+                .collect::<Vec<_>>(),
+            [
+                (Acknowledged::Yes, Action::Reapply, "fix"),
+                (Acknowledged::No, Action::None, ""),
+                (Acknowledged::Unknown, Action::Confirm, "fix"),
+                (Acknowledged::Unknown, Action::Confirm, "fix"),
+                (Acknowledged::Unknown, Action::None, ""),
+                (Acknowledged::Yes, Action::Reapply, "fix"),
+            ]
+        );
+
+        let csv = LossReport {
+            columns: vec!["text".into()],
+            lost,
+            ..LossReport::default()
+        }
+        .to_csv()
+        .unwrap();
+        assert_eq!(
+            String::from_utf8(csv).unwrap().lines().nth(1),
+            Some(r#"ok,ok,"'=1,""x""",yes,false,reapply,fix"#)
+        );
+    }
+}

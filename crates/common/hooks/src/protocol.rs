@@ -1,0 +1,157 @@
+//! The hook protocol: one JSON request per line on the hook's stdin, one JSON response per line on its stdout.
+//!
+//! A hook exits when its stdin closes, and fails by exiting with a message on stderr. See `docs/reference/hooks.md`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+pub use dujiang_evidence::Measurement;
+use dujiang_types::UnitId;
+use dujiang_types::loss::LossManifest;
+use serde::{Deserialize, Serialize};
+
+use crate::environment::Environment;
+
+/// A request to the workload hook. The four are sent once, in this order.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "request", rename_all = "kebab-case")]
+pub enum WorkloadRequest {
+    /// Create test data and respond once the load is running.
+    Start(Box<WorkloadSpec>),
+    /// Start any background work that the fault should interrupt.
+    BeforeFault,
+    /// The fault has been injected.
+    AfterFault,
+    /// Units were promoted without proof. Wait for their reconciliation, and lift what the application has suspended.
+    AfterLoss,
+    /// Finish background work and requests in flight, and respond with [`Findings`].
+    Stop,
+}
+
+/// Parameters of a workload.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WorkloadSpec {
+    /// Endpoints and credentials.
+    pub environment: Environment,
+    /// The journal to append to.
+    pub journal: PathBuf,
+    /// Prefix of all idempotency keys.
+    pub run: String,
+    /// Operations to start per second.
+    pub rate: u32,
+    /// Routing keys to spread over the units.
+    pub keys: u32,
+    /// Seed for all random choices.
+    pub seed: u64,
+    /// The drill discards acknowledged commits. Without `hooks.reconcile`, no operation may span units.
+    pub lossy: bool,
+}
+
+/// The request to the checker hook, which responds with [`Findings`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CheckRequest {
+    /// Endpoints and credentials.
+    pub environment: Environment,
+    /// The workload's journal. Without one, only the application's invariants are checked.
+    pub journal: Option<PathBuf>,
+    /// Idempotency keys that loss manifests account for, and that may therefore be missing.
+    pub lost: BTreeSet<String>,
+}
+
+/// The result of a workload or a checker.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Findings {
+    /// Violated invariants. Required, so that an empty response is not a pass.
+    pub violations: Vec<String>,
+    /// Total number of violations, if the list is truncated.
+    #[serde(default)]
+    pub violation_count: u64,
+    /// Remarks for the evidence that are not failures.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    /// Application-specific measurements for the evidence.
+    #[serde(default)]
+    pub measurements: Vec<Measurement>,
+    /// Checker only: the writes that were reconciled.
+    #[serde(default)]
+    pub writes: WriteCounts,
+    /// Workload only: operations skipped because too many were in flight.
+    #[serde(default)]
+    pub not_started: u64,
+}
+
+/// Journaled writes by outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WriteCounts {
+    /// Acknowledged and present exactly once.
+    pub acknowledged: u64,
+    /// Rejected and absent.
+    pub rejected: u64,
+    /// Outcome unknown, and present at most once.
+    pub unknown: u64,
+    /// Acknowledged and absent, but listed in a loss manifest.
+    pub lost: u64,
+}
+
+/// The request to the loss decoder hook, which responds with [`DecodedLosses`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DecodeRequest {
+    /// Endpoints and credentials.
+    pub environment: Environment,
+    /// The unit that lost commits.
+    pub unit: UnitId,
+    /// Its loss manifests.
+    pub manifests: Vec<LossManifest>,
+}
+
+/// The business records in a unit's loss manifests.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct DecodedLosses {
+    /// Names of each record's `values`.
+    pub columns: Vec<String>,
+    /// The records; duplicates are allowed.
+    pub records: Vec<LostRecord>,
+}
+
+/// A business record that was committed only on a former primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostRecord {
+    /// Unique ID.
+    pub id: String,
+    /// The caller-scoped idempotency key, if a client requested the write.
+    pub key: Option<String>,
+    /// One value per column.
+    pub values: Vec<String>,
+    /// Whether the current primary has the record, for example because the client retried.
+    pub present: bool,
+    /// What an operator has to enter to restore it.
+    pub correction: String,
+}
+
+/// The request to the smoke test hook, which responds with [`SmokeResult`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SmokeRequest {
+    /// Endpoints and credentials.
+    pub environment: Environment,
+}
+
+/// A successful smoke test.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SmokeResult {
+    /// What was done, in one line.
+    pub summary: String,
+    /// A shell command that sends a similar request. It must not contain secrets.
+    pub example: String,
+}
+
+/// A measurement that counts something and has no limit.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+pub fn count(name: impl Into<String>, value: u64, unit: &str) -> Measurement {
+    Measurement {
+        name: name.into(),
+        value: value as f64,
+        unit: unit.to_owned(),
+        limit: None,
+    }
+}

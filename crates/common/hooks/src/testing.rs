@@ -1,0 +1,62 @@
+//! Journal lines for tests.
+
+use dujiang_types::{DcId, UnitId};
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::journal::{Ended, Line, Outcome, Sent};
+
+/// Both lines of a write attempt on unit-1.
+pub fn attempt(
+    key: &str,
+    attempt: u32,
+    (sent_us, at_us): (u64, u64),
+    outcome: Outcome,
+) -> [Line; 2] {
+    let unit = UnitId::new("unit-1").expect("a valid name");
+    let at = Timestamp::UNIX_EPOCH;
+    let gateway = DcId::new("a").ok();
+    let sent = Sent {
+        key: key.into(),
+        attempt,
+        request: Value::Null,
+        write: true,
+        unit: unit.clone(),
+        at,
+        at_us: sent_us,
+    };
+
+    let ended = Ended {
+        key: key.into(),
+        attempt,
+        gateway,
+        skipped_gateways: vec![],
+        unit,
+        at,
+        sent_us,
+        at_us,
+        outcome,
+    };
+
+    [Line::Sent(sent), Line::Ended(ended)]
+}
+
+/// A successful outcome.
+pub fn acknowledged() -> Outcome {
+    Outcome::Acknowledged(serde_json::json!({"id": 1}))
+}
+
+/// A rejection, which a retry may overcome if it is `transient`.
+pub fn rejected(transient: bool) -> Outcome {
+    Outcome::Rejected {
+        code: "code".into(),
+        transient,
+    }
+}
+
+/// An attempt whose connection was reset.
+pub fn unknown() -> Outcome {
+    Outcome::Unknown {
+        reason: "reset".into(),
+    }
+}

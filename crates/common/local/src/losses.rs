@@ -1,0 +1,31 @@
+//! Finds the loss manifests that a host's replicas have written.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use dujiang_service::files;
+use dujiang_types::UnitId;
+use dujiang_types::loss::{LOSSES_FILE, LossManifest};
+
+/// The unit's loss manifests in a data center's directory, by path. Blocks on the disk.
+pub fn loss_manifests(dir: &Path, unit: &UnitId) -> io::Result<BTreeMap<PathBuf, LossManifest>> {
+    let mut manifests = BTreeMap::new();
+    for entry in files::if_exists(dir.join(format!("units/{unit}/diverged-wal")).read_dir())?
+        .into_iter()
+        .flatten()
+    {
+        let archive = entry?.path();
+        // A `.new` directory is still being written.
+        if archive.is_dir()
+            && archive
+                .extension()
+                .is_none_or(|extension| extension != "new")
+        {
+            let file = archive.join(LOSSES_FILE);
+            manifests.extend(files::read_json(&file)?.map(|manifest| (file, manifest)));
+        }
+    }
+
+    Ok(manifests)
+}

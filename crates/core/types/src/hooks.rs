@@ -1,0 +1,195 @@
+//! Declaration of an application's hooks: the commands through which drills, loss reports and `dujiang up` use it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::auth::{AppTokenRequest, TOKEN_TTL_S_MAX};
+
+/// Hook commands, each an executable and its arguments. They run on the operator's host and receive database credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HooksSpec {
+    /// Generates and journals load during a drill.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workload: Vec<String>,
+    /// Verifies the application's data against the workload's journal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checker: Vec<String>,
+    /// Converts the rows of loss manifests into business records.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub loss_decoder: Vec<String>,
+    /// Sends a first request after `dujiang up`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub smoke_test: Vec<String>,
+    /// An SQL query that a test restore runs on the restored unit. Each row, of one column, describes a violation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_check: Option<String>,
+    /// The SQL functions that a split calls. Without them, the application's units cannot be split.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split: Option<SplitHooks>,
+    /// The SQL functions that a restore calls, so that the units agree before they reopen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reconcile: Option<ReconcileHooks>,
+    /// Access to its import API. Without it, nothing can be migrated to the application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub import: Option<ImportAccess>,
+    /// The access token that hooks receive.
+    #[serde(skip_serializing_if = "TokenSpec::is_empty")]
+    pub token: TokenSpec,
+}
+
+/// The access token for an application's import API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImportAccess {
+    /// Its contents, if the platform issues it.
+    pub token: TokenSpec,
+    /// With `spec.auth`, the file on every control server host that holds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
+}
+
+/// Names of the SQL functions that run in both units of a split, each of which starts with all of the data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SplitHooks {
+    /// `(kept int4multirange, lost int4multirange, is_new boolean)`. It runs once while requests are held, so it must be
+    /// fast. An error in the new unit aborts the split.
+    pub prepare: String,
+    /// `() RETURNS boolean`. It deletes a batch of the rows of lost slots, and is called until it returns false.
+    pub cleanup: String,
+}
+
+/// Names of the SQL functions that reconcile a unit with the application's other databases, after a restore or a promotion
+/// without proof.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReconcileHooks {
+    /// `(request jsonb) RETURNS TABLE (kind text, key text, body jsonb)`. It runs read-only in each other database, and
+    /// returns the facts that the restored unit needs.
+    pub export: String,
+    /// `(request jsonb) RETURNS TABLE (outcome text, kind text, count bigint)`. It applies the facts in
+    /// `pg_temp.restore_facts` to the restored unit, and must be idempotent. An error aborts the restore.
+    pub apply: String,
+    /// `(request jsonb) RETURNS SETOF text`. It compares the reconciled unit with new facts. Any row aborts the restore.
+    pub check: String,
+    /// `() RETURNS bigint`. It counts the discrepancies that await a correction, and is polled.
+    pub unresolved: String,
+}
+
+impl HooksSpec {
+    /// Returns the validation errors, each starting with the field's name.
+    pub fn validate(&self) -> Vec<String> {
+        let mut errors = self.token.validate();
+        errors.extend(
+            self.import
+                .iter()
+                .flat_map(|import| import.token.validate())
+                .map(|error| format!("import.{error}")),
+        );
+
+        for (field, command) in [
+            ("workload", &self.workload),
+            ("checker", &self.checker),
+            ("loss_decoder", &self.loss_decoder),
+            ("smoke_test", &self.smoke_test),
+        ] {
+            if command.first().is_some_and(String::is_empty) {
+                errors.push(format!(
+                    "{field}: the first element must name an executable"
+                ));
+            }
+        }
+
+        let split = self.split.iter().flat_map(|hooks| {
+            [
+                ("split", "prepare", &hooks.prepare),
+                ("split", "cleanup", &hooks.cleanup),
+            ]
+        });
+        let reconcile = self.reconcile.iter().flat_map(|hooks| {
+            [
+                ("reconcile", "export", &hooks.export),
+                ("reconcile", "apply", &hooks.apply),
+                ("reconcile", "check", &hooks.check),
+                ("reconcile", "unresolved", &hooks.unresolved),
+            ]
+        });
+        for (group, field, name) in split.chain(reconcile) {
+            if name.is_empty()
+                || !name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte))
+            {
+                errors.push(format!(
+                    "{group}.{field}: must be the name of an SQL function, such as public.{field}"
+                ));
+            }
+        }
+
+        if !self.workload.is_empty() && self.checker.is_empty() {
+            errors.push("checker: is required to verify the workload".to_owned());
+        }
+
+        errors
+    }
+}
+
+/// Contents of an access token that the platform issues in order to call the application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TokenSpec {
+    /// Elements of the `scope` claim.
+    pub scopes: Vec<String>,
+    /// Additional claims.
+    pub claims: BTreeMap<String, String>,
+}
+
+impl TokenSpec {
+    fn is_empty(&self) -> bool {
+        self.scopes.is_empty() && self.claims.is_empty()
+    }
+
+    /// A request for this token with the maximum lifetime.
+    pub fn request(&self, subject: &str) -> AppTokenRequest {
+        let Self { scopes, claims } = self.clone();
+        AppTokenRequest {
+            subject: subject.to_owned(),
+            scopes,
+            claims,
+            ttl_s: TOKEN_TTL_S_MAX,
+        }
+    }
+
+    pub fn validate(&self) -> Vec<String> {
+        Vec::from_iter(
+            self.request("dujiang")
+                .validate()
+                .err()
+                .map(|error| format!("token.{error}")),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_commands_and_token() {
+        let errors = |json| {
+            serde_json::from_str::<HooksSpec>(json)
+                .unwrap()
+                .validate()
+                .join("; ")
+        };
+        assert_eq!(errors(r#"{"workload": ["a"], "checker": ["b"]}"#), "");
+        assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
+        let injection = r#"{"reconcile": {"export": "a", "apply": "b(); --", "check": "c", "unresolved": "d"}}"#;
+        assert!(errors(injection).starts_with("reconcile.apply:"));
+        assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));
+        assert!(errors(r#"{"token": {"claims": {"aud": "other"}}}"#).starts_with("token.claims:"));
+    }
+}

@@ -1,0 +1,122 @@
+//! The requests of `app deploy` and `app rollback`, which use the application's implicit pipeline.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::operation::{Operation, OperationResponse, OperationSpec};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_artifact::pack_source;
+use dujiang_client::{Client, Method};
+use dujiang_release::build::BuildProgress;
+use dujiang_release::operation::{Promote, RollBackRelease};
+use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_release::release::pipeline_of;
+use dujiang_types::{AppId, Failure};
+
+use crate::operations;
+
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Packs and uploads the project in `dir`, and returns the run that builds it.
+pub(super) async fn upload(
+    client: &Client,
+    project: &Project,
+    dir: &Path,
+) -> Result<Operation, Failure> {
+    let scratch = tempfile::tempdir()
+        .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+    let mut names = dujiang_runner::unignored_files(dir, scratch.path())
+        .map_err(|error| Failure::because("cannot list the project's files", &error))?;
+    names.push(PROJECT_FILE.to_owned());
+
+    // A file that the project names is sent even if it is ignored, such as a program that was compiled here.
+    names.extend(
+        project
+            .files
+            .iter()
+            .filter(|name| dir.join(name).is_file())
+            .cloned(),
+    );
+
+    let archive = scratch.path().join("source.tar");
+    let output = File::create(&archive).map_err(Failure::file("create", &archive))?;
+    pack_source(dir, names, output).map_err(Failure::usage)?;
+
+    let path = format!("/v1/applications/{}/content", project.name);
+    let request = client.request(Method::PUT, &path).file(&archive);
+    Ok(request.timeout(UPLOAD_TIMEOUT).json().await?)
+}
+
+/// Waits for a run, and requests the rollout of its release.
+pub(super) async fn promote(
+    client: &Client,
+    run: &Operation,
+) -> Result<OperationResponse, Failure> {
+    let run = wait_for(client, run, |_| false).await?;
+    let progress: BuildProgress =
+        serde_json::from_value(run.status.result.clone().unwrap_or_default())
+            .map_err(|error| Failure::because("cannot decode the run's result", &error))?;
+
+    let params = Promote {
+        release: progress.release.unwrap_or_default(),
+        stage: run.scope().name().to_owned(),
+    };
+    Ok(client
+        .post("/v1/operations", &OperationSpec::new(&params))
+        .await?)
+}
+
+/// Waits without output until an operation has succeeded or `is_enough`. Fails if the operation does.
+pub(super) async fn wait_for(
+    client: &Client,
+    operation: &Operation,
+    is_enough: fn(&Operation) -> bool,
+) -> Result<Operation, Failure> {
+    loop {
+        let current = client
+            .resources::<OperationSpec>()
+            .get(operation.name())
+            .await?;
+        operations::outcome(&current)?;
+        if current.status.state.is_finished() || is_enough(&current) {
+            return Ok(current);
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The operation that restores the application's previous release, from whichever pipeline it came.
+pub(super) async fn rollback(client: &Client, name: &AppId) -> Result<OperationSpec, Failure> {
+    let no_previous = || {
+        Failure::rejected(format!("{name} has no previous release"))
+            .hint("deploy the version that you need")
+    };
+    let application = client
+        .resources::<ApplicationSpec>()
+        .get(name.as_str())
+        .await?;
+    let running = application.spec.release.as_ref().ok_or_else(no_previous)?;
+
+    let pipeline = client
+        .resources::<PipelineSpec>()
+        .get(&pipeline_of(&running.name))
+        .await?;
+    let stage = pipeline
+        .spec
+        .stages
+        .iter()
+        .find(|stage| stage.application.as_str() == application.id())
+        .ok_or_else(no_previous)?;
+    let state = pipeline.status.stages.get(&stage.name);
+
+    Ok(OperationSpec::new(&RollBackRelease {
+        release: state
+            .and_then(|state| state.previous.clone())
+            .ok_or_else(no_previous)?,
+        stage: stage.name.clone(),
+    }))
+}

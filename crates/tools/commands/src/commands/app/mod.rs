@@ -1,0 +1,418 @@
+//! `dujiang app`: creates, deploys, runs and scales applications.
+
+mod deploy;
+mod exec;
+mod local;
+pub(super) mod project;
+mod restore;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::ConditionStatus;
+use dujiang_api::command::RestartApplication;
+use dujiang_api::host::HostSpec;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
+use dujiang_api::unit::{Phase, UnitSpec};
+use dujiang_client::Client;
+use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_types::{AppId, Failure, ScopeLevel};
+use tokio::time::{sleep, timeout};
+
+use self::project::Template;
+use super::{log_search, pipeline};
+use crate::context::Context;
+use crate::edit::{self, edit, existing};
+use crate::operations::{self, FollowOptions, StartOptions};
+use crate::output::{self, Format};
+use crate::progress::Progress;
+use crate::provision::awaits_approval;
+use crate::scopes;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Create, deploy, scale or restore an application
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+`dujiang get apps` lists them.
+
+Examples:
+  dujiang app new hello --template python
+  dujiang app deploy hello
+  dujiang app scale hello --instances 2")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a project directory from a template
+    #[command(after_help = "Example:\n  dujiang app new hello --template java")]
+    New {
+        /// The name of the application and of its directory
+        name: AppId,
+        /// The language
+        #[arg(long, value_enum, default_value = "python")]
+        template: Template,
+    },
+    /// Build a directory with its dependencies, and roll the release out; the old version serves until the new one is ready
+    #[command(after_help = "Example:\n  dujiang app deploy hello")]
+    Deploy {
+        /// The directory with dujiang.yaml
+        #[arg(default_value = ".")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: FollowOptions,
+    },
+    /// Return to the previous release; the database keeps its schema
+    #[command(after_help = "Example:\n  dujiang app rollback hello")]
+    Rollback {
+        /// The application
+        name: AppId,
+        #[command(flatten)]
+        options: StartOptions,
+    },
+    Restore(restore::RestoreArgs),
+    /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
+    #[command(after_help = "Example:\n  dujiang app run hello")]
+    Run {
+        /// The directory with dujiang.yaml
+        #[arg(default_value = ".")]
+        dir: PathBuf,
+    },
+    /// Show the output of an application's instances in all data centers
+    #[command(after_help = "Example:\n  dujiang app logs hello -f")]
+    Logs {
+        /// The application
+        name: AppId,
+        /// Stream new lines until Ctrl-C
+        #[arg(short, long)]
+        follow: bool,
+        /// Start with the last N lines
+        #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
+        lines: usize,
+        /// Output format; json prints JSON lines
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Run a command once with an application's code and bindings, and exit with its status
+    #[command(after_help = "Example:\n  dujiang app exec hello -- python3 --version")]
+    Exec(exec::ExecArgs),
+    /// Print the output of a command that you requested, for example after its approval; Ctrl-C stops the command
+    #[command(after_help = "Example:\n  dujiang app attach hello exec-hello-019b5f3a7c2e41d0")]
+    Attach(exec::AttachArgs),
+    /// Replace the instances, one data center at a time; the old ones serve until the new ones are ready
+    #[command(after_help = "Example:\n  dujiang app restart hello")]
+    Restart {
+        /// The application
+        name: AppId,
+        #[command(flatten)]
+        options: StartOptions,
+    },
+    /// Change the number of instances
+    #[command(after_help = "Example:\n  dujiang app scale hello --instances 2")]
+    Scale {
+        /// The application
+        name: AppId,
+        /// Instances per host
+        #[arg(long, value_name = "N")]
+        instances: u16,
+        #[command(flatten)]
+        options: FollowOptions,
+    },
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    match &args.command {
+        Command::New { name, template } => {
+            template.create(name, &context.selected()?.scope)?;
+            output::line(format_args!(
+                "created {name}/; next: dujiang app deploy {name}"
+            ))
+        }
+        Command::Deploy { dir, options } => {
+            let project = project::read(dir)?;
+            let client = project_client(&project, context)?;
+            context.block_on(build_and_roll_out(&client, &project, dir, options))
+        }
+        Command::Rollback { name, options } => {
+            let spec = context.block_on(deploy::rollback(&context.client()?, name))?;
+            operations::start(&spec, options, context)
+        }
+        Command::Restore(args) => restore::run(args, context),
+        Command::Run { dir } => {
+            let project = project::read(dir)?;
+            context.block_on(local::run(
+                &project_client(&project, context)?,
+                &project,
+                dir,
+            ))
+        }
+        Command::Exec(args) => context.block_on(exec::exec(&context.client()?, args)),
+        Command::Attach(args) => context.block_on(exec::attach(&context.client()?, args)),
+        Command::Restart { name, options } => {
+            let restart = RestartApplication {
+                application: name.clone(),
+            };
+            operations::start(&OperationSpec::new(&restart), options, context)
+        }
+        Command::Logs {
+            name,
+            follow,
+            lines,
+            output,
+        } => {
+            let id = scopes::id_of(&context.selected()?.scope, name.as_str())?;
+            log_search::run(&[("process", Some(id))], *lines, *follow, *output, context)
+        }
+        Command::Scale {
+            name,
+            instances,
+            options,
+        } => context.block_on(async {
+            let client = context.client()?;
+            let response = edit(&client, name.as_str(), |old| {
+                Ok(ApplicationSpec {
+                    instances: *instances,
+                    ..existing(old, name.as_str())?.spec
+                })
+            })
+            .await?;
+            if awaits_approval(&response) {
+                return edit::print::<ApplicationSpec>(response, options.output);
+            }
+
+            follow_rollout(&client, name, options).await
+        }),
+    }
+}
+
+/// A client for the environment that the project names, or else for the selected one.
+fn project_client(project: &Project, context: &Context) -> Result<Client, Failure> {
+    let client = context.client()?;
+    let scope = project.environment.as_ref().unwrap_or(client.scope());
+    context.check_scope(scope)?;
+
+    Ok(client.with_scope(&scopes::at_level(scope, ScopeLevel::Environment)?))
+}
+
+/// Deploys a project unless its application exists, and applies the other YAML files of its directory. Returns its URLs.
+/// `apply_file` applies each of the directory's other YAML files.
+pub async fn install(
+    client: &Client,
+    dir: &Path,
+    apply_file: impl AsyncFn(&Path) -> Result<(), Failure>,
+) -> Result<Vec<String>, Failure> {
+    let project = project::read(dir)?;
+    let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
+    if client
+        .resources::<ApplicationSpec>()
+        .get_opt(project.name.as_str())
+        .await?
+        .is_none()
+    {
+        let run = deploy::upload(client, &project, dir).await?;
+        let rollout = deploy::promote(client, &run).await?.operation;
+        if rollout.status.state == OperationState::Awaiting {
+            let operation = rollout.name();
+            return Err(Failure::rejected(format!(
+                "it awaits approval: dujiang approve {operation}"
+            )));
+        }
+
+        let has_created_application = |rollout: &Operation| {
+            rollout
+                .status
+                .events
+                .iter()
+                .any(|event| event.name == "checked")
+        };
+        deploy::wait_for(client, &rollout, has_created_application).await?;
+
+        let files = std::fs::read_dir(dir)
+            .map_err(Failure::file("read", dir))?
+            .flatten()
+            .map(|entry| entry.path());
+        for file in files.filter(|file| {
+            file.extension()
+                .is_some_and(|extension| extension == "yaml")
+                && !file.ends_with(PROJECT_FILE)
+        }) {
+            apply_file(&file).await?;
+        }
+    }
+
+    urls(
+        client,
+        &client
+            .resources::<ApplicationSpec>()
+            .get(project.name.as_str())
+            .await?,
+    )
+    .await
+}
+
+/// Shows the build's log and the rollout's events as they happen. With JSON, only the outcome is printed.
+async fn build_and_roll_out(
+    client: &Client,
+    project: &Project,
+    dir: &Path,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let is_live = options.output == Format::Table;
+    let timed_out =
+        |_| Failure::failed("the deployment has not finished").hint("see `dujiang get operations`");
+
+    let spinner = Progress::new();
+    spinner.update("uploading");
+    let run = deploy::upload(client, project, dir).await?;
+    spinner.clear();
+    if is_live {
+        pipeline::follow(client, run.clone(), options).await?;
+    }
+
+    let rollout = timeout(options.timeout, deploy::promote(client, &run))
+        .await
+        .map_err(timed_out)??;
+    if rollout.operation.status.state == OperationState::Awaiting {
+        return operations::print(&rollout, options.output);
+    }
+    if is_live {
+        operations::follow(client, rollout.operation.clone(), options).await?;
+    }
+
+    let finished = deploy::wait_for(client, &rollout.operation, |_| false);
+    timeout(options.timeout, finished)
+        .await
+        .map_err(timed_out)??;
+
+    // The rollout has passed over any data center that is down, which the condition then names.
+    let application = client
+        .resources::<ApplicationSpec>()
+        .get(project.name.as_str())
+        .await?;
+    print_state(client, &application, options.output).await
+}
+
+async fn follow_rollout(
+    client: &Client,
+    name: &AppId,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let spinner = Progress::new();
+    let result = timeout(options.timeout, wait_until_updated(client, name, &spinner)).await;
+    spinner.clear();
+
+    let timed_out = |_| {
+        Failure::failed("the rollout has not finished")
+            .hint(format!("see `dujiang describe app {name}`"))
+    };
+    let application = result.map_err(timed_out)??;
+    print_state(client, &application, options.output).await
+}
+
+async fn print_state(
+    client: &Client,
+    application: &Application,
+    format: Format,
+) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(application);
+    }
+
+    if let Some(condition) = application.status.conditions.first() {
+        output::line(format_args!("{}: {}", application.name(), condition.reason))?;
+    }
+    urls(client, application)
+        .await?
+        .iter()
+        .try_for_each(output::line)
+}
+
+/// The address of each route at one gateway, with the `Host` header that it needs.
+async fn urls(
+    client: &Client,
+    Application { spec, .. }: &Application,
+) -> Result<Vec<String>, Failure> {
+    let hosts = match client.resources::<HostSpec>().list(None).await {
+        // A tenant's users cannot read the hosts, and reach the gateways through DNS.
+        Err(error) if error.status() == Some(403) => {
+            return Ok(spec
+                .hostnames
+                .iter()
+                .map(|name| format!("Host: {name}"))
+                .collect());
+        }
+        hosts => hosts?,
+    };
+    let host = hosts
+        .iter()
+        .find(|host| spec.data_centers.contains(&host.spec.dc));
+    let (Some(host), Some(hostname)) = (host, spec.hostnames.first()) else {
+        return Ok(Vec::new());
+    };
+
+    let gateway = host.spec.gateway_url(
+        &client
+            .resources::<DataCenterSpec>()
+            .get(host.spec.dc.as_str())
+            .await?
+            .spec
+            .gateway,
+    );
+    let header = if spec.shares_default_host() {
+        String::new()
+    } else {
+        format!(" (Host: {hostname})")
+    };
+
+    Ok(spec
+        .routes
+        .iter()
+        .map(|route| format!("{gateway}{}{header}", route.prefix))
+        .collect())
+}
+
+/// Waits until the application's condition is true and its databases exist.
+async fn wait_until_updated(
+    client: &Client,
+    name: &AppId,
+    spinner: &Progress,
+) -> Result<Application, Failure> {
+    loop {
+        let application = client
+            .resources::<ApplicationSpec>()
+            .get(name.as_str())
+            .await?;
+        let is_current = application.status.observed_generation == application.metadata.generation;
+        match application
+            .status
+            .conditions
+            .first()
+            .filter(|_| is_current)
+            .map(|condition| (condition.status, &condition.reason))
+        {
+            Some((ConditionStatus::True, _)) => {
+                let units = client.resources::<UnitSpec>().list(None).await?;
+                if units.iter().all(|unit| {
+                    unit.spec.application.as_str() != application.id()
+                        || unit.status.phase != Phase::Initializing
+                }) {
+                    return Ok(application);
+                }
+                spinner.update("creating the database");
+            }
+            Some((ConditionStatus::False, reason)) => {
+                return Err(Failure::failed(reason)
+                    .hint("the earlier instances keep serving; fix the cause and try again"));
+            }
+            Some((ConditionStatus::Unknown, reason)) => spinner.update(reason),
+            None => {}
+        }
+
+        sleep(POLL_INTERVAL).await;
+    }
+}

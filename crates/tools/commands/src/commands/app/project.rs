@@ -1,0 +1,96 @@
+//! Reads a project's `dujiang.yaml`, and holds the templates of new projects.
+
+use std::fs;
+use std::path::Path;
+
+use dujiang_release::procfile::PROCFILE;
+use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_service::files;
+use dujiang_types::{AppId, Failure, Scope};
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(super) enum Template {
+    /// Python with psycopg; needs python3-psycopg on the hosts
+    Python,
+    /// Java with JDBC; needs default-jdk-headless and libpostgresql-jdbc-java on the hosts
+    Java,
+    /// Rust with axum and tokio-postgres
+    Rust,
+}
+
+impl Template {
+    /// Creates the directory `name` with the template's files.
+    pub(super) fn create(self, name: &AppId, scope: &Scope) -> Result<(), Failure> {
+        let files: &[_] = match self {
+            Self::Python => &[
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/python/dujiang.yaml"),
+                ),
+                ("app.py", include_str!("../../../templates/python/app.py")),
+            ],
+            Self::Java => &[
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/java/dujiang.yaml"),
+                ),
+                ("App.java", include_str!("../../../templates/java/App.java")),
+            ],
+            Self::Rust => &[
+                (
+                    PROJECT_FILE,
+                    include_str!("../../../templates/rust/dujiang.yaml"),
+                ),
+                (
+                    ".gitignore",
+                    include_str!("../../../templates/rust/gitignore"),
+                ),
+                (
+                    "Cargo.toml",
+                    include_str!("../../../templates/rust/Cargo.toml.in"),
+                ),
+                (
+                    "src/main.rs",
+                    include_str!("../../../templates/rust/main.rs"),
+                ),
+            ],
+        };
+
+        let dir = Path::new(name.as_str());
+        fs::create_dir(dir).map_err(Failure::file("create", dir))?;
+        for (file, text) in files {
+            let path = dir.join(file);
+            let text = text
+                .replace("APPLICATION_NAME.localhost", &local_hostname(name, scope))
+                .replace("APPLICATION_NAME", name.as_str());
+            fs::create_dir_all(files::parent(&path))
+                .and_then(|()| fs::write(&path, text))
+                .map_err(Failure::file("write", &path))?;
+        }
+
+        Ok(())
+    }
+}
+
+/// `NAME.ENVIRONMENT.PROJECT.TENANT.localhost`, so that namesakes in different scopes do not compete for a hostname.
+fn local_hostname(name: &AppId, scope: &Scope) -> String {
+    let mut labels = vec!["localhost"];
+    if !scope.is_built_in() {
+        labels.extend(scope.segments());
+    }
+    labels.push(name.as_str());
+
+    labels.reverse();
+    labels.join(".")
+}
+
+pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
+    let path = dir.join(PROJECT_FILE);
+    let text = fs::read_to_string(&path).map_err(|error| {
+        Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project")
+    })?;
+    let procfile = fs::read_to_string(dir.join(PROCFILE)).ok();
+
+    Project::parse_with(&text, procfile.as_deref())
+        .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
+}

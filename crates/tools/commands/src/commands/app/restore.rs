@@ -1,0 +1,72 @@
+//! `dujiang app restore`.
+
+use dujiang_api::operation::OperationSpec;
+use dujiang_database::operation::RestoreApplication;
+use dujiang_types::{AppId, Failure, Scope, ScopeLevel, UnitId};
+use jiff::Timestamp;
+
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+use crate::scopes;
+
+/// Return an application's data to an earlier time, after approval
+///
+/// The application serves while its backups are restored. It is then closed until the restored data is reconciled, has
+/// passed its check, and is cloned by a standby. A failure before that check changes nothing. Each replaced database is
+/// kept as the copy `replaced-EPOCH`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  dujiang app restore shop --to 2026-12-26T09:30:00+08:00
+  dujiang app restore shop --to 2026-12-26T09:30:00+08:00 --unit unit-2
+  dujiang app restore shop --into emeishan/web/staging")]
+pub(super) struct RestoreArgs {
+    /// The application
+    name: AppId,
+    /// The time to recover to, with a UTC offset [default: the end of the archive]
+    #[arg(long, value_name = "TIME")]
+    to: Option<Timestamp>,
+    /// Restore only this unit, and reconcile it with the others
+    #[arg(long, conflicts_with = "into")]
+    unit: Option<UnitId>,
+    /// Instead replace the data of the application with the same name in this environment
+    #[arg(long, value_name = "SCOPE")]
+    into: Option<Scope>,
+    /// Do not read the databases that are replaced, because they are damaged
+    #[arg(long)]
+    without_replaced: bool,
+    /// Do not apply the migrations that followed that time
+    #[arg(long)]
+    keep_schema: bool,
+    /// Confirm that a host is powered off, and cannot deliver a discarded message; `former-hosts` stands for all removed
+    /// hosts, and for those before a rebuild
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    fenced: Vec<String>,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+pub(super) fn run(args: &RestoreArgs, context: &Context) -> Result<(), Failure> {
+    let mut client = context.client()?;
+    let mut source = None;
+    if let Some(destination) = &args.into {
+        let origin = scopes::at_level(client.scope(), ScopeLevel::Environment)?;
+        source = Some(origin.path_of(args.name.as_str()));
+        client = client.with_scope(&scopes::at_level(destination, ScopeLevel::Environment)?);
+    }
+
+    let params = RestoreApplication {
+        application: args.name.clone(),
+        time: args.to,
+        only: args.unit.clone(),
+        source,
+        without_replaced: args.without_replaced,
+        keep_schema: args.keep_schema,
+        fenced: args.fenced.clone(),
+    };
+    operations::start_with(
+        &client,
+        &OperationSpec::new(&params),
+        &args.options,
+        context,
+    )
+}

@@ -1,0 +1,145 @@
+//! Searches the logs of all data centers through the API, for `dujiang logs`.
+
+use dujiang_client::{Client, Method, Request};
+use dujiang_logs::{Line, Page};
+use dujiang_types::scope::name_of;
+use dujiang_types::{Failure, Scope};
+use jiff::Timestamp;
+
+use crate::argument_error::ArgumentError;
+use crate::context::Context;
+use crate::output::{self, Format};
+use crate::scopes;
+
+const PAGE_SIZE: usize = 1_000;
+
+/// Search filters.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Search")]
+pub struct Search {
+    /// Full-text and field query over all data centers
+    #[arg(long = "search", value_name = "QUERY")]
+    query: Option<String>,
+    /// Start time: relative (10m, 2h, 3d) or absolute (2026-12-18T19:20:00Z)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// End time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Timestamp>,
+    /// Filter by trace ID
+    #[arg(long, value_name = "ID")]
+    trace: Option<String>,
+    /// Minimum level: error, warn, info or debug
+    #[arg(long)]
+    level: Option<dujiang_logs::Level>,
+    /// Filter by unit
+    #[arg(long)]
+    unit: Option<dujiang_types::UnitId>,
+}
+
+/// A query parameter, which is sent only if it has a value.
+type Filter = (&'static str, Option<String>);
+
+impl Search {
+    pub(super) fn filters(&self, scope: &Scope) -> Result<Vec<Filter>, Failure> {
+        let unit = self
+            .unit
+            .as_ref()
+            .map(|unit| scopes::id_of(scope, unit.as_str()))
+            .transpose()?;
+
+        Ok(vec![
+            ("query", self.query.clone()),
+            ("from", self.since.map(|time| time.to_string())),
+            ("to", self.until.map(|time| time.to_string())),
+            ("trace", self.trace.clone()),
+            ("level", self.level.map(|level| level.to_string())),
+            ("unit", unit),
+        ])
+    }
+}
+
+/// Parses an RFC 3339 timestamp or a duration before now.
+fn parse_time(text: &str) -> Result<Timestamp, ArgumentError> {
+    if let Ok(time) = text.parse() {
+        return Ok(time);
+    }
+
+    let ago = crate::format::parse_duration(text).map_err(|_| ArgumentError::Time {
+        text: text.to_owned(),
+    })?;
+    Timestamp::now()
+        .checked_sub(ago)
+        .map_err(ArgumentError::TimeOutOfRange)
+}
+
+/// Prints the last `count` matching lines and, with `follow`, streams new ones.
+pub(super) fn run(
+    filters: &[Filter],
+    count: usize,
+    follow: bool,
+    format: Format,
+    context: &Context,
+) -> Result<(), Failure> {
+    let client = context.client()?;
+    context.block_on(async {
+        // Subscribe before searching, so that no line falls between the two.
+        let tail = if follow {
+            Some(request(&client, "/v1/logs/tail", filters).events().await?)
+        } else {
+            None
+        };
+        let mut lines = Vec::new();
+        let mut before = None;
+
+        while lines.len() < count {
+            let paging = [
+                (
+                    "limit",
+                    Some((count - lines.len()).min(PAGE_SIZE).to_string()),
+                ),
+                ("before", before),
+            ];
+            let page: Page = request(&client, "/v1/logs", &[filters, &paging].concat())
+                .json()
+                .await?;
+            lines.extend(page.lines);
+            before = page.next;
+
+            if before.is_none() {
+                break;
+            }
+        }
+
+        lines.iter().rev().try_for_each(|line| show(line, format))?;
+        let Some(mut tail) = tail else { return Ok(()) };
+        loop {
+            match tail.next().await? {
+                event if event.name == "missed" => {
+                    eprintln!("the log rate is too high; some lines were dropped");
+                }
+                event => show(&event.json()?, format)?,
+            }
+        }
+    })
+}
+
+fn request(client: &Client, path: &str, filters: &[Filter]) -> Request {
+    let parameters = filters
+        .iter()
+        .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+    parameters.fold(
+        client.request(Method::GET, path),
+        |request, (name, value)| request.query(name, value),
+    )
+}
+
+fn show(line: &Line, format: Format) -> Result<(), Failure> {
+    match format {
+        Format::Json => output::json_line(line),
+        Format::Table => {
+            let label = format!("{}/{}", line.dc, name_of(&line.process));
+            output::log_entry(label, &line.to_string())
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! `dujiang move`: planned switchover of a unit; shorthand for `operation start move`.
+
+use dujiang_api::operation::{Move, OperationSpec};
+use dujiang_types::{DcId, Failure, UnitId};
+
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+
+/// Switch a unit over to another data center without failing requests
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+With `approve_moves: true` in the platform's settings, another user must approve the move.
+
+Examples:
+  dujiang move unit-1 --to chengdu-2
+  dujiang move unit-1 --to chengdu-2 --no-wait -o json")]
+pub struct Args {
+    /// The unit
+    unit: UnitId,
+    /// The new home: a data center with a replica of the unit
+    #[arg(long, value_name = "DC")]
+    to: DcId,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+/// Runs the command.
+pub fn run(Args { unit, to, options }: &Args, context: &Context) -> Result<(), Failure> {
+    operations::start(
+        &OperationSpec::new(&Move {
+            unit: unit.clone(),
+            to: to.clone(),
+        }),
+        options,
+        context,
+    )
+}

@@ -1,0 +1,71 @@
+//! `dujiang platform recover` and `failback`: serving without a region, and returning to it.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::operation::{Failback, OperationSpec, RecoverUnits};
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::status::Status;
+use dujiang_types::{Failure, HostId, RegionId};
+
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RecoverArgs {
+    /// The lost region
+    #[arg(long)]
+    region: RegionId,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct FailbackArgs {
+    /// Only the units whose spec.home is in this region [default: all]
+    #[arg(long)]
+    region: Option<RegionId>,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+pub(super) fn recover(
+    RecoverArgs { region, options }: &RecoverArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    let client = context.client()?.unscoped();
+
+    let hosts = context.block_on(async {
+        let mut data_centers = client.resources::<DataCenterSpec>().list(None).await?;
+        data_centers.retain(|dc| dc.spec.region == *region);
+
+        let mut hosts = client.get::<Status>("/v1/status").await?.hosts;
+        hosts.retain(|_, host| {
+            !host.reporting && data_centers.iter().any(|dc| dc.id() == host.dc.as_str())
+        });
+        Ok(hosts.into_keys().collect::<BTreeSet<HostId>>())
+    })?;
+    if hosts.is_empty() {
+        return Err(
+            Failure::rejected(format!("no host in the region {region} is unreachable"))
+                .hint("see `dujiang status`"),
+        );
+    }
+
+    let spec = OperationSpec::new(&RecoverUnits { hosts });
+    operations::start_with(&context.client()?.unscoped(), &spec, options, context)
+}
+
+pub(super) fn fail_back(args: &FailbackArgs, context: &Context) -> Result<(), Failure> {
+    let spec = OperationSpec::new(&Failback {
+        region: args.region.clone(),
+    });
+    let client = context.client()?.unscoped();
+
+    // The control plane can be without a leader while the returning members join the store.
+    context.block_on(async {
+        operations::wait_for_leader(&client, &spec).await;
+        Ok::<(), Failure>(())
+    })?;
+
+    operations::start_with(&client, &spec, &args.options, context)
+}

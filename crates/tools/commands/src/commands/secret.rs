@@ -1,0 +1,75 @@
+//! `dujiang secret`: sets and removes an application's secrets.
+
+use std::io::{self, IsTerminal as _};
+
+use dujiang_api::settings::SecretSpec;
+use dujiang_types::Failure;
+
+use crate::context::Context;
+use crate::edit::{self, edit};
+use crate::output::Format;
+
+/// Change an application's secrets while it runs
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Instances find the values in the JSON file that SECRETS_FILE names. The API stores them encrypted, and never returns them.
+
+Example:
+  dujiang secret set hello sms-key")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t, global = true)]
+    output: Format,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Set a secret to the content of standard input, without its final newline
+    #[command(after_help = "Example:\n  dujiang secret set hello sms-key")]
+    Set(Target),
+    /// Remove a secret
+    #[command(after_help = "Example:\n  dujiang secret unset hello sms-key")]
+    Unset(Target),
+}
+
+#[derive(Debug, clap::Args)]
+struct Target {
+    /// The application
+    application: String,
+    /// The secret's name
+    key: String,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let (Target { application, key }, value) = match &args.command {
+        Command::Set(target) => (
+            target,
+            Some(read_value().map_err(|error| Failure::because("cannot read the value", &error))?),
+        ),
+        Command::Unset(target) => (target, None),
+    };
+    if value.is_some() {
+        context.block_on(edit::ensure_application(&context.client()?, application))?;
+    }
+
+    let response =
+        context.block_on(edit::<SecretSpec>(&context.client()?, application, |old| {
+            let mut spec = old.map(|old| old.spec).unwrap_or_default();
+            spec.secrets.remove(key);
+            spec.secrets
+                .extend(value.clone().map(|value| (key.clone(), value)));
+            Ok(spec)
+        }))?;
+
+    edit::print::<SecretSpec>(response, args.output)
+}
+
+pub(super) fn read_value() -> io::Result<String> {
+    if io::stdin().is_terminal() {
+        return rpassword::prompt_password("Value: ");
+    }
+    io::read_to_string(io::stdin()).map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
+}

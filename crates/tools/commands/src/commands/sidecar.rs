@@ -1,0 +1,82 @@
+//! `dujiang sidecar`: entry point of an application instance that is not built on the SDK.
+
+use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+
+use dujiang_api::instances::ENV_TEMPLATE;
+use dujiang_api::process::ProcessType;
+use dujiang_service::{files, layout, logging};
+use dujiang_sidecar::{Launch, Options, Sandbox};
+use dujiang_types::Failure;
+
+use crate::context::{Context, shutdown_signal};
+
+/// Run a program as an application instance (started by its agent)
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The program is described by the environment variable DUJIANG_TEMPLATE.
+
+Example:
+  dujiang sidecar --listen 127.0.11.1:9100 --identity application-hello.pem --bindings bindings.json")]
+pub struct Args {
+    /// Listen address for the gateway
+    #[arg(long, value_name = "ADDR")]
+    listen: Option<SocketAddr>,
+    /// web, worker or command
+    #[arg(long, value_name = "TYPE", default_value = "web")]
+    process_type: ProcessType,
+    /// The application's bindings; its settings are in the same directory
+    #[arg(long, value_name = "FILE")]
+    bindings: PathBuf,
+    /// Start the program in this directory, which is emptied [default: the program runs in another container]
+    #[arg(long, value_name = "DIR", requires = "uid")]
+    workdir: Option<PathBuf>,
+    /// The program's user ID, if this command runs as root
+    #[arg(long)]
+    uid: Option<u32>,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    logging::to_limited_stderr();
+    logging::abort_on_panic();
+
+    let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());
+    let options = Options {
+        listen: args.listen,
+        process_type: args.process_type,
+        identity: context.required_identity()?,
+        bindings: args.bindings.clone(),
+        launch: args.workdir.clone().map(|workdir| Launch {
+            workdir,
+            settings: files::parent(&args.bindings).to_owned(),
+            sandbox: args.uid.map(|uid| Sandbox {
+                uid,
+                data: layout::root(context.data()).to_owned(),
+            }),
+        }),
+        template: template
+            .map_err(|error| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &error))?,
+    };
+
+    context.block_on(serve(options, drop))
+}
+
+/// Runs a sidecar until a signal. If the program exits by itself, this process exits with the same status.
+pub(super) async fn serve(options: Options, on_start: impl FnOnce(u16)) -> Result<(), Failure> {
+    let result =
+        dujiang_sidecar::run(options, Box::new(on_start), Box::pin(shutdown_signal()?)).await;
+    let Some(status) = result.map_err(|error| Failure::failed(error.to_string()))? else {
+        return Ok(());
+    };
+
+    Err(exit_like(status))
+}
+
+/// Exits with a program's status, or as a shell does after a signal.
+pub(super) fn exit_like(status: ExitStatus) -> Failure {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    Failure::silent(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+}

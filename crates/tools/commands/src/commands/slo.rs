@@ -1,0 +1,206 @@
+//! `dujiang slo`: service level objectives and remaining error budgets per unit.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::telemetry::SLO_WINDOW_DAYS;
+use dujiang_api::unit::UnitSpec;
+use dujiang_types::Failure;
+use dujiang_types::scope::name_of;
+use serde::Serialize;
+
+use super::query::{Labels, instant};
+use crate::context::Context;
+use crate::output::{self, Format, Paint};
+use crate::table::{Cell, Table, Tone};
+
+/// Show service level objectives and remaining error budgets
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+An application's `slo` sets its availability and latency targets.
+Both are evaluated per unit over the last 14 days.
+
+Examples:
+  dujiang slo
+  dujiang slo -o json")]
+pub struct Args {
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// One objective of one unit.
+#[derive(Debug, Serialize, PartialEq)]
+struct SloStatus {
+    unit: String,
+    application: String,
+    /// `availability` or `latency`.
+    objective: String,
+    /// Latency threshold in seconds.
+    threshold_s: Option<f64>,
+    /// Required ratio of good requests.
+    target: f64,
+    /// Measured ratio of good requests; `None` without traffic.
+    actual: Option<f64>,
+    /// Remaining fraction of the error budget; negative when overspent.
+    budget_remaining: Option<f64>,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    let over = |rate: &str| format!("sum_over_time({rate}:rate2m[{SLO_WINDOW_DAYS}d])");
+    let error_ratio = format!(
+        "{} / on (unit) group_left {}",
+        over("unit:slo_errors"),
+        over("unit:requests")
+    );
+    let target = "max by (unit, application, objective, le) (dujiang_slo_target_ratio)";
+    let queries =
+        async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
+    let (target, error_ratio) = context.block_on(queries)?;
+    let mut statuses = evaluate(target, &error_ratio);
+
+    // Metrics are labeled with ids, and cover every scope that the user may read.
+    let units = context.call(client.resources::<UnitSpec>().list(None))?;
+    let paths: BTreeMap<&str, String> = units.iter().map(|unit| (unit.id(), unit.path())).collect();
+    statuses.retain(|status| paths.contains_key(status.unit.as_str()));
+    for status in &mut statuses {
+        status.unit = paths[status.unit.as_str()].clone();
+        status.application = name_of(&status.application).to_owned();
+    }
+
+    if args.output == Format::Json {
+        output::json(&statuses)
+    } else {
+        output::text(&render(&statuses))
+    }
+}
+
+fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<SloStatus> {
+    let of = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
+    let key = |labels: &Labels| (of(labels, "unit"), of(labels, "objective"));
+    let error_ratio: BTreeMap<_, f64> = error_ratio
+        .iter()
+        .map(|(labels, ratio)| (key(labels), *ratio))
+        .collect();
+    let mut statuses: Vec<SloStatus> = target
+        .into_iter()
+        .map(|(labels, target)| {
+            // Without requests the ratio is NaN.
+            let error_ratio = error_ratio
+                .get(&key(&labels))
+                .copied()
+                .filter(|error_ratio| error_ratio.is_finite());
+            SloStatus {
+                unit: of(&labels, "unit"),
+                application: of(&labels, "application"),
+                objective: of(&labels, "objective"),
+                threshold_s: labels.get("le").and_then(|le| le.parse().ok()),
+                target,
+                actual: error_ratio.map(|error_ratio| 1.0 - error_ratio),
+                budget_remaining: error_ratio.map(|error_ratio| 1.0 - error_ratio / (1.0 - target)),
+            }
+        })
+        .collect();
+
+    statuses
+        .sort_by(|left, right| (&left.unit, &left.objective).cmp(&(&right.unit, &right.objective)));
+    statuses
+}
+
+fn render(statuses: &[SloStatus]) -> String {
+    if statuses.is_empty() {
+        return "no SLO metrics yet; they appear a few seconds after the platform starts\n"
+            .to_owned();
+    }
+
+    let mut table = Table::new(&[
+        "UNIT",
+        "APPLICATION",
+        "TARGET",
+        "ACTUAL",
+        "ERROR BUDGET LEFT",
+    ]);
+
+    for status in statuses {
+        let target = match status.threshold_s {
+            Some(seconds) => format!("{} within {seconds} s", percent(status.target)),
+            None => format!("{} available", percent(status.target)),
+        };
+        let budget = match status.budget_remaining {
+            None => Cell::new("-", Tone::Plain),
+            Some(budget) if budget > 0.0 => {
+                Cell::new(format!("{:.0}%", budget * 100.0), Tone::Good)
+            }
+            Some(budget) => Cell::new(format!("exceeded by {:.0}%", -budget * 100.0), Tone::Bad),
+        };
+
+        let actual = status
+            .actual
+            .map_or_else(|| "no requests".to_owned(), percent);
+        table.row([
+            status.unit.as_str().into(),
+            status.application.as_str().into(),
+            target.into(),
+            actual.into(),
+            budget,
+        ]);
+    }
+
+    table.render(Paint::stdout())
+}
+
+/// Formats a ratio as a percentage with up to four decimals.
+fn percent(ratio: f64) -> String {
+    let text = format!("{:.4}", ratio * 100.0);
+    format!("{}%", text.trim_end_matches('0').trim_end_matches('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(of: &[(&str, &str)]) -> Labels {
+        of.iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
+    }
+
+    #[test]
+    fn computes_remaining_error_budget() {
+        let of = |unit, objective| {
+            labels(&[
+                ("unit", unit),
+                ("application", "shop"),
+                ("objective", objective),
+            ])
+        };
+        let mut latency = of("u", "latency");
+        latency.insert("le".to_owned(), "0.25".to_owned());
+
+        let target = vec![
+            (latency, 0.99),
+            (of("u", "availability"), 0.999),
+            (of("v", "availability"), 0.999),
+        ];
+        let error_ratio = [
+            (of("u", "availability"), 0.000_25),
+            (of("u", "latency"), 0.015),
+            (of("v", "availability"), f64::NAN),
+        ];
+
+        let text = render(&evaluate(target, &error_ratio));
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(
+            lines[1].starts_with("u ")
+                && lines[1].contains("99.9% available")
+                && lines[1].contains("99.975%")
+        );
+        assert!(lines[1].ends_with("75%"), "{text}");
+        assert!(
+            lines[2].contains("99% within 0.25 s") && lines[2].ends_with("exceeded by 50%"),
+            "{text}"
+        );
+        assert!(lines[3].contains("no requests"), "{text}");
+    }
+}

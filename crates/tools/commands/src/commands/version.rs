@@ -1,0 +1,33 @@
+//! `dujiang version`: prints the version of this binary.
+
+use dujiang_local::DataDir;
+use dujiang_service::build;
+use dujiang_types::Failure;
+
+use crate::context::Context;
+use crate::output::{self, Format};
+
+/// Print the version
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang version -o json")]
+pub struct Args {
+    /// Fail unless this version can use the data directory
+    #[arg(long)]
+    check_data: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    if args.check_data {
+        DataDir::open(context.data())?;
+    }
+
+    let build = build::current().info();
+    match args.output {
+        Format::Table => output::line(format_args!("dujiang {}", build.version)),
+        Format::Json => output::json(&build),
+    }
+}

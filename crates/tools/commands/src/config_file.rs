@@ -1,0 +1,108 @@
+//! The user's named contexts, in `$XDG_CONFIG_HOME/dujiang/contexts.json`. The file holds tokens, and has mode 0600.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use dujiang_local::data_dir::xdg_dir;
+use dujiang_service::files;
+use dujiang_types::{Failure, Scope};
+use serde::{Deserialize, Serialize};
+
+use crate::login::Login;
+
+/// The context that uses the operator certificate. It always exists.
+pub(crate) const LOCAL: &str = "local";
+
+/// Permission bits of group and others.
+const MODE_OTHERS: u32 = 0o077;
+
+/// Credentials with a default scope.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NamedContext {
+    /// `None` for the operator certificate.
+    pub(crate) login: Option<Login>,
+    pub(crate) scope: Scope,
+}
+
+/// The content of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ConfigFile {
+    /// The context of commands that are given no `--context`.
+    pub(crate) current: String,
+    pub(crate) contexts: BTreeMap<String, NamedContext>,
+}
+
+impl Default for ConfigFile {
+    fn default() -> Self {
+        Self {
+            current: LOCAL.to_owned(),
+            contexts: BTreeMap::from([(LOCAL.to_owned(), NamedContext::default())]),
+        }
+    }
+}
+
+impl ConfigFile {
+    fn path() -> Result<PathBuf, Failure> {
+        Ok(xdg_dir("XDG_CONFIG_HOME", ".config")?.join("contexts.json"))
+    }
+
+    /// Loads the file, which need not exist. Fails if other users can access it.
+    pub(crate) fn load() -> Result<Self, Failure> {
+        let Ok(path) = Self::path() else {
+            return Ok(Self::default());
+        };
+
+        let metadata = match std::fs::metadata(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
+            result => result.map_err(Failure::file("read", &path))?,
+        };
+        if metadata.permissions().mode() & MODE_OTHERS != 0 {
+            let message = format!(
+                "{} contains tokens and is accessible to other users",
+                path.display()
+            );
+            return Err(Failure::usage(message)
+                .hint("change its mode to 0600, and revoke the tokens with `dujiang logout`"));
+        }
+
+        let bytes = std::fs::read(&path).map_err(Failure::file("read", &path))?;
+        serde_json::from_slice(&bytes).map_err(|error| {
+            Failure::file("read", &path)(error).hint("delete the file, and sign in again")
+        })
+    }
+
+    /// Replaces the file, or removes it if it would hold only the defaults.
+    pub(crate) fn save(&self) -> Result<(), Failure> {
+        let path = Self::path()?;
+        let is_default =
+            |context: &NamedContext| context.login.is_none() && context.scope.is_platform();
+        if self.contexts.values().all(is_default) {
+            return files::remove_file(&path).map_err(Failure::file("delete", &path));
+        }
+
+        let text = serde_json::to_vec_pretty(self).map_err(Failure::file("write", &path))?;
+        files::create_private_dir(files::parent(&path))
+            .and_then(|()| files::write_durably(&path, &text, files::MODE_SECRET))
+            .map_err(Failure::file("write", &path))
+    }
+
+    /// The context `name`, or else the current one. Fails if it does not exist.
+    pub(crate) fn select(&mut self, name: Option<&str>) -> Result<&mut NamedContext, Failure> {
+        let name = name.unwrap_or(&self.current);
+        self.contexts.get_mut(name).ok_or_else(|| {
+            Failure::usage(format!("there is no context {name:?}"))
+                .hint("see `dujiang context list`")
+        })
+    }
+
+    /// Removes the context `name`, or else the current one, in which case [`LOCAL`] becomes current.
+    pub(crate) fn remove(&mut self, name: Option<&str>) {
+        self.contexts.remove(name.unwrap_or(&self.current));
+        if !self.contexts.contains_key(&self.current) {
+            LOCAL.clone_into(&mut self.current);
+        }
+    }
+}

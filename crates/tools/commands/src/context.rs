@@ -1,0 +1,270 @@
+//! The global options, and the API client and async runtime that commands derive from them.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
+
+use dujiang_client::Client;
+use dujiang_local::data_dir::{control_urls, is_installed_host, xdg_dir};
+use dujiang_local::operator_file;
+use dujiang_pki::Identity;
+use dujiang_types::{Failure, Scope};
+use serde::de::DeserializeOwned;
+use tokio::runtime::Builder;
+
+use crate::config_file::{ConfigFile, NamedContext};
+use crate::output::Paint;
+
+/// Options that every command accepts.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Globals {
+    /// The tenant, project or environment, such as emei/loans/dev [default: that of the context]
+    #[arg(long, global = true, env = "DUJIANG_SCOPE", hide_env = true)]
+    scope: Option<Scope>,
+    /// The credentials and default scope; see `dujiang context` [default: the current context]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_CONTEXT",
+        value_name = "NAME",
+        hide_env = true
+    )]
+    context: Option<String>,
+    /// Data directory [default: /var/lib/dujiang for root, else ~/.local/share/dujiang]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_DATA",
+        value_name = "DIR",
+        hide_env = true
+    )]
+    data: Option<PathBuf>,
+    /// Control server URLs, comma-separated [default: those of the platform in --data]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_CONTROL",
+        value_name = "URL",
+        hide_env = true,
+        value_delimiter = ','
+    )]
+    control: Vec<String>,
+    /// PEM file with the client certificate and key [default: operator.pem in --data]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_IDENTITY",
+        value_name = "FILE",
+        hide_env = true
+    )]
+    identity: Option<PathBuf>,
+}
+
+/// The resolved global options.
+#[derive(Debug)]
+pub struct Context {
+    data: PathBuf,
+    globals: Globals,
+}
+
+impl Context {
+    /// Resolves the data directory without creating it.
+    pub fn new(globals: Globals) -> Result<Self, Failure> {
+        let data = dujiang_local::data_dir::locate(globals.data.as_deref())?;
+        Ok(Self { data, globals })
+    }
+
+    /// The absolute path of the data directory, which need not exist.
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// Whether `--control` or a login selects the platform, so that the data directory says nothing about it.
+    pub fn is_remote(&self) -> Result<bool, Failure> {
+        Ok(!self.globals.control.is_empty() || self.selected()?.login.is_some())
+    }
+
+    /// Adapts a failure's remedy to the selected platform: only a local one can be started with `dujiang up`.
+    pub fn advise(&self, failure: Failure) -> Failure {
+        if self.is_remote() == Ok(false) && !is_installed_host(&self.data) {
+            failure.on_local_platform()
+        } else {
+            failure
+        }
+    }
+
+    /// The directory for the lock, journals and evidence of drills: the data directory of `dujiang up`, or else the
+    /// user's state directory, which is created.
+    pub fn drill_dir(&self) -> Result<PathBuf, Failure> {
+        if !self.is_remote()? && !is_installed_host(&self.data) {
+            return Ok(self.data.clone());
+        }
+
+        let dir = xdg_dir("XDG_STATE_HOME", ".local/state")?;
+        for path in ["run", "evidence"].map(|name| dir.join(name)) {
+            std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
+        }
+
+        Ok(dir)
+    }
+
+    /// The value of `--identity`.
+    pub fn identity(&self) -> Option<&Path> {
+        self.globals.identity.as_deref()
+    }
+
+    /// Loads `--identity`, which server processes require.
+    pub fn required_identity(&self) -> Result<Identity, Failure> {
+        self.identity()
+            .ok_or_else(|| Failure::usage("--identity FILE is required"))?;
+        self.operator()
+    }
+
+    /// The value of `--control`, which server processes require.
+    pub fn required_controls(&self) -> Result<Vec<String>, Failure> {
+        let urls = Some(self.globals.control.clone()).filter(|urls| !urls.is_empty());
+        urls.ok_or_else(|| Failure::usage("--control URL is required"))
+    }
+
+    /// Loads `--identity` or the local operator's certificate.
+    pub fn operator(&self) -> Result<Identity, Failure> {
+        Identity::from_file(self.identity().unwrap_or(&operator_file(&self.data))).map_err(|error| {
+            Failure::because("cannot load the identity", &error).hint(
+                "pass your certificate with --identity FILE, or run this as the user who runs the platform",
+            )
+        })
+    }
+
+    /// The value of `--context`.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.globals.context.as_deref()
+    }
+
+    /// The value of `--scope`.
+    pub(crate) fn explicit_scope(&self) -> Option<&Scope> {
+        self.globals.scope.as_ref()
+    }
+
+    /// Whether an option selects a platform or a certificate, to which the current context does not apply.
+    pub(crate) fn bypasses_current(&self) -> bool {
+        self.globals.data.is_some() || self.selects_certificate()
+    }
+
+    fn selects_certificate(&self) -> bool {
+        self.globals.identity.is_some() || !self.globals.control.is_empty()
+    }
+
+    /// The credentials and the scope that the options select.
+    pub(crate) fn selected(&self) -> Result<NamedContext, Failure> {
+        let mut selected = if self.name().is_none() && self.bypasses_current() {
+            NamedContext::default()
+        } else {
+            ConfigFile::load()?.select(self.name())?.clone()
+        };
+        if selected.login.is_some() && self.selects_certificate() {
+            return Err(Failure::usage(
+                "--context names a login, which cannot be combined with --identity or --control",
+            ));
+        }
+
+        if let Some(scope) = self.explicit_scope() {
+            selected.scope = scope.clone();
+        }
+
+        Ok(selected)
+    }
+
+    /// The scope that the options select.
+    pub fn selected_scope(&self) -> Result<Scope, Failure> {
+        Ok(self.selected()?.scope)
+    }
+
+    /// Fails if a file names a scope that contradicts `--scope`. The default scope of a context yields to the file.
+    pub fn check_scope(&self, declared: &Scope) -> Result<(), Failure> {
+        match self.explicit_scope() {
+            Some(explicit) if !explicit.contains(declared) && !declared.contains(explicit) => {
+                let message = format!("the file names the scope {declared}, not {explicit}");
+                Err(Failure::usage(message)
+                    .hint("change the file, or omit --scope and DUJIANG_SCOPE"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A client with the selected credentials and scope.
+    pub fn client(&self) -> Result<Client, Failure> {
+        let NamedContext { login, scope } = self.selected()?;
+        let client = match login {
+            Some(login) => login.client()?,
+            None => self.local_client()?,
+        };
+
+        Ok(client.with_scope(&scope).on_warning(|text| {
+            drop(writeln!(
+                io::stderr(),
+                "{} {text}",
+                Paint::stderr().yellow("warning:")
+            ));
+        }))
+    }
+
+    /// An unscoped client with a certificate, for `--control` or the platform in the data directory.
+    pub fn local_client(&self) -> Result<Client, Failure> {
+        let urls = self
+            .required_controls()
+            .or_else(|_| control_urls(&self.data))?;
+        Ok(Client::new(&urls, &self.operator()?)?)
+    }
+
+    /// Sends one GET request and decodes the JSON response.
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.call(self.client()?.get(path))
+    }
+
+    /// Blocks on one API call.
+    pub fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, dujiang_client::Error>>,
+    ) -> Result<T, Failure> {
+        self.block_on(async { Ok(call.await?) })
+    }
+
+    /// Runs a future on a single-threaded runtime.
+    pub fn block_on<T>(
+        &self,
+        future: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        run(&mut Builder::new_current_thread(), pin!(future))
+    }
+
+    /// Runs a future on a runtime with `threads` worker threads.
+    pub fn block_on_threads<T>(
+        &self,
+        threads: usize,
+        future: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        run(
+            Builder::new_multi_thread().worker_threads(threads),
+            pin!(future),
+        )
+    }
+}
+
+/// Takes a trait object, so that tokio's schedulers are not compiled again for each command.
+fn run<T>(
+    builder: &mut Builder,
+    future: Pin<&mut dyn Future<Output = Result<T, Failure>>>,
+) -> Result<T, Failure> {
+    let runtime = builder
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::because("cannot start the async runtime", &error))?;
+    runtime.block_on(future)
+}
+
+/// Completes on SIGTERM or SIGINT. Must be called within a runtime.
+pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
+    dujiang_service::shutdown_signal()
+        .map_err(|error| Failure::because("cannot install signal handlers", &error))
+}

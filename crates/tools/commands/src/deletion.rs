@@ -1,0 +1,65 @@
+//! Sends the deletion of one resource and prints its outcome.
+
+use dujiang_client::{Client, Method, Precondition, StatusCode};
+use dujiang_types::Failure;
+use serde_json::{Value, json};
+
+use crate::operations;
+use crate::output::{self, Format};
+use crate::resources::ResourceFormat;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteOptions {
+    /// Only check whether the deletion would be accepted
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Output format, for each resource
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(crate) output: ResourceFormat,
+}
+
+/// Deletes a resource, provided that it still has `revision`, if given. `cascade` confirms the deletion of its parts.
+pub(crate) async fn delete(
+    args: &DeleteOptions,
+    client: &Client,
+    plural: &str,
+    name: &str,
+    revision: Option<u64>,
+    cascade: bool,
+) -> Result<(), Failure> {
+    let suffix = if args.dry_run { " (dry run)" } else { "" };
+    let query = match (args.dry_run, cascade) {
+        (true, true) => "?dry_run=true&cascade=true",
+        (true, false) => "?dry_run=true",
+        (false, true) => "?cascade=true",
+        (false, false) => "",
+    };
+
+    let (client, name) = client.resolve(name)?;
+    let request = client.request(Method::DELETE, &format!("/v1/{plural}/{name}{query}"));
+    let response = request
+        .precondition(revision.map(Precondition::Revision))
+        .send()
+        .await?;
+
+    let outcome = match response.status() {
+        StatusCode::ACCEPTED if args.dry_run => "requires approval",
+        StatusCode::ACCEPTED => {
+            let pending = response
+                .json()
+                .await
+                .map_err(|error| Failure::because("cannot decode the response", &error))?;
+            return args
+                .output
+                .print(&pending, || operations::print(&pending, Format::Table));
+        }
+        StatusCode::OK => "is marked for deletion",
+        _ => "deleted",
+    };
+
+    let result: Value =
+        json!({"kind": plural, "name": name, "deleted": outcome == "deleted" && !args.dry_run});
+    args.output.print(&result, || {
+        output::line(format_args!("{plural}/{name} {outcome}{suffix}"))
+    })
+}

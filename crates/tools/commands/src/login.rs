@@ -1,0 +1,59 @@
+//! A login: an access token, and the console that accepts it.
+
+use std::path::{Path, PathBuf};
+
+use dujiang_client::Client;
+use dujiang_pki::{anonymous_http_client, plain_http_client};
+use dujiang_types::Failure;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// An access token and the console that accepts it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Login {
+    /// URL of the console.
+    pub console: String,
+    /// PEM file with the CA certificate that verifies the console; `None` for plain HTTP on loopback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+    /// User name.
+    pub user: String,
+    /// The bearer token.
+    pub token: String,
+    /// Expiry of the token.
+    pub expires_at: Timestamp,
+}
+
+/// Returns an HTTP client builder that trusts `ca_file`, or a plain HTTP one without it.
+pub fn http(ca_file: Option<&Path>) -> Result<reqwest::ClientBuilder, Failure> {
+    let Some(file) = ca_file else {
+        return Ok(plain_http_client());
+    };
+
+    let file_error = |error: &dyn std::error::Error| {
+        Failure::because(
+            format!("cannot load the CA certificate {}", file.display()),
+            error,
+        )
+    };
+    let text = std::fs::read_to_string(file).map_err(|error| file_error(&error))?;
+
+    anonymous_http_client(&text).map_err(|error| file_error(&error))
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Login").field(&self.user).finish()
+    }
+}
+
+impl Login {
+    /// An API client that authenticates with the token.
+    pub fn client(&self) -> Result<Client, Failure> {
+        Ok(Client::with_token(
+            &self.console,
+            &self.token,
+            http(self.ca_file.as_deref())?,
+        )?)
+    }
+}

@@ -1,0 +1,357 @@
+//! Starts, controls and follows operations of any workflow type.
+
+use std::time::{Duration, Instant};
+
+use dujiang_api::operation::{
+    NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, Params,
+};
+use dujiang_api::upgrade::UpgradeProgress;
+use dujiang_client::{Client, Method};
+use dujiang_release::operation::rollout_of;
+use dujiang_types::Failure;
+use serde::de::DeserializeOwned;
+
+use crate::changes;
+use crate::context::Context;
+use crate::format::parse_duration;
+use crate::output::{self, Format, Paint};
+use crate::progress::Progress;
+
+/// The steps of a move are tens of milliseconds apart; longer operations are polled less often.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// A preflight waits for hosts.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Args)]
+#[expect(
+    missing_docs,
+    reason = "clap would show a doc comment as the description of every command that flattens this"
+)]
+pub struct StartOptions {
+    /// Only check the request; an upgrade, split, migration or online import also runs its preflight checks
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Return as soon as the request is accepted
+    #[arg(long)]
+    pub no_wait: bool,
+    #[command(flatten)]
+    pub follow: FollowOptions,
+}
+
+#[derive(Debug, clap::Args)]
+#[expect(
+    missing_docs,
+    reason = "clap would show a doc comment as the description of every command that flattens this"
+)]
+pub struct FollowOptions {
+    /// How long to wait; the operation continues afterwards
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    pub timeout: Duration,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub output: Format,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OperationArgs {
+    /// The operation's name; see `dujiang get operations`
+    pub(crate) operation: dujiang_types::OperationId,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+impl OperationArgs {
+    /// Sends approve, reject, pause, resume or cancel, and prints the result.
+    pub(crate) fn send(&self, action: &str, context: &Context) -> Result<(), Failure> {
+        let path = format!("/v1/operations/{}/{action}", self.operation);
+        print(
+            &context.call(context.client()?.request(Method::POST, &path).json())?,
+            self.output,
+        )
+    }
+}
+
+/// Requests an operation and follows it, unless it awaits approval.
+pub fn start(
+    spec: &OperationSpec,
+    options: &StartOptions,
+    context: &Context,
+) -> Result<(), Failure> {
+    start_with(&context.client()?, spec, options, context)
+}
+
+/// Like [`start`], with the names resolved in the scope of `client`.
+pub(crate) fn start_with(
+    client: &Client,
+    spec: &OperationSpec,
+    options: &StartOptions,
+    context: &Context,
+) -> Result<(), Failure> {
+    let format = options.follow.output;
+    let mut request = client.request(Method::POST, "/v1/operations").body(spec);
+    if options.dry_run {
+        request = request.query("dry_run", "true").timeout(DRY_RUN_TIMEOUT);
+    }
+
+    context.block_on(async {
+        let response: OperationResponse = request.json().await?;
+        let needs_approval = response.operation.status.state == OperationState::Awaiting;
+        if options.dry_run && format == Format::Table {
+            let outcome = if needs_approval {
+                "require approval"
+            } else {
+                "be accepted"
+            };
+            output::line(format_args!("{} would {outcome} (dry run)", spec.kind))?;
+
+            let summary = response
+                .operation
+                .status
+                .events
+                .first()
+                .and_then(|event| event.reason.split_once(": "));
+            summary
+                .iter()
+                .flat_map(|(_, summary)| summary.split("; "))
+                .try_for_each(|part| output::line(format_args!("  {part}")))?;
+
+            let events = &response.operation.status.events;
+            for note in events.iter().filter(|event| event.name == NOTE_EVENT) {
+                output::line(format_args!("  note: {}", note.reason))?;
+            }
+            print_changes(&response.operation)
+        } else if options.dry_run || options.no_wait || needs_approval {
+            print(&response, format)
+        } else {
+            follow(client, response.operation, &options.follow).await
+        }
+    })
+}
+
+/// Repeats a dry run of `spec` until a leader answers it, for at most [`LEADER_TIMEOUT`]. The request that follows reports errors.
+pub(crate) async fn wait_for_leader(client: &Client, spec: &OperationSpec) {
+    let progress = Progress::new();
+    let started = Instant::now();
+
+    while started.elapsed() < LEADER_TIMEOUT {
+        let request = client.request(Method::POST, "/v1/operations").body(spec);
+        let response = request.query("dry_run", "true").send().await;
+        let is_unavailable =
+            response.is_err_and(|error| error.status().is_none_or(|status| status >= 500));
+        if !is_unavailable {
+            break;
+        }
+
+        progress.update("waiting for the leader of the control plane".to_owned());
+        tokio::time::sleep(POLL_INTERVAL_MAX).await;
+    }
+
+    progress.clear();
+}
+
+/// Runs a workflow that finishes within its request. Returns the operation and its decoded `status.result`.
+pub async fn run_inline<T: DeserializeOwned>(
+    client: &Client,
+    params: &impl Params,
+) -> Result<(Operation, T), Failure> {
+    let operation: Operation = client
+        .post("/v1/operations", &OperationSpec::new(params))
+        .await?;
+    if operation.status.state == OperationState::Awaiting {
+        let name = operation.name();
+        return Err(Failure::rejected(format!("{name} awaits approval"))
+            .hint(format!("another user must run `dujiang approve {name}`")));
+    }
+
+    let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
+    Ok((
+        operation,
+        result.map_err(|error| Failure::because("cannot decode the operation's result", &error))?,
+    ))
+}
+
+/// Prints events until the operation finishes, or a rollout pauses. Fails if the operation does.
+pub async fn follow(
+    client: &Client,
+    operation: Operation,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let operation = wait(client, operation, options).await?;
+    if options.output == Format::Json {
+        output::json(&operation)?;
+    }
+
+    outcome(&operation)
+}
+
+/// Like [`follow`], but returns the operation, whatever its outcome.
+pub async fn wait(
+    client: &Client,
+    mut operation: Operation,
+    options: &FollowOptions,
+) -> Result<Operation, Failure> {
+    let name = operation.name().to_owned();
+    let progress = Progress::new();
+    let started = Instant::now();
+    let mut printed = 0;
+    let mut is_reachable = true;
+    loop {
+        let status = &operation.status;
+        for event in status
+            .events
+            .iter()
+            .skip(printed)
+            .filter(|_| options.output == Format::Table)
+        {
+            progress.clear();
+            let offset = event.at.duration_since(status.events[0].at).as_millis();
+            let label = Paint::stdout().cyan(format_args!("{}:", event.name));
+            output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
+        }
+
+        printed = status.events.len();
+        let awaits_user =
+            status.paused && status.abort.is_none() && rollout_of(&operation.spec).is_some();
+        if status.state.is_finished() || awaits_user {
+            break;
+        }
+
+        let message = progress_message(&operation, is_reachable);
+        if started.elapsed() > options.timeout {
+            let seconds = options.timeout.as_secs();
+            let outcome = if is_reachable {
+                format!("{name} has not finished after {seconds} s")
+            } else {
+                message
+            };
+            return Err(Failure::failed(outcome)
+                .hint(format!("continue with `dujiang operation watch {name}`")));
+        }
+
+        progress.update(message);
+        tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
+            .await;
+
+        // An operation survives a restart of the control plane, so keep polling.
+        let response = client
+            .get::<Operation>(&format!("/v1/operations/{name}"))
+            .await;
+        let is_unavailable = response
+            .as_ref()
+            .is_err_and(|error| error.status() == Some(503));
+        match response.map_err(Failure::from) {
+            Err(failure) if is_unavailable || failure.is_unreachable() => is_reachable = false,
+            response => {
+                operation = response?;
+                is_reachable = true;
+            }
+        }
+    }
+
+    progress.clear();
+    Ok(operation)
+}
+
+/// Fails with the reason if the operation has finished without success.
+pub fn outcome(operation: &Operation) -> Result<(), Failure> {
+    let verb = match operation.status.state {
+        OperationState::Failed => "failed",
+        OperationState::Rejected => "was rejected",
+        OperationState::Cancelled => "was cancelled",
+        _ => return Ok(()),
+    };
+
+    let last = operation.status.events.last();
+    let reason = last.map_or("no reason was recorded", |event| &event.reason);
+    Err(Failure::failed(format!(
+        "{} {verb}: {reason}",
+        operation.name()
+    )))
+}
+
+pub(crate) fn progress_message(operation: &Operation, is_reachable: bool) -> String {
+    if !is_reachable {
+        return state_unknown(operation.name());
+    }
+
+    let summary = format!("{} is {}", operation.name(), state(operation));
+    match UpgradeProgress::of(operation).and_then(|progress| progress.host.zip(progress.waiting)) {
+        Some((host, reason)) => format!("{summary} at {}: {reason}", host.name),
+        None => summary,
+    }
+}
+
+/// What a command that polls reports during an outage, instead of the state that it saw last.
+pub(crate) fn state_unknown(name: &str) -> String {
+    format!("the state of {name} is unknown: the control plane is unreachable")
+}
+
+fn print_changes(operation: &Operation) -> Result<(), Failure> {
+    let Some(approval) = &operation.status.approval else {
+        return Ok(());
+    };
+    changes::lines(&approval.changes, Paint::stdout())
+        .iter()
+        .try_for_each(output::line)
+}
+
+/// Describes an operation's state in a word or two.
+pub fn state(operation: &Operation) -> &'static str {
+    match operation.status.state {
+        OperationState::Succeeded => "succeeded",
+        OperationState::Failed => "failed",
+        OperationState::Rejected => "rejected",
+        OperationState::Cancelled => "cancelled",
+        OperationState::Awaiting => "awaiting approval",
+        _ if operation.status.abort.is_some() => "rolling back",
+        _ if operation.status.paused => "paused",
+        OperationState::Pending => "pending",
+        OperationState::Running => "in progress",
+    }
+}
+
+/// Prints an operation's latest event and the user's next step.
+pub fn print(response: &OperationResponse, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(response);
+    }
+
+    let name = response.operation.name();
+    let status = &response.operation.status;
+    if let Some(event) = status.events.last() {
+        output::line(format_args!("{name} {}: {}", event.name, event.reason))?;
+    }
+
+    let pending_approval = status
+        .approval
+        .as_ref()
+        .filter(|_| status.state == OperationState::Awaiting);
+    if let Some(expiry) = pending_approval.map(|approval| approval.expires_at) {
+        print_changes(&response.operation)?;
+        output::line(format_args!(
+            "another user must approve it by {expiry:.0}: dujiang approve {name}"
+        ))?;
+    } else if !status.state.is_finished() {
+        output::line(format_args!(
+            "follow it with: dujiang operation watch {name}"
+        ))?;
+    }
+
+    let Some(share) = &response.password_share else {
+        return Ok(());
+    };
+
+    let position = if pending_approval.is_some() {
+        "first"
+    } else {
+        "second"
+    };
+    output::line(format_args!(
+        "{position} share of the one-time password, shown only once: {share}"
+    ))?;
+
+    output::line("the user signs in with both shares, joined by a hyphen")
+}

@@ -1,0 +1,50 @@
+//! Carries an operator's certificate across a rotation of the platform CA.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::protocol::{Certificate, RenewalRequest};
+use dujiang_client::Client;
+use dujiang_pki::{Bundle, SigningRequest};
+use dujiang_types::Failure;
+use dujiang_types::keys::{KeyList, KeyName};
+
+/// Far shorter than the time for which a rotation trusts both CAs.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Replaces the bundle with which `client` authenticates, unless it has the current CAs. Returns whether it did.
+pub(crate) async fn renew(client: &Client, file: &Path) -> Result<bool, Failure> {
+    let failed = |error: dujiang_pki::Error| {
+        Failure::because("cannot renew the operator's certificate", &error)
+    };
+    let stamp = Bundle::read(file).map_err(failed)?.stamp();
+    let keys: KeyList = client.get("/v1/keys").await?;
+    if keys
+        .items
+        .iter()
+        .any(|key| key.name == KeyName::PlatformCa && key.stamp == stamp)
+    {
+        return Ok(false);
+    }
+
+    let key = SigningRequest::new().map_err(failed)?;
+    let request = RenewalRequest {
+        request: key.pem().to_owned(),
+    };
+    let issued: Certificate = client.post("/v1/identities/operator", &request).await?;
+    Bundle::from_response(&key, issued.certificate, issued.ca_certificate)
+        .and_then(|bundle| bundle.write(file))
+        .map_err(failed)?;
+
+    Ok(true)
+}
+
+/// Renews the bundle at each stage of a rotation.
+pub(crate) async fn keep_current(client: &Client, file: &Path) -> Infallible {
+    loop {
+        // The control plane is briefly unavailable while etcd restarts.
+        let _ = renew(client, file).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,97 @@
+//! Progress spinner and confirmation prompt, both on standard error.
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::time::{Duration, Instant};
+
+use dujiang_types::Failure;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::terminal;
+
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
+/// Minimum time before and between progress lines when standard error is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A spinner on a terminal, and occasional log lines elsewhere.
+#[derive(Debug)]
+pub struct Progress {
+    started: Instant,
+    spinner: RefCell<Option<ProgressBar>>,
+    last_logged: RefCell<(Instant, String)>,
+}
+
+impl Progress {
+    /// Starts the clock. Nothing is shown before the first update.
+    #[expect(clippy::new_without_default, reason = "it reads the clock")]
+    pub fn new() -> Self {
+        let started = Instant::now();
+        Self {
+            started,
+            spinner: RefCell::default(),
+            last_logged: RefCell::new((started, String::new())),
+        }
+    }
+
+    /// Replaces the message.
+    pub fn update(&self, message: impl Display) {
+        let message = terminal::escape(&message.to_string());
+        let mut last = self.last_logged.borrow_mut();
+        if io::stderr().is_terminal() {
+            let mut spinner = self.spinner.borrow_mut();
+            let spinner = spinner.get_or_insert_with(|| {
+                let style = ProgressStyle::with_template("{spinner} [{elapsed}] {wide_msg}")
+                    .expect("valid template");
+                let spinner = ProgressBar::new_spinner()
+                    .with_style(style)
+                    .with_elapsed(self.started.elapsed());
+                spinner.enable_steady_tick(TICK_INTERVAL);
+                spinner
+            });
+            spinner.set_message(message);
+        } else if last.0.elapsed() >= LOG_INTERVAL && last.1 != message {
+            let _ = writeln!(
+                io::stderr(),
+                "{message} ({} s)",
+                self.started.elapsed().as_secs()
+            );
+            *last = (Instant::now(), message);
+        }
+    }
+
+    /// Removes the spinner until the next update, so that other output can be printed.
+    pub fn clear(&self) {
+        self.spinner.take().inspect(ProgressBar::finish_and_clear);
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+/// Prints `label` and reads a line from standard input.
+pub fn prompt(label: &str) -> Result<String, Failure> {
+    let _ = write!(io::stderr(), "{label}");
+    let mut line = String::new();
+    io::stdin()
+        .read_line(&mut line)
+        .map_err(|error| Failure::because("cannot read the input", &error))?;
+    Ok(line.trim().to_owned())
+}
+
+/// Requires the user to type `yes`. Fails without a terminal.
+pub fn confirm(question: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(
+            Failure::rejected("confirmation requires a terminal").hint("pass --yes to skip it")
+        );
+    }
+
+    let confirmed = prompt(&format!("{question} Type yes: "))? == "yes";
+    confirmed
+        .then_some(())
+        .ok_or_else(|| Failure::rejected("not confirmed; nothing was changed"))
+}

@@ -1,0 +1,231 @@
+//! Creates and changes cloud resources, and waits until the engine has applied the change.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use dujiang_api::Kind;
+use dujiang_api::operation::{OperationResponse, OperationSpec};
+use dujiang_client::{Client, Error, Method, Precondition};
+use dujiang_iaas::billing::rating::Estimate;
+use dujiang_types::{Code, Failure};
+use serde_json::{Value, json};
+
+use crate::format::parse_duration;
+use crate::operations;
+use crate::output::{self, Format};
+use crate::progress::Progress;
+use crate::resources::{reference, text};
+
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+// Not a doc comment: clap would use it as the description of every command that flattens this.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriteOptions {
+    /// Only check whether the request would be accepted
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Return as soon as the request is accepted
+    #[arg(long)]
+    no_wait: bool,
+    /// How long to wait; the change continues afterwards
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(crate) output: Format,
+}
+
+/// Whether the response to a write is an operation that awaits approval.
+pub fn awaits_approval(response: &Value) -> bool {
+    response["kind"] == OperationSpec::KIND
+}
+
+impl WriteOptions {
+    /// Sends a creation and returns the response.
+    pub(crate) async fn submit<K: Kind>(
+        &self,
+        client: &Client,
+        name: &str,
+        spec: &K,
+    ) -> Result<Value, Failure> {
+        let resources = client.dynamic(K::PLURAL).dry_run(self.dry_run);
+        Ok(resources
+            .put(name, &json!({"spec": spec}), Some(Precondition::Absent))
+            .await?)
+    }
+
+    /// Creates a resource, waits for it and prints it.
+    pub(crate) async fn create<K: Kind>(
+        &self,
+        client: &Client,
+        name: &str,
+        spec: &K,
+    ) -> Result<(), Failure> {
+        self.finish(client, K::PLURAL, self.submit(client, name, spec).await?)
+            .await
+    }
+
+    /// Changes a resource's spec, waits for it and prints it.
+    pub(crate) async fn update<K: Kind>(
+        &self,
+        client: &Client,
+        name: &str,
+        change: impl Fn(&mut K),
+    ) -> Result<(), Failure> {
+        loop {
+            let mut resource = client.resources::<K>().get(name).await?;
+            change(&mut resource.spec);
+
+            let document = json!({"spec": resource.spec});
+            let revision = resource.metadata.revision.0;
+            let resources = client.dynamic(K::PLURAL).dry_run(self.dry_run);
+            match resources
+                .put(name, &document, Some(Precondition::Revision(revision)))
+                .await
+            {
+                Err(Error::Problem(problem)) if problem.code == Code::RevisionConflict => {}
+                response => return self.finish(client, K::PLURAL, response?).await,
+            }
+        }
+    }
+
+    /// Waits for the resource in a write's response and prints it, or prints the operation that awaits approval.
+    pub(crate) async fn finish(
+        &self,
+        client: &Client,
+        plural: &str,
+        mut response: Value,
+    ) -> Result<(), Failure> {
+        let name = text(&response["metadata"]["name"]);
+        let needs_approval = awaits_approval(&response);
+        if self.dry_run && self.output == Format::Table {
+            let outcome = if needs_approval {
+                "require approval"
+            } else {
+                "be accepted"
+            };
+            return output::line(format_args!("the request would {outcome} (dry run)"));
+        }
+
+        if needs_approval {
+            let pending: OperationResponse = serde_json::from_value(response)
+                .map_err(|error| Failure::because("cannot decode the response", &error))?;
+            return operations::print(&pending, self.output);
+        }
+
+        if response["status"]["conditions"].is_array() {
+            response = self.wait(client, plural, response).await?;
+        }
+        if self.output == Format::Json {
+            return output::json(&response);
+        }
+
+        let state = response["status"]["state"].as_str().unwrap_or("created");
+        let address = response["status"]["address"]
+            .as_str()
+            .map(|address| format!(" at {address}"));
+        output::line(format_args!(
+            "{plural}/{name} is {state}{}",
+            address.unwrap_or_default()
+        ))
+    }
+
+    /// Polls a resource until its `Ready` condition is true. Fails if the engine reports an error.
+    pub(crate) async fn wait(
+        &self,
+        client: &Client,
+        plural: &str,
+        mut resource: Value,
+    ) -> Result<Value, Failure> {
+        let name = reference(&resource);
+        let progress = Progress::new();
+        let started = Instant::now();
+        let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");
+        let mut is_reachable = true;
+        loop {
+            let ready = &resource["status"]["conditions"][0];
+            let state = &resource["status"]["state"];
+            if self.dry_run || self.no_wait || ready["status"] == "True" {
+                return Ok(resource);
+            }
+
+            let message = if is_reachable {
+                format!("{name} is {}: {}", text(state), text(&ready["reason"]))
+            } else {
+                operations::state_unknown(&name)
+            };
+            if state == "failed" || started.elapsed() > self.timeout {
+                return Err(Failure::failed(message).hint(hint));
+            }
+
+            progress.update(message);
+            tokio::time::sleep(
+                (started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX),
+            )
+            .await;
+            match client
+                .dynamic(plural)
+                .get(&name)
+                .await
+                .map_err(Failure::from)
+            {
+                Err(failure) if failure.is_unreachable() => is_reachable = false,
+                response => {
+                    resource = response?;
+                    is_reachable = true;
+                }
+            }
+        }
+    }
+}
+
+/// Requests the cost of a flavor and of storage.
+pub(crate) async fn estimate(
+    client: &Client,
+    flavor: Option<&str>,
+    storage_gib: u64,
+) -> Result<Estimate, Error> {
+    let request = client
+        .request(Method::GET, "/v1/billing/estimate")
+        .query("storage_gib", storage_gib.to_string());
+    flavor
+        .into_iter()
+        .fold(request, |request, flavor| request.query("flavor", flavor))
+        .json()
+        .await
+}
+
+/// Describes an estimate in one line.
+pub(crate) fn describe_estimate(
+    Estimate {
+        currency,
+        hourly,
+        monthly,
+        ..
+    }: &Estimate,
+) -> String {
+    format!("estimated cost: {hourly} {currency} per hour, {monthly} {currency} per month")
+}
+
+/// Prints an estimate on standard error. Without a price list or the permission there is none, which is not an error.
+pub(crate) async fn announce_cost(client: &Client, flavor: Option<&str>, storage_gib: u64) {
+    if let Ok(estimate) = estimate(client, flavor, storage_gib).await {
+        eprintln!("{}", describe_estimate(&estimate));
+    }
+}
+
+/// Sends a file to a `/content` endpoint.
+pub(crate) async fn upload(client: &Client, path: &str, file: &Path) -> Result<(), Failure> {
+    let progress = Progress::new();
+    let size = file.metadata().map_err(Failure::file("read", file))?.len();
+    progress.update(format_args!("uploading {} MiB", size.div_ceil(1 << 20)));
+    Ok(client
+        .request(Method::PUT, path)
+        .file(file)
+        .timeout(UPLOAD_TIMEOUT)
+        .send()
+        .await
+        .map(drop)?)
+}

@@ -1,0 +1,137 @@
+//! Selects and prints resources of any kind, using only the API server's discovery document.
+
+use std::time::Duration;
+
+use dujiang_api::discovery::{Discovery, KindInfo};
+use dujiang_client::Client;
+use dujiang_types::{Failure, Scope};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::context::Context;
+use crate::scopes::ListScope;
+use crate::{format, output};
+
+/// The timeout of a request that may search the archive.
+pub(crate) const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The value of `--output` in resource commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+#[expect(
+    missing_docs,
+    reason = "clap would print variant docs in every command's help"
+)]
+pub enum ResourceFormat {
+    #[default]
+    Table,
+    Json,
+    Yaml,
+}
+
+impl ResourceFormat {
+    /// Prints `value` as JSON or YAML, or calls `text`.
+    pub fn print(
+        self,
+        value: &impl Serialize,
+        text: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Table => text(),
+            Self::Json => output::json(value),
+            Self::Yaml => output::yaml(value),
+        }
+    }
+}
+
+// Not a doc comment: clap would use it as the description of every command that flattens this.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// Resource kind, plural or short name; see `dujiang api-resources`
+    kind: String,
+    /// Resource name, or SCOPE/NAME
+    #[arg(conflicts_with = "all_scopes")]
+    pub(crate) name: Option<String>,
+    /// Label selector, such as zone=dmz,tier!=test,owner,!legacy
+    #[arg(short = 'l', long, conflicts_with = "name", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) selector: Option<String>,
+    #[command(flatten)]
+    list_scope: ListScope,
+}
+
+impl Selection {
+    pub(crate) fn client(&self, context: &Context) -> Result<Client, Failure> {
+        self.list_scope.client(context)
+    }
+
+    pub(crate) async fn kind(&self, client: &Client) -> Result<KindInfo, Failure> {
+        find_kind(&discover(client).await?, &self.kind).cloned()
+    }
+
+    /// Fetches the selected resources. A name that does not exist is an error.
+    pub(crate) async fn fetch(
+        &self,
+        client: &Client,
+        kind: &KindInfo,
+    ) -> Result<Vec<Value>, dujiang_client::Error> {
+        let resources = client.dynamic(&kind.plural);
+        match &self.name {
+            Some(name) => Ok(vec![resources.get(name).await?]),
+            None => resources.list(self.selector.as_deref()).await,
+        }
+    }
+}
+
+/// The kinds that the server knows.
+pub async fn discover(client: &Client) -> Result<Discovery, Failure> {
+    Ok(client.get("/v1/api-resources").await?)
+}
+
+/// The kind that `word` names. Fails with a usage error if there is none.
+pub fn find_kind<'a>(discovery: &'a Discovery, word: &str) -> Result<&'a KindInfo, Failure> {
+    discovery.find(word).ok_or_else(|| {
+        let plurals = format::join(discovery.kinds.iter().map(|kind| &kind.plural));
+        Failure::usage(format!("unknown resource kind {word:?}"))
+            .hint(format!("the kinds are {plurals}"))
+    })
+}
+
+/// The `metadata.name` of a resource.
+pub fn name(resource: &Value) -> &str {
+    resource["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+pub(crate) fn id(resource: &Value) -> &str {
+    resource["metadata"]["id"]
+        .as_str()
+        .unwrap_or_else(|| name(resource))
+}
+
+/// The scope of a resource that the server has returned.
+pub fn scope(resource: &Value) -> Scope {
+    text(&resource["metadata"]["scope"])
+        .parse()
+        .unwrap_or_default()
+}
+
+/// `SCOPE/NAME`, which addresses the resource whatever the client's scope is.
+pub(crate) fn reference(resource: &Value) -> String {
+    scope(resource).path_of(name(resource))
+}
+
+/// `SCOPE/NAME` for display, or only the name in a built-in scope.
+pub fn path(resource: &Value) -> String {
+    if scope(resource).is_built_in() {
+        name(resource).to_owned()
+    } else {
+        reference(resource)
+    }
+}
+
+/// Formats a JSON value for display: strings without quotes, and null as an empty string.
+pub fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}

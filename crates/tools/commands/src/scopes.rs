@@ -1,0 +1,108 @@
+//! Applies the selected scope to what the API server does not resolve itself, and derives a user's default scope.
+
+use std::collections::BTreeSet;
+
+use dujiang_access::Grant;
+use dujiang_client::Client;
+use dujiang_types::ids::NameError;
+use dujiang_types::scope::ID_SEPARATOR;
+use dujiang_types::{Failure, Scope, ScopeLevel};
+
+use crate::context::Context;
+
+// Not a doc comment: clap would use it as the description of every command that flattens this.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListScope {
+    /// Include all scopes that you may read, instead of the selected one
+    #[arg(short = 'A', long)]
+    all_scopes: bool,
+}
+
+impl ListScope {
+    pub(crate) fn client(&self, context: &Context) -> Result<Client, Failure> {
+        let client = context.client()?;
+        Ok(if self.all_scopes {
+            client.unscoped()
+        } else {
+            client
+        })
+    }
+}
+
+/// The tenant, project or environment in which names are resolved: that of `selected`, or else the built-in one.
+/// Fails if `selected` ends above `level`.
+pub(crate) fn at_level(selected: &Scope, level: ScopeLevel) -> Result<Scope, Failure> {
+    if selected.is_platform() {
+        return Ok(Scope::built_in().truncate(level));
+    }
+
+    if selected.level() < level {
+        let message = format!(
+            "this command needs a scope of the form {}, not {selected}",
+            level.pattern()
+        );
+        return Err(Failure::usage(message)
+            .hint("pass --scope, or change the default with `dujiang context set-scope`"));
+    }
+
+    Ok(selected.truncate(level))
+}
+
+/// The id of an application or unit in the selected environment. Status, logs and metrics know only ids.
+pub fn id_of(selected: &Scope, name: &str) -> Result<String, Failure> {
+    if name.contains(ID_SEPARATOR) {
+        return Ok(name.to_owned());
+    }
+
+    Ok(at_level(selected, ScopeLevel::Environment)?.id_of(name))
+}
+
+/// Like [`id_of`], for an `AppId` or a `UnitId`.
+pub fn qualify<Id>(selected: &Scope, name: &Id) -> Result<Id, Failure>
+where
+    Id: AsRef<str> + TryFrom<String, Error = NameError>,
+{
+    Id::try_from(id_of(selected, name.as_ref())?).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// The innermost scope that contains all of a user's grants.
+pub(crate) fn default_for(grants: &BTreeSet<Grant>) -> Scope {
+    let is_common = |scope: &Scope| grants.iter().all(|grant| scope.contains(&grant.scope));
+    grants
+        .first()
+        .and_then(|grant| grant.scope.lineage().filter(is_common).last())
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_scope_contains_all_grants() {
+        for (grants, expected) in [
+            ("member@emei/loans/dev", "emei/loans/dev"),
+            ("member@emei/loans/dev member@emei/loans/uat", "emei/loans"),
+            ("member@emei/loans/dev tenant-admin@emei", "emei"),
+            ("member@emei member@emeishan", ""),
+            ("member@emei auditor", ""),
+        ] {
+            let grants = grants
+                .split(' ')
+                .map(|grant| grant.parse().unwrap())
+                .collect();
+            assert_eq!(default_for(&grants).as_str(), expected);
+        }
+    }
+
+    #[test]
+    fn name_in_a_tenant_never_means_the_built_in_environment() {
+        let environment: Scope = "emei/loans/dev".parse().unwrap();
+        assert_eq!(id_of(&Scope::PLATFORM, "web").unwrap(), "web");
+        assert_eq!(
+            id_of(&environment, "web").unwrap(),
+            environment.id_of("web")
+        );
+        assert!(id_of(&"emei".parse().unwrap(), "web").is_err());
+    }
+}
