@@ -7,13 +7,15 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
 use dujiang_access::quota::{AuditQuotas, Charge, Urgency};
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::audit::{DIGITS, HEAD_KEY, PREFIX, key, second_scope, with_second_scope};
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, StoreLayer, Txn, TxnOutcome, Write};
 use dujiang_types::{Code, Scope};
@@ -21,14 +23,6 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 use tokio::sync::Mutex;
 
-use crate::error::{ApiError, ApiResult};
-
-/// Key prefix of the entries.
-pub(crate) const PREFIX: &str = "audit/";
-/// Width of the zero-padded sequence number in a key.
-pub(crate) const DIGITS: usize = 15;
-/// Key of the chain's head.
-pub(crate) const HEAD_KEY: &str = "audit-head";
 /// Attempts to append while other servers also do.
 const ATTEMPTS: usize = 16;
 /// Denials in one commit. Each takes up to two of a transaction's 128 writes.
@@ -234,25 +228,13 @@ pub(crate) fn event(
     }
 }
 
-pub(crate) fn key(seq: u64) -> String {
-    format!("{PREFIX}{seq:0DIGITS$}")
-}
-
 /// The audited request that the current task serves.
 #[derive(Debug)]
 pub(crate) struct AuditContext {
     /// The event, without the changed records.
     event: AuditEvent,
-    /// A further scope that gets the same entries.
-    second_scope: OnceLock<Scope>,
-    written: AtomicBool,
-}
 
-/// Repeats the audit entries of the current request's changes in a second scope, in which its caller must be authorized.
-pub fn also_audit_in(scope: &Scope) {
-    if let Ok(context) = CONTEXT.try_with(Arc::clone) {
-        context.second_scope.get_or_init(|| scope.clone());
-    }
+    written: AtomicBool,
 }
 
 impl AuditContext {
@@ -260,10 +242,12 @@ impl AuditContext {
     pub(crate) async fn scope<T>(event: AuditEvent, handler: impl Future<Output = T>) -> (T, bool) {
         let context = Arc::new(Self {
             event,
-            second_scope: OnceLock::new(),
+
             written: AtomicBool::new(false),
         });
-        let output = CONTEXT.scope(Arc::clone(&context), handler).await;
+        let output = CONTEXT
+            .scope(Arc::clone(&context), with_second_scope(handler))
+            .await;
         (output, context.written.load(Ordering::Relaxed))
     }
 
@@ -341,8 +325,8 @@ impl StoreLayer for Audited {
         };
 
         let event = context.event_for(&*self.store, &txn).await?;
-        let repeated = context.second_scope.get().map(|scope| AuditEvent {
-            scope: scope.clone(),
+        let repeated = second_scope().map(|scope| AuditEvent {
+            scope,
             ..event.clone()
         });
         let mut events = vec![event];

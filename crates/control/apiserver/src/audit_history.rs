@@ -3,25 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{Entry, Head};
 use dujiang_api::archive::Period;
-use dujiang_api::status::Restored;
-use dujiang_cluster::{Cluster, codec};
-use dujiang_store::backup::BackupEntry;
-use dujiang_types::tolerant;
-
-use crate::archive::{self, Archive, Collection, Description, Record};
-use crate::audit::{DIGITS, HEAD_KEY, PREFIX, key};
-use crate::error::ApiResult;
-use crate::visibility::Visibility;
+use dujiang_control_core::archive::{self, Archive, Collection, Description, Record};
+use dujiang_control_core::audit::{DIGITS, HEAD_KEY, PREFIX, RESTORES_KEY};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, codec};
 
 /// Entries in one prefix listing of the store, and in one partition of the archive.
 const BLOCK: u64 = 1_000;
 const BLOCK_DIGITS: usize = DIGITS - 3;
-/// Key of the sequence numbers after which a restore has skipped ahead.
-pub(crate) const RESTORES_KEY: &str = "audit-restores";
 /// After this time a search returns what it has, and where to continue.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -46,70 +39,6 @@ fn describe(stored: &dujiang_store::Entry) -> dujiang_store::Result<Option<Descr
         block: Some(block_name(entry.seq)),
         outlives: None,
     }))
-}
-
-/// Gives the records of a backup the audit log of the store that they replace, so that a restore erases no entry.
-///
-/// Returns false, and changes nothing, unless that log continues the backup's. The records are no longer sorted.
-pub fn carry_audit_log(backup: &mut Vec<BackupEntry>, replaced: &[BackupEntry]) -> bool {
-    // An entry has the fields of its head.
-    let head_at = |records: &[BackupEntry], key: &str| {
-        let record = records.iter().find(|record| record.key == key)?;
-        tolerant::from_slice::<Head>(record.value.as_bytes()).ok()
-    };
-    let own = head_at(backup, HEAD_KEY).unwrap_or_default();
-    let is_later = head_at(replaced, HEAD_KEY).is_some_and(|head| head.seq >= own.seq);
-
-    let own_key = key(own.seq);
-    let is_same_chain = match head_at(replaced, &own_key) {
-        Some(entry) => entry.digest == own.digest,
-        // It has moved to the archive, with all earlier ones.
-        None => !replaced
-            .iter()
-            .any(|record| record.key.starts_with(PREFIX) && record.key < own_key),
-    };
-    if !is_later || !is_same_chain {
-        return false;
-    }
-
-    let is_audit = |key: &str| key.starts_with(PREFIX) || key == HEAD_KEY || key == RESTORES_KEY;
-    backup.retain(|record| !is_audit(&record.key));
-    backup.extend(
-        replaced
-            .iter()
-            .filter(|record| is_audit(&record.key))
-            .cloned(),
-    );
-    true
-}
-
-/// Appends the entry of a restore to the contents of the restored store; see [`Head::resume`].
-pub fn resume_audit_log(
-    store: &mut BTreeMap<String, Bytes>,
-    restored: &Restored,
-) -> serde_json::Result<()> {
-    let Some(head) = store.get(HEAD_KEY) else {
-        return Ok(());
-    };
-    let head: Head = tolerant::from_slice(head)?;
-    let mut restores: Vec<u64> = match store.get(RESTORES_KEY) {
-        Some(value) => tolerant::from_slice(value)?,
-        None => Vec::new(),
-    };
-
-    let entry = head.resume(restored);
-    restores.push(head.seq);
-    store.insert(key(entry.seq), serde_json::to_vec(&entry)?.into());
-    store.insert(
-        HEAD_KEY.to_owned(),
-        serde_json::to_vec(&entry.head())?.into(),
-    );
-    store.insert(
-        RESTORES_KEY.to_owned(),
-        serde_json::to_vec(&restores)?.into(),
-    );
-
-    Ok(())
 }
 
 /// A search from newer entries to older ones.
@@ -223,7 +152,7 @@ impl Search<'_> {
         };
 
         if let Some(archive) = &history.archive {
-            let cache = self.cluster.cache();
+            let cache = self.cluster.unguarded_snapshot();
             let mut collect = |record: Record| -> ApiResult<()> {
                 if record.is_visible(&cache, self.visibility) {
                     let entry: Entry = codec::decode(&record.into_entry())?.value;
@@ -256,41 +185,5 @@ impl Search<'_> {
         }
 
         Ok(History { archive, ends })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use dujiang_types::Revision;
-
-    use super::*;
-
-    /// A store with these entries of the chain `chain`.
-    fn store(chain: &str, numbers: &[u64]) -> Vec<BackupEntry> {
-        let record = |key: String, seq: u64| BackupEntry {
-            key,
-            revision: Revision(1),
-            value: format!(r#"{{"seq":{seq},"digest":"{chain}{seq}","user":"li"}}"#),
-        };
-        let entries = numbers.iter().map(|seq| record(key(*seq), *seq));
-        let head = numbers.last().map(|seq| record(HEAD_KEY.to_owned(), *seq));
-        entries.chain(head).collect()
-    }
-
-    #[test]
-    fn carries_only_a_continuation() {
-        let backup = store("a", &[1, 2]);
-        for (replaced, is_carried) in [
-            (store("a", &[1, 2, 3]), true),
-            (store("a", &[7, 8]), true),
-            (store("a", &[1]), false),
-            (store("a", &[1, 900]), false),
-            (store("b", &[1, 2, 3]), false),
-            (Vec::new(), false),
-        ] {
-            let mut records = backup.clone();
-            assert_eq!(carry_audit_log(&mut records, &replaced), is_carried);
-            assert_eq!(&records, if is_carried { &replaced } else { &backup });
-        }
     }
 }

@@ -5,11 +5,11 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
+use dujiang_control_core::error::ApiError;
 use dujiang_types::Code;
 use rust_embed::Embed;
 
 use crate::authn::sessions;
-use crate::error::ApiError;
 
 /// The output of `npm run build`.
 #[derive(Embed)]

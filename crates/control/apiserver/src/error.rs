@@ -1,10 +1,7 @@
-//! Fatal server errors, and the errors that handlers return.
+//! Fatal server errors.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-
-pub use dujiang_cluster::error::{ApiError, ApiResult, chain, not_leader};
-pub(crate) use dujiang_cluster::error::{ProblemCode, store_unreachable};
 
 /// A fatal server error.
 #[derive(Debug, thiserror::Error)]

@@ -12,21 +12,23 @@ use dujiang_access::api::UserRequest;
 use dujiang_access::audit::{AuditEvent, STARTED, redact};
 use dujiang_access::quota::Urgency;
 use dujiang_access::{Action, AuditLevel};
+use dujiang_control_core::authz::{AuthzRequest, scope_of_target};
+use dujiang_control_core::body::{self, AuthorizationPending};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult, ProblemCode, chain};
+use dujiang_control_core::proxy;
+use dujiang_control_core::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
+use dujiang_control_core::scopes::{self, RequestScope};
+use dujiang_control_core::shares::{Activity, hold_during};
 use dujiang_store::Txn;
 use dujiang_types::{Code, Scope, ScopeLevel};
 use futures_util::StreamExt as _;
 
 use crate::audit::{self, AuditContext};
-use crate::authz::{AuthzRequest, scope_of_target};
-use crate::body::{self, AuthorizationPending};
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult, ProblemCode, chain};
+use crate::authn::credentials::{self, active_session};
 use crate::flow_control::FlowControl;
-use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
-use crate::scopes::{self, RequestScope};
-use crate::shares::{Activity, hold_during};
 use crate::state::App;
-use crate::{operations, proxy, upload_pace};
+use crate::{operations, upload_pace};
 
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
 const FOLLOWER_ACTIONS: &[Action] = &[
@@ -66,14 +68,14 @@ pub(crate) async fn filter(
         ));
     };
 
-    let Some(caller) = Caller::authenticate(&app, &parts, endpoint.action).await? else {
+    let Some(caller) = credentials::authenticate(&app, &parts, endpoint.action).await? else {
         return Ok(next.run(Request::from_parts(parts, body)).await);
     };
 
     let flows = app.extension::<FlowControl>();
     let flow = caller
         .tenant()
-        .zip(caller.session.as_ref())
+        .zip(active_session(&caller))
         .map(|(tenant, session)| flows.flow(tenant, &session.token));
     let request = Request::from_parts(parts, body);
     let handler = Box::pin(handle(app, caller, route, endpoint, request, next));
@@ -192,7 +194,7 @@ async fn handle(
         return Ok(response);
     }
 
-    let ended = caller.access_ended(app);
+    let ended = caller.access_ended(app.cluster.clone());
     Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(ended))))
 }
 
@@ -204,9 +206,7 @@ async fn authorize(
     requested: &RequestScope,
     parts: &mut Parts,
 ) -> ApiResult<Scope> {
-    request
-        .caller
-        .check_credentials(app, parts, request.action)?;
+    credentials::check_credentials(app, &app.limits, &request.caller, parts, request.action)?;
     if mode != Mode::Filtered {
         return request
             .authorize_path(app, requested, mode == Mode::Deferred)

@@ -11,16 +11,15 @@ use std::time::Duration;
 
 use dujiang_access::limits::TENANT_REQUESTS;
 use dujiang_api::rate_limit::RateLimiter;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::shares::Refusals;
 use dujiang_service::lock;
 use dujiang_types::Code;
 use nix::time::ClockId;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::error::{ApiError, ApiResult};
 
 /// Requests of one tenant that execute at once.
 const SEATS: usize = 2;
@@ -45,9 +44,6 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// Credentials whose flow is remembered.
 const CREDENTIALS_MAX: usize = 4_096;
 
-/// Refused requests by tenant.
-pub(crate) type Refusals = Family<Vec<(&'static str, String)>, Counter>;
-
 /// The flows of all tenants that have sent a request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FlowControl {
@@ -65,7 +61,7 @@ struct Flows {
 impl FlowControl {
     /// The flow of a tenant, one of whose users has authenticated with `token`.
     pub(crate) fn flow(&self, tenant: &str, token: &str) -> Arc<Flow> {
-        let create = || Arc::new(Flow::new(self.refusals_of(tenant)));
+        let create = || Arc::new(Flow::new(self.refusals.of(tenant)));
         let mut flows = lock(&self.flows);
         let flow = Arc::clone(
             flows
@@ -80,12 +76,6 @@ impl FlowControl {
         flows.by_credential.insert(digest(token), Arc::clone(&flow));
 
         flow
-    }
-
-    /// The counter of a tenant's refused requests.
-    pub(crate) fn refusals_of(&self, tenant: &str) -> Counter {
-        let labels = vec![("tenant", tenant.to_owned())];
-        self.refusals.get_or_create(&labels).clone()
     }
 
     /// Refuses a known credential of an overloaded flow before authentication, which reads the store. It charges the

@@ -5,18 +5,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use dujiang_api::host::{Host, HostPhase, HostSpec};
-use dujiang_cache::REVOKED_HOST_KEYS;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_cluster::{Cluster, codec};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::keys::{is_host_key_revoked, revocation_key};
+use dujiang_control_core::{Cluster, codec};
 use dujiang_pki::{Fingerprint, HostKeyCheck, SpiffeId, seal};
 use dujiang_service::lock;
 use dujiang_store::Txn;
 use dujiang_types::keys::HostPublicKey;
 use dujiang_types::{Code, HostId};
 use serde::{Deserialize, Serialize};
-
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 const FINGERPRINT_DIGITS: usize = 64;
 /// A running agent that is locked out presents its host key every few seconds.
@@ -39,23 +37,13 @@ pub(crate) fn revoke(txn: Txn, host: &Host) -> ApiResult<Txn> {
         host: host.id().to_owned(),
         is_control_host: host.spec.control,
     };
-    Ok(txn.put(record_key(&key.fingerprint), codec::encode(&record)?))
-}
-
-fn record_key(fingerprint: &str) -> String {
-    format!("{REVOKED_HOST_KEYS}/{fingerprint}")
-}
-
-/// Whether a host key is revoked, even if a restore has removed the record of that.
-pub(crate) fn is_revoked(app: &App, fingerprint: &str) -> bool {
-    app.cache().record(&record_key(fingerprint)).is_some()
-        || app.trust.keys.current().is_revoked(fingerprint)
+    Ok(txn.put(revocation_key(&key.fingerprint), codec::encode(&record)?))
 }
 
 /// Fails with the remedy if the host's key is revoked.
-pub(crate) fn check_not_revoked(app: &App, host: &Host) -> ApiResult<()> {
+pub(crate) fn check_not_revoked(cluster: &Cluster, host: &Host) -> ApiResult<()> {
     match &host.status.host_key {
-        Some(key) if is_revoked(app, &key.fingerprint) => Err(ApiError::new(
+        Some(key) if is_host_key_revoked(cluster, &key.fingerprint) => Err(ApiError::new(
             Code::Forbidden,
             format!(
                 "the host key of {} is revoked; {}",
@@ -96,11 +84,11 @@ pub(crate) struct Attempts(Arc<Mutex<BTreeMap<HostId, (Instant, bool)>>>);
 
 /// Admits the pinned keys to the API listener. That includes revoked ones, so that their hosts learn the cause.
 #[derive(Debug)]
-pub(crate) struct PinnedKeys(pub(crate) App);
+pub(crate) struct PinnedKeys(pub(crate) Arc<Cluster>);
 
 impl HostKeyCheck for PinnedKeys {
     fn is_pinned(&self, name: &SpiffeId, key: Fingerprint) -> bool {
-        let cache = self.0.cache();
+        let cache = self.0.unguarded_snapshot();
         let Some((id, host)) = name.host().and_then(|id| Some((id, cache.hosts.get(id)?))) else {
             return false;
         };
@@ -121,16 +109,21 @@ pub(crate) fn has_key(host: &Host, key: Fingerprint) -> bool {
 }
 
 /// Why a host obtains no certificates, with the remedy. `age_ms` is the age of its last report.
-pub(crate) fn problem(app: &App, id: &HostId, host: &Host, age_ms: Option<u64>) -> Option<String> {
-    if let Err(error) = check_not_revoked(app, host) {
+pub(crate) fn problem(
+    cluster: &Cluster,
+    id: &HostId,
+    host: &Host,
+    age_ms: Option<u64>,
+) -> Option<String> {
+    if let Err(error) = check_not_revoked(cluster, host) {
         return Some(error.0.detail);
     }
 
-    let attempt = lock(&app.extension::<Attempts>().0).get(id).copied();
+    let attempt = lock(&cluster.extension::<Attempts>().0).get(id).copied();
     let had_pinned_key = attempt
-        .filter(|(at, _)| app.age_ms(*at) <= ATTEMPT_AGE_MAX_MS)
+        .filter(|(at, _)| cluster.age_ms(*at) <= ATTEMPT_AGE_MAX_MS)
         .map(|(_, is_pinned)| is_pinned);
-    let is_silent = age_ms.unwrap_or(app.now_ms()) > ATTEMPT_AGE_MAX_MS;
+    let is_silent = age_ms.unwrap_or(cluster.now_ms()) > ATTEMPT_AGE_MAX_MS;
 
     match (&host.status.host_key, had_pinned_key) {
         (Some(_), Some(false)) => Some(format!(
@@ -153,7 +146,14 @@ pub(crate) struct KeyPinning;
 
 impl KeyPinning {
     fn unpinned_key(cluster: &Cluster, id: &HostId) -> Option<HostPublicKey> {
-        if cluster.cache().hosts.get(id)?.status.host_key.is_some() {
+        if cluster
+            .unguarded_snapshot()
+            .hosts
+            .get(id)?
+            .status
+            .host_key
+            .is_some()
+        {
             return None;
         }
         cluster

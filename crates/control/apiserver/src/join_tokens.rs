@@ -1,17 +1,17 @@
 //! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
 
 use dujiang_api::join::{JoinToken, TokenUse};
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::Txn;
 use dujiang_types::{HostId, Revision};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::authn::sessions::digest;
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// Key prefix. A restore drops these records, because a token used since the backup would work again.
-pub(crate) const PREFIX: &str = "tokens/";
+pub(crate) const PREFIX: &str = dujiang_control_core::accounts::JOIN_TOKENS_PREFIX;
 /// How long an expired token is retained for audits.
 const RETENTION: SignedDuration = SignedDuration::from_hours(90 * 24);
 
@@ -90,8 +90,8 @@ pub(crate) fn is_past_retention(token: &JoinToken, now: Timestamp) -> bool {
 }
 
 /// Reads a token, or fails with 404.
-pub(crate) async fn require(app: &App, id: &str) -> ApiResult<Stored<JoinToken>> {
-    let entry = app.entry(PREFIX.trim_end_matches('/'), id).await?;
+pub(crate) async fn require(cluster: &Cluster, id: &str) -> ApiResult<Stored<JoinToken>> {
+    let entry = cluster.entry(PREFIX.trim_end_matches('/'), id).await?;
     Ok(codec::decode(
         &entry.ok_or_else(|| ApiError::not_found("token", id))?,
     )?)
@@ -105,8 +105,8 @@ pub(crate) fn save(token: &JoinToken, revision: Revision) -> ApiResult<Txn> {
 }
 
 /// The transaction that makes an approved token usable.
-pub(crate) async fn approve(app: &App, id: &str) -> ApiResult<Txn> {
-    let Stored { value, revision } = require(app, id).await?;
+pub(crate) async fn approve(cluster: &Cluster, id: &str) -> ApiResult<Txn> {
+    let Stored { value, revision } = require(cluster, id).await?;
     save(
         &JoinToken {
             pending_approval: None,

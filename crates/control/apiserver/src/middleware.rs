@@ -6,14 +6,14 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use dujiang_cluster::metrics::RequestLabels;
+use dujiang_control_core::cluster::metrics::RequestLabels;
+use dujiang_control_core::error::ApiError;
+use dujiang_control_core::router::{UPLOAD_SUFFIX, UPLOAD_TIME_MAX};
 use dujiang_types::Code;
 use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 
 use crate::authn::sessions;
-use crate::error::ApiError;
 use crate::flow_control::FlowControl;
-use crate::router::{UPLOAD_SUFFIX, UPLOAD_TIME_MAX};
 use crate::state::App;
 
 /// Default request timeout: ten seconds each for the body and the store.
@@ -96,7 +96,7 @@ pub(crate) async fn run_to_completion(
         .extensions()
         .get::<MatchedPath>()
         .is_some_and(|route| route.as_str() == AGENT_REPORT_ROUTE);
-    let (_waiter, handler) = crate::request::scope(next.run(request));
+    let (_waiter, handler) = dujiang_control_core::request::scope(next.run(request));
     let handler = if renews_leases {
         tokio::spawn(handler)
     } else {

@@ -3,10 +3,9 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::Resource;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::{Code, Revision};
 use serde::Serialize;
-
-use crate::error::{ApiError, ApiResult};
 
 /// The condition that the stored resource must meet for a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,21 +5,25 @@
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::{Document, Kind as _};
-use dujiang_cache::REVOKED_HOSTS;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::cache::REVOKED_HOSTS;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::{Code, HostId};
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::admission::{AdmissionRequest, AdmissionStep};
-use crate::error::{ApiError, ApiResult};
 use crate::host_keys;
-use crate::state::App;
 
 /// Writes the record with the deletion, and rejects a new host with a revoked name.
 pub(crate) struct HostRevocation;
 
 impl AdmissionStep for HostRevocation {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         if request.kind.info.plural != HostSpec::PLURAL {
             return Ok(());
         }
@@ -27,7 +31,7 @@ impl AdmissionStep for HostRevocation {
         let name = request.name;
         let key = format!("{REVOKED_HOSTS}/{}", request.name);
         match (&request.old, &request.new) {
-            (None, _) if app.store().get(&key).await?.is_some() => {
+            (None, _) if context.reader.record(&key).is_some() => {
                 let detail = format!(
                     "{name} was removed and its certificates are revoked; choose another name"
                 );
@@ -48,8 +52,8 @@ impl AdmissionStep for HostRevocation {
 }
 
 /// Reads the revoked hosts from the store, because an agent may learn of a removal before this server's cache does.
-pub(crate) async fn removed_hosts(app: &App) -> ApiResult<Vec<HostId>> {
-    let listing = app.store().list(&format!("{REVOKED_HOSTS}/")).await?;
+pub(crate) async fn removed_hosts(cluster: &Cluster) -> ApiResult<Vec<HostId>> {
+    let listing = cluster.store().list(&format!("{REVOKED_HOSTS}/")).await?;
     Ok(listing
         .entries
         .iter()

@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use dujiang_cluster::controller::{Runtime, Statistics};
-use dujiang_cluster::election;
+use dujiang_control_core::cluster::election;
+use dujiang_control_core::controller::{Runtime, Statistics};
+use dujiang_control_core::error::chain;
+use dujiang_control_core::keys::KeyConsumers;
+use dujiang_control_core::{Extensions, archive, scopes};
 use dujiang_pki::{Acceptor, AllowedPeers, Role, TlsListener};
 use dujiang_service::http::{self, Limits, Listener};
 use dujiang_service::lease_thread;
@@ -17,27 +20,18 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::admission::Chain;
-use crate::error::{Error, chain};
-use crate::extensions::Extensions;
+use crate::error::Error;
 use crate::host_keys::PinnedKeys;
-use crate::keys::KeyConsumers;
 use crate::openapi::OpenApiDocument;
 use crate::settings::Follower;
 use crate::state::{App, ServerState, Trust};
-use crate::{archive, console_listener, filters, middleware, scopes};
+use crate::{admission_steps, console_listener, filters, handlers, middleware, operations};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
     connections: 16_384,
     ..Limits::DEFAULT
 };
-
-/// The store without the leader's fence, transactions and auditing. Every server has it as an extension.
-///
-/// Its records are as stored, which suits backups. Read and write resources through `Cluster::versioned` instead.
-#[derive(Debug, Clone)]
-pub struct UnfencedStore(pub Arc<dyn Store>);
 
 /// Configuration of [`serve`].
 #[derive(Debug)]
@@ -131,10 +125,16 @@ impl Server {
         } = extensions;
 
         let (listener, address) = on_lease_thread(bind(listen)).await?;
-        let (router, openapi) = routes.router.split_for_parts();
+        let mut own_routes = handlers::routes();
+        operations::routes(&mut own_routes);
+        own_routes.endpoints.extend(routes.endpoints);
+        let (own_router, own_openapi) = own_routes.router.split_for_parts();
+        let (service_router, mut openapi) = routes.router.split_for_parts();
+        openapi.merge(own_openapi);
+
         state.insert(OpenApiDocument::new(&openapi, &kinds));
-        state.insert(routes.endpoints);
-        state.insert(Chain::new(admission));
+        state.insert(own_routes.endpoints);
+        state.insert(admission_steps::chain(admission));
         state.insert(workflows);
         state.insert(archive::Configuration::new(trust.keys.clone(), collections));
         state.insert(KeyConsumers(key_consumers));
@@ -146,7 +146,8 @@ impl Server {
             ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
 
         // A request passes through the layers from last to first.
-        let router = router
+        let router = own_router
+            .merge(service_router.with_state(app.cluster.clone()))
             .method_not_allowed_fallback(middleware::method_not_allowed)
             .fallback(middleware::not_found)
             .layer(from_fn_with_state(app.clone(), filters::filter))
@@ -188,8 +189,8 @@ impl Server {
 
         let mut runtime = Runtime::new(server.app.cluster.clone(), statistics);
         for (settings, create) in controllers {
-            let app = server.app.clone();
-            runtime.register(settings, Box::new(move || create(&app)));
+            let cluster = server.app.cluster.clone();
+            runtime.register(settings, Box::new(move || create(&cluster)));
         }
         server
             .tasks
@@ -198,7 +199,7 @@ impl Server {
         for (task, run) in tasks {
             server
                 .tasks
-                .spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
+                .spawn(run(server.app.cluster.clone()).map(move |()| Error::Ended { task }));
         }
 
         tracing::info!(%address, "API server listening");
@@ -250,7 +251,7 @@ impl Server {
         self.app.address
     }
 
-    /// The state that handlers and tasks share.
+    /// The state of the server's own handlers.
     pub fn app(&self) -> &App {
         &self.app
     }
@@ -268,7 +269,7 @@ fn acceptor(app: &App) -> Result<Acceptor, Error> {
     Ok(Acceptor::with_host_keys(
         &app.trust.identity,
         AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])),
-        Some(Arc::new(PinnedKeys(app.clone()))),
+        Some(Arc::new(PinnedKeys(app.cluster.clone()))),
     )?)
 }
 

@@ -1,40 +1,31 @@
-//! State shared by all request handlers: the cluster's, plus credentials, policies and connections.
+//! The state of the API server's own handlers: the cluster's, plus the root keys and what signing in needs.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::Extensions;
 use dujiang_api::Registry;
-use dujiang_api::host::Host;
-use dujiang_api::status::StoreView;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::cluster::LocalServer;
+use dujiang_control_core::keys::PublicKeySource;
+use dujiang_control_core::proxy::Clients;
+use dujiang_control_core::stream::Streams;
+use dujiang_control_core::{Cluster, policies};
 use dujiang_pki::{
     AllowedPeers, CertificateAuthority, Identity, KeyName, KeyStore, Role, http_client,
 };
 use dujiang_store::{Layered, Store};
 use dujiang_types::versioned_secret::VersionedSecret;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::audit::{AuditLog, Audited};
 use crate::authn::limits::Limits;
 use crate::authn::oidc::OidcClient;
 use crate::authn::passwords::Hasher;
 use crate::error::Error;
-use crate::policies::PolicyLoader;
-
-/// Maximum number of concurrent event streams.
-const STREAMS_MAX: usize = 256;
-/// Concurrent event streams of platform processes: two for each of 2,000 hosts.
-const MACHINE_STREAMS_MAX: usize = 4_096;
-/// Longest wait for the next bytes of an agent's response.
-const AGENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a request forwarded to the leader; longer than the leader's own.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
-/// Connect timeout for collectors and gateways; short, because each data center has one.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::keys::KeyCustody;
+use crate::operations::OperatorCa;
 
 /// A server's credentials and access configuration.
 #[derive(Debug, Clone)]
@@ -56,6 +47,22 @@ impl Trust {
         self.keys.current().secret(KeyName::PlatformSecret)
     }
 
+    /// Adds what the built-in workflows and controllers, and all services, may do with the credentials.
+    fn grant_capabilities(&self, extensions: &mut Extensions) -> Result<(), Error> {
+        let client = |role| http_client(&self.identity, AllowedPeers::roles(&[role]));
+        let clients = Clients::new(
+            client(Role::Control)?,
+            client(Role::Telemetry)?,
+            client(Role::Agent)?,
+        );
+
+        extensions.insert(clients.map_err(Error::Client)?);
+        extensions.insert(PublicKeySource::new(self.keys.clone()));
+        extensions.insert(OperatorCa::new(self.keys.clone()));
+        extensions.insert(KeyCustody::new(self.keys.clone(), Handle::current()));
+        Ok(())
+    }
+
     /// The server's identity as an etcd client.
     pub fn store_identity(&self) -> Result<Identity, Error> {
         Ok(Identity::from_keys(
@@ -67,34 +74,25 @@ impl Trust {
     }
 }
 
-/// The handle that handlers and tasks receive.
+/// The handle that the API server's own handlers receive. Services, workflows and controllers get only the [`Cluster`].
 pub type App = Arc<ServerState>;
 
 /// State of a running server.
 #[derive(Debug)]
 pub struct ServerState {
-    /// The part that controllers get. Its fields and methods are also available directly.
+    /// The part that services get. Its fields and methods are also available directly.
     pub cluster: Arc<Cluster>,
     /// Credentials and access configuration.
     pub trust: Trust,
-    /// Authorization policies.
-    pub policies: PolicyLoader,
     /// Address of the mTLS listener.
     pub address: SocketAddr,
     /// The runtime of everything that must stay off the lease thread.
     pub(crate) workers: Handle,
-    pub(crate) streams: Arc<Semaphore>,
-    pub(crate) machine_streams: Arc<Semaphore>,
     pub(crate) closing: watch::Sender<bool>,
-    pub(crate) size: watch::Sender<Option<StoreView>>,
-    pub(crate) status_json: watch::Sender<Arc<str>>,
     pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) hasher: Hasher,
     pub(crate) limits: Limits,
     pub(crate) oidc: OidcClient,
-    pub(crate) peers: reqwest::Client,
-    pub(crate) collectors: reqwest::Client,
-    pub(crate) agents: reqwest::Client,
 }
 
 impl ServerState {
@@ -106,7 +104,7 @@ impl ServerState {
         address: SocketAddr,
         trust: Trust,
         kinds: Registry,
-        extensions: Extensions,
+        mut extensions: Extensions,
     ) -> Result<App, Error> {
         let audit_log = Arc::new(AuditLog::new(Arc::clone(&store)));
         let audited = |store: Arc<dyn Store>| -> Arc<dyn Store> {
@@ -115,55 +113,34 @@ impl ServerState {
                 audit_log: Arc::clone(&audit_log),
             }))
         };
+
+        let closing = watch::Sender::new(false);
+        let hasher = Hasher::default();
+        extensions.insert(Arc::clone(&audit_log));
+        extensions.insert(hasher.clone());
+        extensions.insert(Streams::new(closing.clone()));
+        extensions.insert(LocalServer {
+            address,
+            dc: trust.identity.name().dc().cloned(),
+        });
+        trust.grant_capabilities(&mut extensions)?;
+
         let cluster =
             Cluster::load(store, election_store, &audited, name, kinds, extensions).await?;
-        let client = |role| http_client(&trust.identity, AllowedPeers::roles(&[role]));
+        // Otherwise the first request would wait for their compilation.
+        policies::current(&cluster);
 
         Ok(Arc::new(Self {
-            policies: PolicyLoader::new(cluster.cache.watch()),
             cluster,
-            peers: client(Role::Control)?
-                .timeout(FORWARD_TIMEOUT)
-                .build()
-                .map_err(Error::Client)?,
-            collectors: client(Role::Telemetry)?
-                .connect_timeout(CONNECT_TIMEOUT)
-                .build()
-                .map_err(Error::Client)?,
-            agents: client(Role::Agent)?
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(AGENT_READ_TIMEOUT)
-                .pool_max_idle_per_host(0)
-                .build()
-                .map_err(Error::Client)?,
-            machine_streams: Arc::new(Semaphore::new(MACHINE_STREAMS_MAX)),
             oidc: OidcClient::new(trust.identity.clone()),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            closing: watch::Sender::new(false),
-            size: watch::Sender::new(None),
-            status_json: watch::Sender::new(Arc::from("")),
-            hasher: Hasher::default(),
+            closing,
+            hasher,
             limits: Limits::default(),
             workers: Handle::current(),
             trust,
             address,
             audit_log,
         }))
-    }
-
-    /// All hosts with a gateway, starting with the reporting ones in this server's data center.
-    pub fn hosts_nearest_first(&self) -> Vec<Host> {
-        let cache = self.cache();
-        let mut all = Vec::from_iter(&cache.hosts);
-        all.retain(|(_, host)| !host.spec.witness);
-        all.sort_by_key(|(name, host)| {
-            (
-                !self.is_reporting(name),
-                Some(&host.spec.dc) != self.trust.identity.name().dc(),
-            )
-        });
-
-        all.into_iter().map(|(_, host)| host.clone()).collect()
     }
 }
 

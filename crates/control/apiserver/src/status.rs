@@ -11,17 +11,18 @@ use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
 use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
 use dujiang_api::unit::Unit;
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::controller::verdict;
 use dujiang_unit::rpo;
+use tokio::sync::watch;
 
-use crate::error::{ApiError, ApiResult};
 use crate::host_keys;
-use crate::state::App;
+use crate::store_size::StoreSize;
 
 /// Interval between status events.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,43 +30,47 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The name of the [`Publisher`], which each new watcher triggers.
 pub(crate) const PUBLISHER: &str = "status";
 
+/// The latest status as JSON, for its watchers; an extension of every server.
+#[derive(Clone, Default)]
+pub(crate) struct StatusFeed(pub(crate) watch::Sender<Arc<str>>);
+
 /// Serializes the status once per interval for all watchers, while there are any.
-pub(crate) struct Publisher(pub(crate) App);
+pub(crate) struct Publisher;
 
 impl Controller for Publisher {
     fn watch(&self, _: &Cluster, _: &Event, _: &mut Queue) {}
 
-    async fn reconcile(&self, _: &Cluster, _: &str) -> ApiResult<Action> {
-        let Self(app) = self;
-        if app.status_json.receiver_count() == 0 {
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let StatusFeed(feed) = cluster.extension();
+        if feed.receiver_count() == 0 {
             return Ok(Action::Done);
         }
 
-        let text = serde_json::to_string(&status(app)).map_err(ApiError::internal)?;
-        app.status_json.send_replace(Arc::from(text));
+        let text = serde_json::to_string(&status(cluster)).map_err(ApiError::internal)?;
+        feed.send_replace(Arc::from(text));
         Ok(Action::RequeueAfter(PUBLISH_INTERVAL))
     }
 }
 
 /// Builds the current status.
-pub(crate) fn status(app: &App) -> Status {
-    let cache = app.cache();
+pub(crate) fn status(cluster: &Cluster) -> Status {
+    let cache = cluster.unguarded_snapshot();
     let units = cache
         .units
         .iter()
-        .map(|(id, unit)| (id.clone(), unit_view(app, id, unit)));
+        .map(|(id, unit)| (id.clone(), unit_view(cluster, id, unit)));
     Status {
-        at: app.now(),
-        leader: app.leader.name(),
+        at: cluster.now(),
+        leader: cluster.leader.name(),
         revision: cache.revision,
-        routing: app.routing_version(),
+        routing: cluster.routing_version(),
         version: cache.platform_version.clone(),
         units: units.collect(),
-        hosts: hosts(app, &cache),
-        agents: agents(app, &cache),
-        gateways: gateways(app, &cache),
+        hosts: hosts(cluster, &cache),
+        agents: agents(cluster, &cache),
+        gateways: gateways(cluster, &cache),
         operations: cache.operations.values().cloned().collect(),
-        store: app.size.borrow().clone(),
+        store: cluster.extension::<StoreSize>().0.borrow().clone(),
         drained: cache
             .datacenters
             .iter()
@@ -76,8 +81,8 @@ pub(crate) fn status(app: &App) -> Status {
     }
 }
 
-fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
-    let observed = ObservedState::of(app, unit);
+fn unit_view(cluster: &Cluster, id: &UnitId, unit: &Unit) -> UnitView {
+    let observed = ObservedState::of(cluster, unit);
     let home = observed.fresh_report(&unit.status.home);
     let standbys = home.and_then(|report| match &report.state {
         ReplicaState::Primary { standbys, .. } => Some(standbys),
@@ -105,35 +110,37 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
     });
 
     let replicas: BTreeMap<_, _> = replicas.collect();
-    let rpo = rpo_of(app, id, &observed, unit);
+    let rpo = rpo_of(cluster, id, &observed, unit);
     UnitView {
         unit: unit.clone(),
         health: verdict(&observed.view(unit, None)),
-        dev_test: app.cache().is_in_zone(unit.scope(), DEV_TEST),
-        waiting: app.unit(id).waiting(),
+        dev_test: cluster
+            .unguarded_snapshot()
+            .is_in_zone(unit.scope(), DEV_TEST),
+        waiting: cluster.unit(id).waiting(),
         replicas,
         rpo,
     }
 }
 
-fn rpo_of(app: &App, id: &UnitId, observed: &ObservedState, unit: &Unit) -> CurrentRpo {
-    let progress = app.observed().progress(id);
+fn rpo_of(cluster: &Cluster, id: &UnitId, observed: &ObservedState, unit: &Unit) -> CurrentRpo {
+    let progress = cluster.observed().progress(id);
     rpo::current_rpo(&observed.view(unit, None), &progress)
 }
 
-fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
-    let observed = app.observed();
+fn hosts(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
+    let observed = cluster.observed();
     let view = |(name, host): (&HostId, &Host)| {
         let seen = observed.agents.get(name);
         let member = seen.and_then(|seen| seen.report.member.as_ref());
-        let age_ms = seen.map(|seen| app.age_ms(seen.at));
-        let reporting = age_ms.is_some_and(|age| age <= app.timing().fresh_ms);
+        let age_ms = seen.map(|seen| cluster.age_ms(seen.at));
+        let reporting = age_ms.is_some_and(|age| age <= cluster.timing().fresh_ms);
         (
             name.clone(),
             HostView {
                 dc: host.spec.dc.clone(),
                 phase: host.status.phase,
-                credential_problem: host_keys::problem(app, name, host, age_ms),
+                credential_problem: host_keys::problem(cluster, name, host, age_ms),
                 unknown_units: seen.map_or_else(Vec::new, |seen| {
                     unknown_units(cache, &seen.report.unassigned_units)
                 }),
@@ -180,15 +187,15 @@ fn current<'a, T>(
     all
 }
 
-fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
-    let observed = app.observed();
-    let fresh_ms = app.timing().fresh_ms;
+fn agents(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
+    let observed = cluster.observed();
+    let fresh_ms = cluster.timing().fresh_ms;
     let view = |dc: &DcId| {
         let agents = current(
             cache,
             dc,
             &observed.agents,
-            |seen| app.age_ms(seen.at),
+            |seen| cluster.age_ms(seen.at),
             fresh_ms,
         );
         let has_several = cache
@@ -238,15 +245,15 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
         .collect()
 }
 
-fn gateways(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
-    let fresh_ms = app.timing().gateway_alive_ms();
-    let observed = app.observed();
+fn gateways(cluster: &Cluster, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
+    let fresh_ms = cluster.timing().gateway_alive_ms();
+    let observed = cluster.observed();
     let view = |dc: &DcId| {
         let gateways = current(
             cache,
             dc,
             &observed.gateways,
-            |seen| app.age_ms(seen.at),
+            |seen| cluster.age_ms(seen.at),
             fresh_ms,
         );
         let age_ms = gateways.first().map(|(age_ms, ..)| *age_ms);

@@ -3,12 +3,12 @@
 use dujiang_access::audit::{AuditEvent, AuthMethod};
 use dujiang_api::host::Host;
 use dujiang_api::member::Resumption;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
 use dujiang_types::HostId;
 
 use crate::audit::{self, AuditContext};
-use crate::error::ApiResult;
 
 const ACTION: &str = "store.resume";
 
@@ -26,7 +26,7 @@ fn unaudited(cluster: &Cluster, id: &HostId) -> Option<(Host, Resumption)> {
         .as_ref()?
         .resumed
         .clone()?;
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let host = cache.hosts.get(id)?;
 
     let is_new = host.spec.control && host.status.store_resumed_at != Some(resumed.at);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use dujiang_api::status::StoreView;
-use dujiang_cluster::controller::Periodic;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::Periodic;
 use dujiang_store::Size;
-
-use crate::state::App;
+use tokio::sync::watch;
 
 /// Measurement interval.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -15,24 +15,31 @@ const WARN_PERCENT: u64 = 60;
 const REMEDY: &str =
     "run `dujiang store compact`, and check `dujiang get operations` for the cause";
 
+/// The latest measurement; an extension of every server.
+#[derive(Clone, Default)]
+pub(crate) struct StoreSize(pub(crate) watch::Sender<Option<StoreView>>);
+
 /// Measures the store periodically.
-pub(crate) fn monitor(app: &App) -> Periodic {
-    let app = app.clone();
+pub(crate) fn monitor(cluster: &Cluster) -> Periodic {
+    let cluster = cluster.handle();
     Periodic::new(INTERVAL, move || {
-        let app = app.clone();
-        Box::pin(async move { Ok(measure(&app).await?) })
+        let cluster = cluster.clone();
+        Box::pin(async move { Ok(measure(&cluster).await?) })
     })
 }
 
 /// Measures the store once and logs a change of the alarm.
-pub(crate) async fn measure(app: &App) -> dujiang_store::Result<()> {
-    let size = app.store().size().await?;
+pub(crate) async fn measure(cluster: &Cluster) -> dujiang_store::Result<()> {
+    let size = cluster.store().size().await?;
     let view = StoreView {
         bytes: size.bytes,
         quota_bytes: size.quota_bytes,
         alarm: alarm(&size),
     };
-    let before = app.size.send_replace(Some(view.clone()));
+    let before = cluster
+        .extension::<StoreSize>()
+        .0
+        .send_replace(Some(view.clone()));
     let was_raised = before.is_some_and(|before| before.alarm.is_some());
 
     match &view.alarm {

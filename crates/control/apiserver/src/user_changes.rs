@@ -1,21 +1,22 @@
 //! Transactions that create, update, reset and delete users.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use dujiang_access::Grant;
 use dujiang_access::audit::Entry;
-use dujiang_access::member;
+use dujiang_access::{Grant, member};
 use dujiang_api::operation::{UserAccess, UserChange};
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::{persons, users};
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::Txn;
 use dujiang_types::validation::join;
 use dujiang_types::{Code, Revision};
 use uuid::Uuid;
 
-use crate::authn::users;
-use crate::authn::{factors, passwords, persons};
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
+use crate::audit::AuditLog;
+use crate::authn::{factors, passwords};
 
 /// Maximum number of members of one tenant.
 const MEMBERS_MAX: usize = 200;
@@ -33,7 +34,7 @@ pub(crate) struct Planned {
 
 /// Builds the transaction for a user change. `share` is the requester's share of a one-time password.
 pub(crate) async fn plan(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
     change: &UserChange,
     share: Option<&str>,
@@ -47,7 +48,7 @@ pub(crate) async fn plan(
         ..
     } = change
     else {
-        return plan_revocation(app, name, change, share).await;
+        return plan_revocation(cluster, name, change, share).await;
     };
 
     let roles = parse_roles(name, roles)?;
@@ -57,13 +58,13 @@ pub(crate) async fn plan(
         if *disabled { ", disabled" } else { "" }
     );
 
-    let now = app.now();
-    let old = users::get(&**app.store(), name).await?;
+    let now = cluster.now();
+    let old = users::get(&**cluster.store(), name).await?;
     if old.as_ref().map(|old| access_of(&old.value)) != *was {
-        return Err(conflict_error(app, name).await?);
+        return Err(conflict_error(cluster, name).await?);
     }
 
-    check_scopes(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
+    check_scopes(cluster, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
     if let Some(Stored {
         value: user,
         revision,
@@ -101,9 +102,9 @@ pub(crate) async fn plan(
         });
     }
 
-    check_user_limit(app, name).await?;
+    check_user_limit(cluster, name).await?;
 
-    let (password, hash) = one_time_password(app, *service, share).await?;
+    let (password, hash) = one_time_password(cluster, *service, share).await?;
     let user = users::User {
         display: display.clone(),
         roles,
@@ -145,7 +146,7 @@ fn parse_roles(name: &str, roles: &BTreeSet<String>) -> ApiResult<BTreeSet<Grant
 
 /// Plans the deletion of a user, or else a reset of the credentials.
 async fn plan_revocation(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
     change: &UserChange,
     share: Option<&str>,
@@ -153,7 +154,7 @@ async fn plan_revocation(
     let Stored {
         value: user,
         revision,
-    } = require_user(app, name).await?;
+    } = require_user(cluster, name).await?;
     if *change == UserChange::Delete {
         let key = users::key(name);
         let summary = format!("delete user {name} ({})", join(&user.roles));
@@ -162,14 +163,14 @@ async fn plan_revocation(
             .delete(key)
             .delete(factors::key(name));
         return Ok(Planned {
-            txn: persons::record_deletion(&**app.store(), txn, name, app.now()).await?,
+            txn: persons::record_deletion(&**cluster.store(), txn, name, cluster.now()).await?,
             password: None,
             summary,
         });
     }
 
     let summary = format!("reset the credentials of {name}");
-    let (password, hash) = one_time_password(app, user.service, share).await?;
+    let (password, hash) = one_time_password(cluster, user.service, share).await?;
     let activated = user.activated || !user.must_change;
     let must_change = !user.service;
     let user = users::User {
@@ -178,7 +179,7 @@ async fn plan_revocation(
         activated,
         subject: None,
         generation: Uuid::new_v4(),
-        revoked_at: Some(app.now()),
+        revoked_at: Some(cluster.now()),
         ..user
     };
 
@@ -190,7 +191,7 @@ async fn plan_revocation(
 }
 
 /// Checks that the platform, or the tenant of a member, can have one more user.
-async fn check_user_limit(app: &App, name: &str) -> ApiResult<()> {
+async fn check_user_limit(cluster: &Cluster, name: &str) -> ApiResult<()> {
     let tenant = member::tenant_of(name);
     let limit = if tenant.is_some() {
         MEMBERS_MAX
@@ -198,7 +199,7 @@ async fn check_user_limit(app: &App, name: &str) -> ApiResult<()> {
         USERS_MAX
     };
 
-    let listing = app.store().list(users::PREFIX).await?;
+    let listing = cluster.store().list(users::PREFIX).await?;
     let peers = listing
         .entries
         .iter()
@@ -214,14 +215,17 @@ async fn check_user_limit(app: &App, name: &str) -> ApiResult<()> {
 }
 
 /// Builds a conflict error that names the last editor from the audit log.
-pub(crate) async fn conflict_error(app: &App, name: &str) -> ApiResult<ApiError> {
+pub(crate) async fn conflict_error(cluster: &Cluster, name: &str) -> ApiResult<ApiError> {
     let key = users::key(name);
     let mentions_user = |entry: &Entry| {
         [&entry.before, &entry.after]
             .iter()
             .any(|side| side.get(&key).is_some())
     };
-    let last = app.audit_log.find_recent(mentions_user).await?;
+    let last = cluster
+        .extension::<Arc<AuditLog>>()
+        .find_recent(mentions_user)
+        .await?;
 
     // An approved change is attributed to its requester.
     let by = last.as_ref().map_or("another user", |entry| {
@@ -240,7 +244,7 @@ pub(crate) fn access_of(user: &users::User) -> UserAccess {
 
 /// Checks that newly granted roles refer to existing scopes.
 async fn check_scopes(
-    app: &App,
+    cluster: &Cluster,
     roles: &BTreeSet<Grant>,
     previous: Option<&BTreeSet<Grant>>,
 ) -> ApiResult<()> {
@@ -251,7 +255,7 @@ async fn check_scopes(
         let Some(key) = grant.scope_key() else {
             continue;
         };
-        if app.store().get(&key).await?.is_none() {
+        if cluster.store().get(&key).await?.is_none() {
             return Err(ApiError::invalid(match &grant.data_center {
                 Some(dc) => format!("roles: data center {dc} does not exist"),
                 None => format!(
@@ -265,16 +269,18 @@ async fn check_scopes(
     Ok(())
 }
 
-pub(crate) async fn require_user(app: &App, name: &str) -> ApiResult<Stored<users::User>> {
+pub(crate) async fn require_user(cluster: &Cluster, name: &str) -> ApiResult<Stored<users::User>> {
     let missing = || ApiError::new(Code::NotFound, format!("user {name:?} does not exist"));
     member::check_user_name(name).map_err(|_| missing())?;
-    users::get(&**app.store(), name).await?.ok_or_else(missing)
+    users::get(&**cluster.store(), name)
+        .await?
+        .ok_or_else(missing)
 }
 
 /// Returns the part of a new one-time password to disclose, and the hash of the whole. Service accounts have
 /// neither.
 async fn one_time_password(
-    app: &App,
+    cluster: &Cluster,
     service: bool,
     share: Option<&str>,
 ) -> ApiResult<(Option<String>, String)> {
@@ -285,7 +291,12 @@ async fn one_time_password(
     let rest = passwords::random();
     let first = share.map_or_else(passwords::random, str::to_owned);
     let secret = format!("{first}-{rest}");
-    let hash = app.hasher.acquire().await?.hash(secret.clone()).await?;
+    let hash = cluster
+        .extension::<passwords::Hasher>()
+        .acquire()
+        .await?
+        .hash(secret.clone())
+        .await?;
     Ok((Some(if share.is_some() { rest } else { secret }), hash))
 }
 

@@ -9,10 +9,10 @@ use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind, Object};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::approval::Requirement;
-use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::approval::Requirement;
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
@@ -20,19 +20,26 @@ use dujiang_pki::ApplicationKeys;
 use dujiang_types::secret::ENCRYPTED_PREFIX;
 use dujiang_types::{AppId, Code};
 
+use crate::keys::ApplicationCredentials;
+
 pub(crate) struct ApplicationAdmission;
 
 impl AdmissionStep for ApplicationAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        let reader = &context.reader;
         let caller = request.caller;
         let old = request.old.as_ref();
-        check_bucket(app, request.new.as_ref(), old)?;
+        check_bucket(reader, request.new.as_ref(), old)?;
 
         if let (Some(old), None) = (old, &request.new)
             && !caller.has_certificate()
             && !request.approved
         {
-            return check_deletion(app, old);
+            return check_deletion(reader, old);
         }
 
         // The rollout that the change belongs to has checked its privileges, and has been approved.
@@ -58,12 +65,12 @@ impl AdmissionStep for ApplicationAdmission {
                 let mut config = typed::<ConfigSpec>(new)?;
                 config
                     .status
-                    .record(&config.spec.values, &caller.name, app.now());
+                    .record(&config.spec.values, &caller.name, context.now());
                 *new = config.to_document();
                 return Ok(());
             }
             SecretSpec::KIND => {
-                *new = encrypt(app, typed(new)?)?.to_document();
+                *new = encrypt(context, typed(new)?)?.to_document();
                 return Ok(());
             }
             ApiSpec::KIND => {
@@ -74,19 +81,22 @@ impl AdmissionStep for ApplicationAdmission {
 
                 // Subscribers keep their access when the zone is removed, so that needs approval too.
                 let was_published = old.as_ref().is_some_and(|old| old.zone.is_some());
-                let zones = zones(app, &[api.application.as_str()]).await?;
+                let zones = zones(reader, &[api.application.as_str()]);
                 (admit_api_use(&zones, &api, None).map_err(ApiError)? || was_published)
                     && old.is_none_or(|old| exposure(&old) != exposure(&api))
             }
             SubscriptionSpec::KIND if old.is_none_or(|old| old.spec != new.spec) => {
                 let subscription = typed::<SubscriptionSpec>(new)?;
-                let api = app.require::<ApiSpec>(&subscription.api_id()).await?.spec;
+                let api_id = subscription.api_id();
+                let api = reader
+                    .find::<ApiSpec>(&api_id)?
+                    .ok_or_else(|| ApiError::not_found(ApiSpec::KIND, &api_id))?
+                    .spec;
                 let consumer = subscription.spec.application.as_ref().map(AppId::as_str);
                 let zones = zones(
-                    app,
+                    reader,
                     &[api.application.as_str(), consumer.unwrap_or_default()],
-                )
-                .await?;
+                );
                 admit_api_use(&zones, &api, consumer).map_err(ApiError)?
             }
             _ => return Ok(()),
@@ -117,18 +127,14 @@ pub fn check_routes(new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> Api
 }
 
 /// Refuses to declare a bucket without an object store, and to delete one that its application declares.
-fn check_bucket(app: &App, new: Option<&Document>, old: Option<&Document>) -> ApiResult<()> {
+fn check_bucket(reader: &Reader, new: Option<&Document>, old: Option<&Document>) -> ApiResult<()> {
     let declares_bucket = |document: &Document| {
         document.kind == ApplicationSpec::KIND && !document.spec["bucket"].is_null()
     };
 
     if new.is_some_and(declares_bucket)
         && !old.is_some_and(declares_bucket)
-        && app
-            .cache
-            .reader()
-            .get::<ObjectStoreSpec>(OBJECT_STORE)
-            .is_none()
+        && reader.get::<ObjectStoreSpec>(OBJECT_STORE).is_none()
     {
         return Err(ApiError::invalid(
             "spec.bucket: the platform has no ObjectStore; ask an administrator to apply one, such as examples/storage.yaml",
@@ -137,9 +143,7 @@ fn check_bucket(app: &App, new: Option<&Document>, old: Option<&Document>) -> Ap
 
     if let (None, Some(bucket)) = (new, old)
         && bucket.kind == BucketSpec::KIND
-        && app
-            .cache
-            .reader()
+        && reader
             .get::<ApplicationSpec>(bucket.id())
             .is_some_and(|application| application.declared_bucket().is_some())
     {
@@ -157,8 +161,7 @@ fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
 }
 
 /// The part of the inventory that determines the zones of the applications with these ids.
-pub async fn zones(app: &App, applications: &[&str]) -> ApiResult<Inventory> {
-    let reader = app.cache.read().await?;
+pub(crate) fn zones(reader: &Reader, applications: &[&str]) -> Inventory {
     let mut inventory = Inventory::default();
     for id in applications {
         let Some(application) = reader.document(ApplicationSpec::PLURAL, id) else {
@@ -173,7 +176,7 @@ pub async fn zones(app: &App, applications: &[&str]) -> ApiResult<Inventory> {
         }
     }
 
-    Ok(inventory)
+    inventory
 }
 
 /// What a change of an application can need beyond the permission to write it.
@@ -245,19 +248,13 @@ pub(crate) fn check_command(spec: &ApplicationSpec) -> ApiResult<()> {
 }
 
 /// Only an operator certificate can create an application on the SDK, and so only that can destroy its data.
-fn check_deletion(app: &App, old: &Document) -> ApiResult<()> {
+fn check_deletion(reader: &Reader, old: &Document) -> ApiResult<()> {
     if old.kind != ApplicationSpec::KIND || old.spec["sdk"] != true {
         return Ok(());
     }
 
     let key = ApplicationSpec::key(old.id());
-    if app
-        .cache
-        .reader()
-        .referring::<UnitSpec>(&key)
-        .next()
-        .is_none()
-    {
+    if reader.referring::<UnitSpec>(&key).next().is_none() {
         return Ok(());
     }
 
@@ -268,13 +265,18 @@ fn check_deletion(app: &App, old: &Document) -> ApiResult<()> {
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
-fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<SecretSpec>> {
-    let resources = app.cache.reader();
-    let application = resources
+fn encrypt(
+    context: &AdmissionContext<'_>,
+    mut secret: Object<SecretSpec>,
+) -> ApiResult<Object<SecretSpec>> {
+    let application = context
+        .reader
         .get::<ApplicationSpec>(secret.id())
         .ok_or_else(|| ApiError::not_found(ApplicationSpec::KIND, secret.id()))?;
 
-    let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
+    let key = context
+        .extension::<ApplicationCredentials>()
+        .application_keys(&application.metadata);
     encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
 }
 

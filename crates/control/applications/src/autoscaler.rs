@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::proxy::Prometheus;
-use dujiang_cache::transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::{Cluster, proxy};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_service::lock;
 
@@ -66,24 +64,15 @@ impl Autoscaler {
 }
 
 /// Samples the load of each application that has autoscaling.
+#[derive(Default)]
 pub(crate) struct Autoscaling {
-    prometheus: Prometheus,
     autoscalers: Mutex<BTreeMap<String, Autoscaler>>,
-}
-
-impl Autoscaling {
-    pub(crate) fn new(app: &App) -> Self {
-        Self {
-            prometheus: Prometheus::new(app),
-            autoscalers: Mutex::default(),
-        }
-    }
 }
 
 impl Controller for Autoscaling {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
         if let Some(id) = event.changed::<ApplicationSpec>() {
             queue.add_after(id, INTERVAL);
@@ -91,7 +80,7 @@ impl Controller for Autoscaling {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let application = cache
             .get::<ApplicationSpec>(id)
             .filter(|application| application.is_active());
@@ -103,7 +92,7 @@ impl Controller for Autoscaling {
         };
 
         let current = application.spec.instances;
-        let load = load(&self.prometheus, id, spec).await;
+        let load = load(cluster, id, spec).await;
         let needed = lock(&self.autoscalers)
             .entry(id.to_owned())
             .or_default()
@@ -120,7 +109,7 @@ impl Controller for Autoscaling {
     }
 }
 
-async fn load(prometheus: &Prometheus, name: &str, spec: AutoscaleSpec) -> Option<f64> {
+async fn load(cluster: &Cluster, name: &str, spec: AutoscaleSpec) -> Option<f64> {
     let targets = [
         (
             "dujiang_sidecar_cpu_seconds_total",
@@ -141,7 +130,9 @@ async fn load(prometheus: &Prometheus, name: &str, spec: AutoscaleSpec) -> Optio
     });
     let mut highest = None::<f64>;
     for query in queries.collect::<Vec<_>>() {
-        let value = *prometheus.query(&format!("max({query})")).await?.first()?;
+        let value = *proxy::query(cluster, &format!("max({query})"))
+            .await?
+            .first()?;
         highest = Some(highest.map_or(value, |other| other.max(value)));
     }
 

@@ -6,9 +6,9 @@ use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_hosts::tasks;
 use dujiang_types::{AppId, Code, HostId};
 use jiff::SignedDuration;
@@ -37,8 +37,8 @@ pub(crate) fn rejected(detail: String) -> ApiError {
 }
 
 /// The application; an error if it is suspended or deleted.
-pub(crate) async fn require_active(app: &App, id: &AppId) -> ApiResult<Application> {
-    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
+pub(crate) async fn require_active(cluster: &Cluster, id: &AppId) -> ApiResult<Application> {
+    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     if !application.is_active() {
         return Err(rejected(format!(
             "{} is not running; deploy it first",
@@ -56,15 +56,15 @@ impl Command<'_> {
     /// leader can choose a second host. Fails with 409 if the command cannot start, times out or loses its host.
     pub async fn poll(
         &self,
-        app: &App,
+        cluster: &Cluster,
         operation: &mut Operation,
         host: &mut Option<HostId>,
     ) -> ApiResult<Option<CommandOutput>> {
         let Some(chosen) = host.clone() else {
-            *host = self.choose_host(app);
+            *host = self.choose_host(cluster);
             return match host {
                 Some(_) => Ok(None),
-                None => wait_to_start(app, operation, "waiting for a host").map(|()| None),
+                None => wait_to_start(cluster, operation, "waiting for a host").map(|()| None),
             };
         };
 
@@ -76,11 +76,11 @@ impl Command<'_> {
             is_logged: self.is_logged,
         }));
 
-        match tasks::poll(app, operation, "command", &chosen, work).await? {
+        match tasks::poll(cluster, operation, "command", &chosen, work).await? {
             TaskState::Succeeded(output) => serde_json::from_value(output).map(Some).map_err(ApiError::internal),
             TaskState::Failed(cause) => Err(rejected(format!("the command failed: {cause}"))),
-            TaskState::Blocked(reason) if reason != tasks::UNREACHABLE => wait_to_start(app, operation, &reason).map(|()| None),
-            TaskState::Blocked(_) if is_lost(app, &chosen) => Err(rejected(
+            TaskState::Blocked(reason) if reason != tasks::UNREACHABLE => wait_to_start(cluster, operation, &reason).map(|()| None),
+            TaskState::Blocked(_) if is_lost(cluster, &chosen) => Err(rejected(
                 "the command's host is unreachable, so its outcome is unknown; check its effect before you repeat it".to_owned(),
             )),
             TaskState::Blocked(_) | TaskState::Running(_) => Ok(None),
@@ -88,8 +88,8 @@ impl Command<'_> {
     }
 
     /// A reporting host, preferably that of a primary.
-    fn choose_host(&self, app: &App) -> Option<HostId> {
-        let cache = app.cache();
+    fn choose_host(&self, cluster: &Cluster) -> Option<HostId> {
+        let cache = cluster.unguarded_snapshot();
         let key = self.application.key();
         let home = cache
             .referring::<UnitSpec>(&key)
@@ -97,24 +97,24 @@ impl Command<'_> {
 
         let hosts = self.application.status.placement.keys();
         hosts
-            .filter(|host| app.is_reporting(host))
+            .filter(|host| cluster.is_reporting(host))
             .min_by_key(|host| Some(*host) != home)
             .cloned()
     }
 }
 
-fn is_lost(app: &App, host: &HostId) -> bool {
-    let reported_at = app.observed().agents.get(host).map(|seen| seen.at);
-    reported_at.map_or_else(|| app.now_ms(), |at| app.age_ms(at)) > HOST_TIMEOUT_MS
+fn is_lost(cluster: &Cluster, host: &HostId) -> bool {
+    let reported_at = cluster.observed().agents.get(host).map(|seen| seen.at);
+    reported_at.map_or_else(|| cluster.now_ms(), |at| cluster.age_ms(at)) > HOST_TIMEOUT_MS
 }
 
 /// Logs each reason once, and fails when the step has waited too long.
-fn wait_to_start(app: &App, operation: &mut Operation, reason: &str) -> ApiResult<()> {
+fn wait_to_start(cluster: &Cluster, operation: &mut Operation, reason: &str) -> ApiResult<()> {
     let status = &mut operation.status;
     if status
         .step
         .as_ref()
-        .is_some_and(|step| step.since + START_TIMEOUT < app.now())
+        .is_some_and(|step| step.since + START_TIMEOUT < cluster.now())
     {
         return Err(rejected(format!(
             "the command has not started: it is still {reason}"
@@ -122,7 +122,7 @@ fn wait_to_start(app: &App, operation: &mut Operation, reason: &str) -> ApiResul
     }
 
     if status.events.iter().all(|event| event.reason != reason) {
-        status.log("waiting", reason, app.now());
+        status.log("waiting", reason, cluster.now());
     }
     Ok(())
 }

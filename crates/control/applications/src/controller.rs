@@ -12,12 +12,10 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
-use dujiang_apiserver::admission::Creator;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, deletion};
-use dujiang_cache::transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, admission, deletion};
 use dujiang_service::lock;
 use dujiang_types::shadow::is_shadow;
 use dujiang_types::{AppId, DcId, SlotRange};
@@ -31,20 +29,13 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Without reports, a rollout is checked at this interval for its readiness timeout and for hosts that have fallen silent.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub(crate) struct Rollouts {
-    creator: Creator,
     /// The applications that the next report queues again.
     waiting: Mutex<BTreeSet<String>>,
 }
 
 impl Rollouts {
-    pub(crate) fn new(app: &App) -> Self {
-        Self {
-            creator: Creator::new(app),
-            waiting: Mutex::default(),
-        }
-    }
-
     async fn next_status(
         &self,
         cluster: &Cluster,
@@ -56,12 +47,12 @@ impl Rollouts {
         }
 
         let has_unit = cluster
-            .cache()
+            .unguarded_snapshot()
             .referring::<UnitSpec>(&application.key())
             .next()
             .is_some();
         if application.spec.database && !has_unit && application.is_active() {
-            match create_unit(cluster, &self.creator, application).await {
+            match create_unit(cluster, application).await {
                 Ok(()) => {}
                 Err(error) if error.0.status >= 500 => return Err(error),
                 Err(error) => {
@@ -81,7 +72,7 @@ impl Rollouts {
 impl Controller for Rollouts {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {
-            Event::Resync => queue.add_all(cluster.cache().applications.keys()),
+            Event::Resync => queue.add_all(cluster.unguarded_snapshot().applications.keys()),
             Event::Changed(_) => {
                 queue.add_all(event.changed::<ApplicationSpec>());
                 queue.add_all(event.changed::<RolloutSpec>());
@@ -96,7 +87,7 @@ impl Controller for Rollouts {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(stored) = cache.get::<ApplicationSpec>(id) else {
             return Ok(Action::Done);
         };
@@ -169,11 +160,7 @@ fn without_database(application: &Application, cause: &str, now: Timestamp) -> A
 }
 
 /// Creates the application's only unit, unless it has one.
-async fn create_unit(
-    cluster: &Cluster,
-    creator: &Creator,
-    application: &Application,
-) -> ApiResult<()> {
+async fn create_unit(cluster: &Cluster, application: &Application) -> ApiResult<()> {
     let replicas = &application.spec.data_centers;
     let home = replicas
         .first()
@@ -205,7 +192,7 @@ async fn create_unit(
         }
 
         let id = unused_unit_id(cluster, application);
-        creator.create(application.scope(), &id, &spec).await
+        admission::create(cluster, application.scope(), &id, &spec).await
     })
     .await
 }

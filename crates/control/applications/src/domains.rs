@@ -4,10 +4,9 @@ use dujiang_api::domain::{DomainSpec, is_delegated};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cache::Reader;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_types::validation::join;
 use dujiang_types::{Code, FieldError, Scope};
@@ -16,16 +15,20 @@ use dujiang_types::{Code, FieldError, Scope};
 pub(crate) struct DomainAdmission;
 
 impl AdmissionStep for DomainAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let resources = app.cache.reader();
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        let resources = &context.reader;
 
         match (request.kind.info.kind.as_str(), &request.new) {
-            (ApplicationSpec::KIND, Some(new)) => check_claims(&resources, new, "spec.hostnames"),
-            (ApiSpec::KIND, Some(new)) => check_claims(&resources, new, "spec.hostname"),
+            (ApplicationSpec::KIND, Some(new)) => check_claims(resources, new, "spec.hostnames"),
+            (ApiSpec::KIND, Some(new)) => check_claims(resources, new, "spec.hostname"),
             (DomainSpec::KIND, new) => {
                 // A domain that is marked for deletion may disappear with this write.
                 let kept = new.as_ref().filter(|new| new.metadata.deleted_at.is_none());
-                check_change(&resources, request.name, kept)
+                check_change(resources, request.name, kept)
             }
             _ => Ok(()),
         }

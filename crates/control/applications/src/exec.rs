@@ -1,5 +1,7 @@
 //! The workflows `exec` and `scheduled-run`, and the endpoints for the requester of an `exec`.
 
+use std::sync::Arc;
+
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use dujiang_access::Action;
@@ -7,22 +9,21 @@ use dujiang_api::command::{CommandOutput, CommandResult, ExecCommand, RunSchedul
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::{ProcessSpec, TIMEOUT_S_MAX};
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::router::Routes;
 use dujiang_assignment::TaskState;
-use dujiang_cache::transaction;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
-use dujiang_pki::ApplicationKeys;
-use dujiang_service::routes;
 use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use serde_json::{from_value, to_value};
 
 use crate::admission::check_command;
 use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};
+use crate::keys::ApplicationCredentials;
 
 /// Commands are outside the quota, so an application runs only this many at a time.
 const CONCURRENT_MAX: usize = 4;
@@ -66,7 +67,7 @@ impl Workflow for ExecWorkflow {
             )));
         }
 
-        let application = require_active(&ctx.app, &params.application).await?;
+        let application = require_active(&ctx.cluster, &params.application).await?;
         let name = application.name();
         if application.spec.sdk {
             return Err(rejected(format!(
@@ -97,14 +98,14 @@ impl Workflow for ExecWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let application = require_active(&ctx.app, &params.application).await?;
+        let application = require_active(&ctx.cluster, &params.application).await?;
         let process = ProcessSpec {
             command: params.command.clone(),
             timeout_s: params.timeout_s,
             ..ProcessSpec::default()
         };
 
-        advance(&ctx.app, &application, &process, operation).await
+        advance(&ctx.cluster, &application, &process, operation).await
     }
 }
 
@@ -129,14 +130,14 @@ impl Workflow for ScheduledRunWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let application = require_active(&ctx.app, &params.application).await?;
+        let application = require_active(&ctx.cluster, &params.application).await?;
         let process = application
             .spec
             .processes
             .get(&params.process)
             .ok_or_else(|| rejected(format!("the process {} was removed", params.process)))?;
 
-        advance(&ctx.app, &application, process, operation).await
+        advance(&ctx.cluster, &application, process, operation).await
     }
 }
 
@@ -145,7 +146,7 @@ fn result_of(operation: &Operation) -> CommandResult {
 }
 
 async fn advance(
-    app: &App,
+    cluster: &Cluster,
     application: &Application,
     process: &ProcessSpec,
     operation: &mut Operation,
@@ -157,7 +158,7 @@ async fn advance(
         is_logged: operation.spec.is::<RunScheduled>(),
     };
     let mut result = result_of(operation);
-    result.output = command.poll(app, operation, &mut result.host).await?;
+    result.output = command.poll(cluster, operation, &mut result.host).await?;
 
     let mut progress = Progress::Waiting;
     if let Some(output) = &mut result.output {
@@ -165,7 +166,7 @@ async fn advance(
             String::new()
         } else {
             // No secret can have the operation's key as its name, so the text cannot be decrypted as one.
-            let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
+            let key = ApplicationCredentials::of(cluster).application_keys(&application.metadata);
             key.active()
                 .encrypt(&operation.key(), &output.text)
                 .map_err(ApiError::internal)?
@@ -174,13 +175,13 @@ async fn advance(
         let code = output.exit_code.unwrap_or(1);
         let reason = format!("the command exited with status {code}");
         if code == 0 {
-            operation.status.log("completed", reason, app.now());
+            operation.status.log("completed", reason, cluster.now());
             progress = Progress::Done;
         } else {
             // An error would discard the result.
             operation
                 .status
-                .finish(OperationState::Failed, "failed", reason, app.now());
+                .finish(OperationState::Failed, "failed", reason, cluster.now());
         }
     }
 
@@ -192,22 +193,22 @@ async fn advance(
 #[utoipa::path(get, path = "/v1/applications/{name}/operations/{id}/output", tag = "operations",
     params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = CommandOutput)))]
 async fn get_command_output(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<Json<CommandOutput>> {
-    let application = app.require::<ApplicationSpec>(&name).await?;
-    let operation = own_command(&app, &caller, &name, &id).await?;
+    let application = cluster.require::<ApplicationSpec>(&name).await?;
+    let operation = own_command(&cluster, &caller, &name, &id).await?;
 
     if let Some(mut output) = result_of(&operation).output {
-        let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
+        let key = ApplicationCredentials::of(&cluster).application_keys(&application.metadata);
         output.text = key
             .decrypt(&operation.key(), &output.text)
             .ok_or_else(|| ApiError::not_found("Operation", &id))?;
         return Ok(Json(output));
     }
 
-    Ok(Json(match tasks::state_of(&app, &operation) {
+    Ok(Json(match tasks::state_of(&cluster, &operation) {
         Some(TaskState::Running(output)) => from_value(output).unwrap_or_default(),
         _ => CommandOutput::default(),
     }))
@@ -217,33 +218,33 @@ async fn get_command_output(
 #[utoipa::path(post, path = "/v1/applications/{name}/operations/{id}/cancel", tag = "operations",
     params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = Operation)))]
 async fn cancel_command(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<Json<Operation>> {
     transaction(|| async {
-        let mut operation = own_command(&app, &caller, &name, &id).await?;
-        dujiang_workflow::cancel(&mut operation, &caller.name, app.now())?;
-        app.save(operation).await.map(Json)
+        let mut operation = own_command(&cluster, &caller, &name, &id).await?;
+        dujiang_workflow::cancel(&mut operation, &caller.name, cluster.now())?;
+        cluster.save(operation).await.map(Json)
     })
     .await
 }
 
 /// The operation `id`, if it is a command of the caller in `application`. An approval covers only that one person.
 async fn own_command(
-    app: &App,
+    cluster: &Cluster,
     caller: &Caller,
     application: &str,
     id: &str,
 ) -> ApiResult<Operation> {
-    let operation = app.resources.get::<OperationSpec>(id).await?;
+    let operation = cluster.resources.get::<OperationSpec>(id).await?;
     let operation = operation
         .filter(|operation| {
             operation.spec.is::<ExecCommand>() && operation.spec.target.name == application
         })
         .ok_or_else(|| ApiError::not_found("Operation", id))?;
 
-    if !caller.is_requester_of(app, &operation) {
+    if !caller.is_requester_of(cluster, &operation) {
         return Err(ApiError::new(
             Code::Forbidden,
             "only the user who requested a command can attach to it",

@@ -1,5 +1,6 @@
 //! Binds a process on a developer's machine to an application in dev/test.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, State};
@@ -9,18 +10,17 @@ use dujiang_api::database_access::DatabaseCredentialsRequest;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::protocol::Certificate;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
-use dujiang_apiserver::App;
-use dujiang_apiserver::body::Json;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::database_certificates;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
-use dujiang_pki::{ApplicationKeys, SpiffeId, credential_name};
-use dujiang_service::routes;
+use dujiang_pki::{SpiffeId, credential_name};
 use dujiang_types::{AppId, Code};
 
 use crate::admission::zones;
+use crate::keys::ApplicationCredentials;
 
 /// One working day.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(8 * 3600);
@@ -33,15 +33,17 @@ pub(crate) fn routes(all: &mut Routes) {
 #[utoipa::path(post, path = "/v1/applications/{name}/bindings", tag = "identities", params(("name" = String, Path,)),
     request_body = DatabaseCredentialsRequest, responses((status = 200, body = LocalBindings)))]
 async fn bind(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<LocalBindings>> {
-    let stored = app.require::<ApplicationSpec>(&name).await?;
+    let stored = cluster.require::<ApplicationSpec>(&name).await?;
     let spec = &stored.spec;
-    let cache = app.cache();
-    if spec.sdk || zones(&app, &[stored.id()]).await?.zone_name(stored.scope()) != DEV_TEST {
+    let cache = cluster.unguarded_snapshot();
+    if spec.sdk
+        || zones(&cluster.cache.read().await?, &[stored.id()]).zone_name(stored.scope()) != DEV_TEST
+    {
         return Err(ApiError::new(
             Code::Forbidden,
             format!("{name} is not an application with a sidecar in the dev/test zone"),
@@ -60,27 +62,29 @@ async fn bind(
     let hosts = cache
         .hosts
         .iter()
-        .filter(|(id, _)| stored.runs_on(id) && app.is_reporting(id));
+        .filter(|(id, _)| stored.runs_on(id) && cluster.is_reporting(id));
     let nearest = hosts.min_by_key(|(id, _)| Some(*id) != home);
     let (id, host) = nearest
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
-    let ca = app.trust.ca();
-    let keyring = app.trust.keys.current().keyring();
-    let keys = ApplicationKeys::of(&app.trust.secret(), &stored.metadata);
+    let credentials = ApplicationCredentials::of(&cluster);
+    let public_keys = cluster.public_keys();
+    let keyring = credentials.keyring();
+    let keys = credentials.application_keys(&stored.metadata);
     let application = AppId::new(&name).map_err(ApiError::internal)?;
-    let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application)
+    let identity = SpiffeId::application(public_keys.platform(), &host.spec.dc, &application)
         .on(id)
         .with_uid(&stored.metadata.uid);
-    let certificate = database_certificates::issue(
-        &app,
-        &caller,
-        &body.request,
-        &identity,
-        CERTIFICATE_LIFETIME,
-    )
-    .await?;
+    let certificate = credentials
+        .issue_certificate(
+            &cluster,
+            &caller,
+            &body.request,
+            &identity,
+            CERTIFICATE_LIFETIME,
+        )
+        .await?;
 
-    let secrets = app
+    let secrets = cluster
         .resources
         .get::<SecretSpec>(&name)
         .await?
@@ -89,10 +93,10 @@ async fn bind(
     Ok(axum::Json(LocalBindings {
         certificate: Certificate {
             certificate,
-            ca_certificate: ca.certificate().to_owned(),
+            ca_certificate: public_keys.ca_certificate(),
             revocation_list: String::new(),
         },
-        config: app
+        config: cluster
             .resources
             .get::<ConfigSpec>(&name)
             .await?

@@ -8,18 +8,22 @@ mod controller;
 mod domains;
 mod exec;
 mod handlers;
+mod keys;
 mod restart;
 mod rollout;
 mod scheduler;
 
 pub use admission::{
-    Privilege, check_privileges, check_routes, encrypt_values, required_privileges, zones,
+    Privilege, check_privileges, check_routes, encrypt_values, required_privileges,
 };
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
+
+pub use crate::keys::ApplicationCredentials;
 
 /// Adds the service to an API server.
-pub fn register(extensions: &mut Extensions) {
+pub fn register(extensions: &mut Extensions, credentials: ApplicationCredentials) {
+    extensions.state(credentials);
     extensions
         .admission
         .push(Box::new(admission::ApplicationAdmission));
@@ -36,6 +40,10 @@ pub fn register(extensions: &mut Extensions) {
     extensions.workflows.register::<restart::RestartWorkflow>();
 
     extensions.controller(Settings::new("schedules"), |_| scheduler::Scheduler);
-    extensions.controller(Settings::new("rollouts"), controller::Rollouts::new);
-    extensions.controller(Settings::new("autoscaler"), autoscaler::Autoscaling::new);
+    extensions.controller(Settings::new("rollouts"), |_| {
+        controller::Rollouts::default()
+    });
+    extensions.controller(Settings::new("autoscaler"), |_| {
+        autoscaler::Autoscaling::default()
+    });
 }

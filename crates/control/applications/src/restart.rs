@@ -6,10 +6,10 @@ use dujiang_api::command::RestartApplication;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_workflow::{Progress, Step};
 
 use crate::commands::{rejected, require_active};
@@ -39,8 +39,8 @@ impl Workflow for RestartWorkflow {
         _: &Caller,
         params: &RestartApplication,
     ) -> ApiResult<Admission> {
-        let application = require_active(&ctx.app, &params.application).await?;
-        check_no_canary(&ctx.app, &application).await?;
+        let application = require_active(&ctx.cluster, &params.application).await?;
+        check_no_canary(&ctx.cluster, &application).await?;
 
         let target = params.target();
         let others = ctx.active(move |other| {
@@ -62,8 +62,8 @@ impl Workflow for RestartWorkflow {
         step: RestartStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut application = require_active(&ctx.app, &params.application).await?;
-        check_no_canary(&ctx.app, &application).await?;
+        let mut application = require_active(&ctx.cluster, &params.application).await?;
+        check_no_canary(&ctx.cluster, &application).await?;
 
         if step == RestartStep::Start {
             application.status.retired_revision = application.status.last_revision;
@@ -83,7 +83,7 @@ impl Workflow for RestartWorkflow {
             {
                 operation
                     .status
-                    .log("completed", &condition.reason, ctx.app.now());
+                    .log("completed", &condition.reason, ctx.cluster.now());
                 Ok(Progress::Done)
             }
             _ => Ok(Progress::Waiting),
@@ -93,7 +93,7 @@ impl Workflow for RestartWorkflow {
     /// Returns to the old instances, if any still run.
     async fn undo(ctx: &mut Context, params: &RestartApplication, _: RestartStep) -> ApiResult<()> {
         let stored = ctx
-            .app
+            .cluster
             .resources
             .get::<ApplicationSpec>(params.application.as_str())
             .await?;
@@ -108,8 +108,12 @@ impl Workflow for RestartWorkflow {
 }
 
 /// A data center runs two revisions at most.
-async fn check_no_canary(app: &App, application: &Application) -> ApiResult<()> {
-    match app.resources.get::<RolloutSpec>(application.id()).await? {
+async fn check_no_canary(cluster: &Cluster, application: &Application) -> ApiResult<()> {
+    match cluster
+        .resources
+        .get::<RolloutSpec>(application.id())
+        .await?
+    {
         Some(rollout) => Err(rejected(format!(
             "{} is replacing the instances; wait for it",
             rollout.spec.operation

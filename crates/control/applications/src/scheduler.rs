@@ -8,10 +8,10 @@ use dujiang_api::command::RunScheduled;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::workload::next_tick;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
 use dujiang_store::Txn;
 use dujiang_types::AppId;
 
@@ -24,7 +24,7 @@ pub(crate) struct Scheduler;
 impl Controller for Scheduler {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
         queue.add_all(event.changed::<ApplicationSpec>());
 
@@ -35,7 +35,7 @@ impl Controller for Scheduler {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(application) = cache.get::<ApplicationSpec>(id) else {
             return Ok(Action::Done);
         };

@@ -7,14 +7,12 @@ use dujiang_api::archive::StoreBackupInfo;
 use dujiang_api::operation::{OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
 use dujiang_api::{Condition, ConditionStatus};
-use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::keys::backup_recipients;
-use dujiang_apiserver::{App, UnfencedStore};
-use dujiang_backup::{Error, StoreBackup};
-use dujiang_cluster::codec;
+use dujiang_backup::Error;
+use dujiang_control_core::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::keys::backup_recipients;
+use dujiang_control_core::{Cluster, UnfencedStore, codec};
 use dujiang_failover::restore::{self, RestorePlan};
-use dujiang_pki::RootKeys;
 use dujiang_service::files;
 use dujiang_store::backup::{Header, Snapshot};
 use dujiang_store::{Backup, RedbStore, Store as _, Txn};
@@ -24,6 +22,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use crate::keys::StoreBackupKeys;
 use crate::status::{self, BACKED_UP, days, has_passed};
 use crate::{expiry, location};
 
@@ -55,56 +54,46 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn current(app: &App) -> ApiResult<Self> {
+    fn current(cluster: &Cluster) -> ApiResult<Self> {
         Ok(Self {
-            repository: repository_of(app)?.map(|repository| repository.metadata.revision),
-            key_generation: app.trust.keys.current().generation,
-            recipients: backup_recipients(app),
+            repository: repository_of(cluster)?.map(|repository| repository.metadata.revision),
+            key_generation: cluster.public_keys().generation(),
+            recipients: backup_recipients(cluster),
         })
     }
 }
 
 impl BackupState {
-    pub(crate) async fn read(app: &App) -> ApiResult<Self> {
-        let stored = codec::read::<Self>(&**app.store(), STATE_KEY).await?;
+    pub(crate) async fn read(cluster: &Cluster) -> ApiResult<Self> {
+        let stored = codec::read::<Self>(&**cluster.store(), STATE_KEY).await?;
         Ok(stored.unwrap_or_default().value)
     }
 
-    pub(crate) fn is_due(&self, app: &App) -> ApiResult<bool> {
-        let Some((last, repository)) = self.last.as_ref().zip(repository_of(app)?) else {
+    pub(crate) fn is_due(&self, cluster: &Cluster) -> ApiResult<bool> {
+        let Some((last, repository)) = self.last.as_ref().zip(repository_of(cluster)?) else {
             return Ok(true);
         };
 
         let interval =
             SignedDuration::from_hours(repository.spec.archive.store_backup_hours.into());
-        Ok(has_passed(interval, last.taken_at, app.now())
-            || self.inputs != Inputs::current(app)?
+        Ok(has_passed(interval, last.taken_at, cluster.now())
+            || self.inputs != Inputs::current(cluster)?
             || !status::is_met(&self.conditions, BACKED_UP))
     }
 }
 
 /// Takes a backup that the recovery key and each active control host can open.
-pub(crate) async fn take(app: &App) -> ApiResult<(Header, Vec<u8>)> {
-    let taken_at = app.now();
+pub(crate) async fn take(cluster: &Cluster) -> ApiResult<(Header, Vec<u8>)> {
+    let taken_at = cluster.now();
     // Only this view keeps the stored formats, and the fields that this version does not know.
-    let listing = app.extension::<UnfencedStore>().0.list("").await?;
-    // Read second, so that they open everything in the listing.
-    let keys = app.trust.keys.current();
-    let recipients = backup_recipients(app);
+    let listing = cluster.extension::<UnfencedStore>().0.list("").await?;
+    let sealer = StoreBackupKeys::of(cluster).sealer(cluster);
+    let platform = cluster.public_keys().platform().clone();
 
     let sealing = tokio::task::spawn_blocking(move || -> Result<(Header, Vec<u8>), Error> {
         let version = dujiang_service::build::current().version;
-        let backup = StoreBackup {
-            records: Backup::new(
-                Snapshot::of(&listing)?,
-                keys.platform.as_str(),
-                version,
-                taken_at,
-            ),
-            keys: keys.export(),
-        };
-        let sealed = backup.seal(&recipients)?;
-        Ok((backup.records.header, sealed))
+        let snapshot = Snapshot::of(&listing)?;
+        sealer.seal(Backup::new(snapshot, platform.as_str(), version, taken_at))
     });
     sealing
         .await
@@ -113,11 +102,14 @@ pub(crate) async fn take(app: &App) -> ApiResult<(Header, Vec<u8>)> {
 }
 
 /// Backs up to the repository, and records the outcome.
-pub(crate) async fn run(app: &App, archive_state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
-    let _turn = app.extension::<BackupLock>().0.lock().await;
-    let before = BackupState::read(app).await?;
-    let inputs = Inputs::current(app)?;
-    let result = Box::pin(upload(app, archive_state)).await;
+pub(crate) async fn run(
+    cluster: &Cluster,
+    archive_state: &ArchiveState,
+) -> ApiResult<StoreBackupInfo> {
+    let _turn = cluster.extension::<BackupLock>().0.lock().await;
+    let before = BackupState::read(cluster).await?;
+    let inputs = Inputs::current(cluster)?;
+    let result = Box::pin(upload(cluster, archive_state)).await;
 
     let mut state = before.clone();
     let outcome = match &result {
@@ -131,21 +123,22 @@ pub(crate) async fn run(app: &App, archive_state: &ArchiveState) -> ApiResult<St
         }
         Err(error) => (ConditionStatus::False, error.0.detail.as_str()),
     };
-    status::set(&mut state.conditions, BACKED_UP, outcome, app.now());
+    status::set(&mut state.conditions, BACKED_UP, outcome, cluster.now());
 
     if state != before {
-        app.commit(Txn::new().put(STATE_KEY, codec::encode(&state)?))
+        cluster
+            .commit(Txn::new().put(STATE_KEY, codec::encode(&state)?))
             .await?;
     }
     result
 }
 
-async fn upload(app: &App, state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
-    let archive = Archive::open(app, state)?;
-    location::durability(app, &archive).await?;
+async fn upload(cluster: &Cluster, state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
+    let archive = Archive::open(cluster, state)?;
+    location::durability(cluster, &archive).await?;
     let earlier = archive.list(DIRECTORY).await?;
 
-    let (header, sealed) = take(app).await?;
+    let (header, sealed) = take(cluster).await?;
     let retention = days(archive.resource.spec.archive.store_backup_days);
     let name = format!(
         "{DIRECTORY}/{}-{}.store",
@@ -161,7 +154,7 @@ async fn upload(app: &App, state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
 
     let downloaded = archive.repository.get(&key).await.map_err(unavailable)?;
     let downloaded = downloaded.ok_or_else(|| unavailable(Error::Missing(key)))?;
-    test_restore(app, &header, downloaded)
+    test_restore(cluster, &header, downloaded)
         .await
         .map_err(|error| {
             ApiError::new(
@@ -188,16 +181,13 @@ async fn upload(app: &App, state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
 }
 
 /// Converts a backup as `dujiang store restore` does, loads it into a temporary store, and reads that back.
-async fn test_restore(app: &App, header: &Header, sealed: Vec<u8>) -> ApiResult<()> {
-    let keys = app.trust.keys.clone();
-    let plan = plan(header, app.now());
+async fn test_restore(cluster: &Cluster, header: &Header, sealed: Vec<u8>) -> ApiResult<()> {
+    let keys = StoreBackupKeys::of(cluster).clone();
+    let plan = plan(header, cluster.now());
     let opening = tokio::task::spawn_blocking(move || {
-        let backup = StoreBackup::open(&sealed, &keys.host_key().sealing_key())
-            .map_err(ApiError::internal)?;
-        RootKeys::parse(&backup.keys).map_err(ApiError::internal)?;
-        let entries =
-            restore::entries(&backup.records.entries, &plan).map_err(ApiError::internal)?;
-        ApiResult::Ok((backup.records.header, entries))
+        let backup = keys.open(&sealed)?;
+        let entries = restore::entries(&backup.entries, &plan).map_err(ApiError::internal)?;
+        ApiResult::Ok((backup.header, entries))
     });
     let (opened, entries) = opening.await.map_err(ApiError::internal)??;
 

@@ -5,14 +5,13 @@ use std::time::Duration;
 use dujiang_api::archive::Period;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::{ConditionStatus, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::archive::{
+use dujiang_backup::Error;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::archive::{
     Archive, ArchiveState, Gap, collections, repository_of, unavailable,
 };
-use dujiang_apiserver::error::ApiResult;
-use dujiang_backup::Error;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::error::ApiResult;
 use dujiang_store::Txn;
 use dujiang_types::Revision;
 use jiff::{SignedDuration, Timestamp};
@@ -37,7 +36,7 @@ const METRICS: &str = "metrics";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const EXPIRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
-pub(crate) struct Archiver(pub(crate) App);
+pub(crate) struct Archiver;
 
 impl Controller for Archiver {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
@@ -50,18 +49,17 @@ impl Controller for Archiver {
         }
     }
 
-    async fn reconcile(&self, _: &Cluster, key: &str) -> ApiResult<Action> {
-        let app = &self.0;
-        let state = load_state(app).await?;
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let state = load_state(cluster).await?;
 
         // The status and the alerts report a missing repository.
         match key {
-            METRICS => publish_metrics(app, &state).await?,
-            _ if repository_of(app)?.is_none() => return Ok(Action::Done),
-            RECORDS => Box::pin(archive_if_due(app, state)).await?,
+            METRICS => publish_metrics(cluster, &state).await?,
+            _ if repository_of(cluster)?.is_none() => return Ok(Action::Done),
+            RECORDS => Box::pin(archive_if_due(cluster, state)).await?,
             _ => {
-                if BackupState::read(app).await?.is_due(app)? {
-                    backups::run(app, &state).await?;
+                if BackupState::read(cluster).await?.is_due(cluster)? {
+                    backups::run(cluster, &state).await?;
                 }
             }
         }
@@ -90,24 +88,24 @@ pub(crate) async fn load_state(cluster: &Cluster) -> ApiResult<ArchiveState> {
     Ok(state)
 }
 
-fn is_due(app: &App, state: &ArchiveState) -> ApiResult<bool> {
-    let Some((archived_at, repository)) = state.archived_at.zip(repository_of(app)?) else {
+fn is_due(cluster: &Cluster, state: &ArchiveState) -> ApiResult<bool> {
+    let Some((archived_at, repository)) = state.archived_at.zip(repository_of(cluster)?) else {
         return Ok(true);
     };
 
     let interval = SignedDuration::from_secs(repository.spec.archive.interval_s.into());
-    Ok(has_passed(interval, archived_at, app.now())
+    Ok(has_passed(interval, archived_at, cluster.now())
         || state.repository_revision != repository.metadata.revision
         || !status::is_met(&state.conditions, ARCHIVING))
 }
 
-async fn archive_if_due(app: &App, mut state: ArchiveState) -> ApiResult<()> {
-    if !is_due(app, &state)? {
+async fn archive_if_due(cluster: &Cluster, mut state: ArchiveState) -> ApiResult<()> {
+    if !is_due(cluster, &state)? {
         return Ok(());
     }
 
     let before = state.clone();
-    let result = run_pass(app, &mut state).await;
+    let result = run_pass(cluster, &mut state).await;
     let outcome = match &result {
         Ok(()) => (
             ConditionStatus::True,
@@ -121,20 +119,20 @@ async fn archive_if_due(app: &App, mut state: ArchiveState) -> ApiResult<()> {
             (ConditionStatus::False, error.0.detail.as_str())
         }
     };
-    status::set(&mut state.conditions, ARCHIVING, outcome, app.now());
+    status::set(&mut state.conditions, ARCHIVING, outcome, cluster.now());
 
     if state != before {
-        records::save(app, &state, Txn::new()).await?;
+        records::save(cluster, &state, Txn::new()).await?;
     }
     result
 }
 
-async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
-    let now = app.now();
-    let archive = Archive::open(app, state)?;
+async fn run_pass(cluster: &Cluster, state: &mut ArchiveState) -> ApiResult<()> {
+    let now = cluster.now();
+    let archive = Archive::open(cluster, state)?;
     let cutoff = now - days(archive.resource.spec.archive.retention_days);
 
-    let durability = location::durability(app, &archive).await?;
+    let durability = location::durability(cluster, &archive).await?;
     status::set(&mut state.conditions, DURABLE, durability, now);
     let lock = if archive
         .repository
@@ -156,7 +154,11 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
     check_continuity(&archive, state, cutoff, now).await?;
 
     // A restore assigns new revisions to all entries.
-    let restored_at = app.cache().restored.as_ref().map(|restored| restored.at);
+    let restored_at = cluster
+        .unguarded_snapshot()
+        .restored
+        .as_ref()
+        .map(|restored| restored.at);
     if state.restored_at != restored_at {
         state.restored_at = restored_at;
         state.archived.clear();
@@ -164,8 +166,8 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
 
     // One collection's failure does not hold back the others.
     let mut result = Ok(());
-    for collection in collections(app) {
-        let outcome = Box::pin(records::pass(app, &archive, collection, state)).await;
+    for collection in collections(cluster) {
+        let outcome = Box::pin(records::pass(cluster, &archive, collection, state)).await;
         result = result.and(outcome);
     }
     result?;
@@ -182,8 +184,8 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
         });
 
         // Readers must learn of the expiry before anything is deleted.
-        records::save(app, state, Txn::new()).await?;
-        for collection in collections(app) {
+        records::save(cluster, state, Txn::new()).await?;
+        for collection in collections(cluster) {
             Box::pin(expiry::expire(&archive, collection, state, cutoff)).await?;
         }
         state.expired_at = now;
@@ -257,10 +259,11 @@ async fn check_continuity(
     Ok(())
 }
 
-async fn publish_metrics(app: &App, state: &ArchiveState) -> ApiResult<()> {
-    let backup = BackupState::read(app).await?.last;
+async fn publish_metrics(cluster: &Cluster, state: &ArchiveState) -> ApiResult<()> {
+    let backup = BackupState::read(cluster).await?.last;
     let age = |at: Option<Timestamp>| {
-        app.now()
+        cluster
+            .now()
             .duration_since(at.unwrap_or(state.created_at))
             .as_secs_f64()
     };
@@ -282,7 +285,7 @@ async fn publish_metrics(app: &App, state: &ArchiveState) -> ApiResult<()> {
             age(backup.map(|backup| backup.taken_at)),
         ),
     ] {
-        app.metrics.set_gauge(
+        cluster.metrics.set_gauge(
             name,
             help,
             vec![(vec![("name", "store".to_owned())], value)],

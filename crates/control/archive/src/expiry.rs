@@ -1,9 +1,9 @@
 //! Deletes the partitions whose retention has ended, oldest first, so that a hash chain only ever loses its beginning.
 
 use dujiang_api::archive::Period;
-use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, Record, unavailable};
-use dujiang_apiserver::error::ApiResult;
 use dujiang_backup::Error;
+use dujiang_control_core::archive::{Archive, ArchiveState, Collection, Record, unavailable};
+use dujiang_control_core::error::ApiResult;
 use jiff::Timestamp;
 
 /// Deletes an object. Returns false if it is still locked, because the retention was longer when it was written.

@@ -1,5 +1,7 @@
 //! HTTP handlers that back up the control store, and report on the archive.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -7,12 +9,11 @@ use axum::response::IntoResponse;
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
 use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
-use dujiang_apiserver::App;
-use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of};
-use dujiang_apiserver::caller::Operator;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_service::routes;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::archive::{Archive, ArchiveState, repository_of};
+use dujiang_control_core::caller::Operator;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_types::Code;
 use jiff::SignedDuration;
 
@@ -36,11 +37,11 @@ pub(crate) fn routes(routes: &mut Routes) {
 #[utoipa::path(get, path = "/v1/store/backup", tag = "platform",
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_store_backup(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: Operator,
 ) -> ApiResult<impl IntoResponse> {
-    load_state(&app).await?;
-    let (_, sealed) = backups::take(&app).await?;
+    load_state(&cluster).await?;
+    let (_, sealed) = backups::take(&cluster).await?;
 
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], sealed))
 }
@@ -49,33 +50,36 @@ async fn download_store_backup(
 #[utoipa::path(post, path = "/v1/store/backup", tag = "platform",
     responses((status = 201, body = StoreBackupInfo), (status = 409, description = "There is no repository")))]
 async fn create_store_backup(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: Operator,
 ) -> ApiResult<(StatusCode, Json<StoreBackupInfo>)> {
-    if repository_of(&app)?.is_none() {
+    if repository_of(&cluster)?.is_none() {
         let detail =
             "there is no repository; apply a BackupRepository, or run `dujiang store backup FILE`";
         return Err(ApiError::new(Code::Rejected, detail));
     }
 
-    let state = load_state(&app).await?;
-    Ok((StatusCode::CREATED, Json(backups::run(&app, &state).await?)))
+    let state = load_state(&cluster).await?;
+    Ok((
+        StatusCode::CREATED,
+        Json(backups::run(&cluster, &state).await?),
+    ))
 }
 
 /// Returns the state of the archive and of the store's backups.
 #[utoipa::path(get, path = "/v1/store/archive", tag = "platform", responses((status = 200, body = ArchiveStatus)))]
-async fn get_archive_status(State(app): State<App>) -> ApiResult<Json<ArchiveStatus>> {
-    let records = ArchiveState::read(&app).await?.unwrap_or_default();
-    let backups = BackupState::read(&app).await?;
+async fn get_archive_status(State(cluster): State<Arc<Cluster>>) -> ApiResult<Json<ArchiveStatus>> {
+    let records = ArchiveState::read(&cluster).await?.unwrap_or_default();
+    let backups = BackupState::read(&cluster).await?;
     let mut conditions = Vec::new();
 
-    if let Err(error) = Archive::open(&app, &records) {
+    if let Err(error) = Archive::open(&cluster, &records) {
         for kind in [ARCHIVING, BACKED_UP] {
             status::set(
                 &mut conditions,
                 kind,
                 (ConditionStatus::False, error.0.detail.as_str()),
-                app.now(),
+                cluster.now(),
             );
         }
     } else {
@@ -90,14 +94,14 @@ async fn get_archive_status(State(app): State<App>) -> ApiResult<Json<ArchiveSta
         (BACKED_UP, backed_up_at, BACKUP_AGE_MAX),
     ] {
         if status::is_met(&conditions, kind)
-            && at.is_some_and(|at| status::has_passed(age_max, at, app.now()))
+            && at.is_some_and(|at| status::has_passed(age_max, at, cluster.now()))
         {
             let reason = "the next attempt is overdue; check that the repository responds";
             status::set(
                 &mut conditions,
                 kind,
                 (ConditionStatus::False, reason),
-                app.now(),
+                cluster.now(),
             );
         }
     }
@@ -108,14 +112,14 @@ async fn get_archive_status(State(app): State<App>) -> ApiResult<Json<ArchiveSta
                 &mut conditions,
                 kind,
                 (ConditionStatus::Unknown, "not observed yet"),
-                app.now(),
+                cluster.now(),
             );
         }
     }
     conditions.sort_by(|left, right| left.kind.cmp(&right.kind));
 
     Ok(Json(ArchiveStatus {
-        repository: repository_of(&app)?.map(|repository| repository.metadata.name),
+        repository: repository_of(&cluster)?.map(|repository| repository.metadata.name),
         archived_at: records.archived_at,
         backup: backups.last,
         conditions,

@@ -3,14 +3,15 @@
 //! Hosts share no files, so the same path can be another directory on each. Every control server therefore writes a
 //! heartbeat into a directory, and the leader uses it only while it sees another server's.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::ConditionStatus;
-use dujiang_apiserver::App;
-use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
-use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_backup::{Error, Repository};
-use dujiang_cluster::controller::Periodic;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_control_core::controller::Periodic;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 
@@ -20,36 +21,41 @@ const HEARTBEATS: &str = "heartbeats";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 const HEARTBEAT_AGE_MAX: SignedDuration = SignedDuration::from_mins(5);
 
-fn is_one_machine(app: &App) -> bool {
-    !app.store().is_shared() || app.address.ip().is_loopback()
+fn is_one_machine(cluster: &Cluster) -> bool {
+    !cluster.store().is_shared() || cluster.local_server().address.ip().is_loopback()
 }
 
-fn own_name(app: &App) -> String {
-    app.address.ip().to_string().replace(':', "_")
+fn own_name(cluster: &Cluster) -> String {
+    cluster
+        .local_server()
+        .address
+        .ip()
+        .to_string()
+        .replace(':', "_")
 }
 
-pub(crate) fn heartbeat(app: &App) -> Periodic {
-    let app = app.clone();
+pub(crate) fn heartbeat(cluster: &Cluster) -> Periodic {
+    let cluster = cluster.handle();
     Periodic::new(HEARTBEAT_INTERVAL, move || {
-        Box::pin(write_heartbeat(app.clone()))
+        Box::pin(write_heartbeat(cluster.clone()))
     })
 }
 
-async fn write_heartbeat(app: App) -> ApiResult<()> {
-    if is_one_machine(&app)
-        || repository_of(&app)?.is_none_or(|repository| repository.spec.s3.is_some())
+async fn write_heartbeat(cluster: Arc<Cluster>) -> ApiResult<()> {
+    if is_one_machine(&cluster)
+        || repository_of(&cluster)?.is_none_or(|repository| repository.spec.s3.is_some())
     {
         return Ok(());
     }
-    let Some(state) = ArchiveState::read(&app).await? else {
+    let Some(state) = ArchiveState::read(&cluster).await? else {
         return Ok(());
     };
 
-    let archive = Archive::open(&app, &state)?;
-    let key = archive.key(&format!("{HEARTBEATS}/{}", own_name(&app)));
+    let archive = Archive::open(&cluster, &state)?;
+    let key = archive.key(&format!("{HEARTBEATS}/{}", own_name(&cluster)));
     archive
         .repository
-        .put(&key, app.now().to_string().into_bytes(), None)
+        .put(&key, cluster.now().to_string().into_bytes(), None)
         .await
         .map_err(unavailable)
 }
@@ -76,13 +82,13 @@ async fn sees_other_server(
 
 /// The condition `Durable`. Fails for a directory that only this host has, to which nothing may be entrusted.
 pub(crate) async fn durability(
-    app: &App,
+    cluster: &Cluster,
     archive: &Archive,
 ) -> ApiResult<(ConditionStatus, &'static str)> {
     if archive.resource.spec.s3.is_some() {
         return Ok((ConditionStatus::True, "the repository is an S3 bucket"));
     }
-    if is_one_machine(app) {
+    if is_one_machine(cluster) {
         return Ok((
             ConditionStatus::False,
             "the directory can be lost with this machine; set spec.s3 in the BackupRepository",
@@ -92,8 +98,8 @@ pub(crate) async fn durability(
     let is_shared = sees_other_server(
         &archive.repository,
         &archive.key(HEARTBEATS),
-        &own_name(app),
-        app.now(),
+        &own_name(cluster),
+        cluster.now(),
     )
     .await;
     if is_shared.map_err(unavailable)? {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::archive::Period;
-use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, Description, Record};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::{Cluster, codec};
+use dujiang_control_core::archive::{Archive, ArchiveState, Collection, Description, Record};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, codec};
 use dujiang_store::{Entry, Txn};
 use dujiang_types::Revision;
 use futures_util::future::try_join_all;

@@ -3,11 +3,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::Subscription;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::codec;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::cache::Subscription;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::{BillingClock, Metering, ScanTime, Transition};
 use dujiang_service::lock;

@@ -1,24 +1,23 @@
 //! HTTP handlers for cost reports, estimates and FOCUS exports.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Extension, Query, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_access::Action;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_cluster::codec;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::Allocation;
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
-use dujiang_service::routes;
 use dujiang_types::{Code, Scope, ScopeLevel};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -49,7 +48,7 @@ struct Selection {
 
 /// The intervals that can count in a month, of the tenants that the caller sees at least in part.
 async fn intervals_of(
-    app: &App,
+    cluster: &Cluster,
     month: Month,
     visibility: &Visibility,
 ) -> ApiResult<Vec<Interval>> {
@@ -60,23 +59,23 @@ async fn intervals_of(
         .collect();
     let mut current = Vec::new();
     for tenant in &tenants {
-        current.extend(usage::intervals(app, tenant.tenant()).await?);
+        current.extend(usage::intervals(cluster, tenant.tenant()).await?);
     }
 
     // Read second, because a month's intervals are deleted after it has been marked as invoiced.
-    let progress = codec::read::<i64>(&**app.store(), usage::PROGRESS_KEY).await?;
+    let progress = codec::read::<i64>(&**cluster.store(), usage::PROGRESS_KEY).await?;
     if progress.is_none_or(|progress| progress.value < month.seconds().end) {
         return Ok(current);
     }
 
-    history::check_retained(app, month).await?;
+    history::check_retained(cluster, month).await?;
 
     let payers = match visibility {
         Visibility::All => Visibility::All,
         Visibility::Scopes(_) => Visibility::Scopes(tenants.into_iter().collect()),
     };
     let mut finished = Vec::new();
-    for (payer, intervals) in history::usage(app, month, &payers).await? {
+    for (payer, intervals) in history::usage(cluster, month, &payers).await? {
         let incomplete = || {
             ApiError::new(
                 Code::ArchiveUnavailable,
@@ -89,11 +88,13 @@ async fn intervals_of(
 }
 
 impl UsageQuery {
-    async fn select(&self, app: &App, visibility: &Visibility) -> ApiResult<Selection> {
-        let now = usage::stored_time(app).await?.max(app.now().as_second());
+    async fn select(&self, cluster: &Cluster, visibility: &Visibility) -> ApiResult<Selection> {
+        let now = usage::stored_time(cluster)
+            .await?
+            .max(cluster.now().as_second());
         let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
         let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
-        let mut intervals = intervals_of(app, month, visibility).await?;
+        let mut intervals = intervals_of(cluster, month, visibility).await?;
 
         // A share belongs to the paying tenant as a whole.
         intervals.retain(|interval| {
@@ -113,7 +114,7 @@ impl UsageQuery {
 /// Returns the usage costs of a month so far. Invoices round them, and add corrections.
 #[utoipa::path(get, path = "/v1/billing/costs", tag = "billing", params(UsageQuery), responses((status = 200, body = CostReport)))]
 async fn costs(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<Json<CostReport>> {
@@ -121,8 +122,8 @@ async fn costs(
         month,
         now,
         intervals,
-    } = query.select(&app, &visibility).await?;
-    let tariff = usage::tariff(&app).await?;
+    } = query.select(&cluster, &visibility).await?;
+    let tariff = usage::tariff(&cluster).await?;
     let month = month.seconds();
 
     usage::compute(move || {
@@ -138,7 +139,7 @@ async fn costs(
 #[utoipa::path(get, path = "/v1/billing/export", tag = "billing", params(UsageQuery),
     responses((status = 200, body = String, content_type = "text/csv")))]
 async fn export(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<impl IntoResponse> {
@@ -146,12 +147,12 @@ async fn export(
         month,
         now,
         mut intervals,
-    } = query.select(&app, &visibility).await?;
-    let tariff = usage::tariff(&app).await?;
-    let tenants = app.resources.list::<TenantSpec>().await?;
-    let invoices = history::invoices(&app, month, &visibility).await?;
+    } = query.select(&cluster, &visibility).await?;
+    let tariff = usage::tariff(&cluster).await?;
+    let tenants = cluster.resources.list::<TenantSpec>().await?;
+    let invoices = history::invoices(&cluster, month, &visibility).await?;
 
-    let provider = app.trust.ca().platform().to_string();
+    let provider = cluster.public_keys().platform().to_string();
     let write = move || {
         intervals.sort_by(|left, right| left.payer.cmp(&right.payer));
         let invoiced = invoices.iter().map(|invoice| invoice.scope().as_str());
@@ -209,15 +210,22 @@ struct EstimateQuery {
 /// Estimates the cost of a machine, of storage, or of both, at the prices in effect.
 #[utoipa::path(get, path = "/v1/billing/estimate", tag = "billing", params(EstimateQuery), responses((status = 200, body = Estimate)))]
 async fn estimate(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Query(query): Query<EstimateQuery>,
 ) -> ApiResult<Json<Estimate>> {
     let mut allocation = Allocation::storage(query.storage_gib.into());
     if let Some(flavor) = &query.flavor {
-        allocation = allocation + app.require::<FlavorSpec>(flavor).await?.spec.allocation();
+        allocation = allocation
+            + cluster
+                .require::<FlavorSpec>(flavor)
+                .await?
+                .spec
+                .allocation();
     }
 
-    let estimate = usage::tariff(&app).await?.estimate(allocation, app.now());
+    let estimate = usage::tariff(&cluster)
+        .await?
+        .estimate(allocation, cluster.now());
     estimate.map(Json).ok_or_else(|| {
         ApiError::new(
             Code::NotFound,

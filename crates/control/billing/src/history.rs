@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::archive::Period;
 use dujiang_api::{Kind as _, Object};
-use dujiang_apiserver::archive::{self, ArchiveState, Collection, Description};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_cluster::{Cluster, codec};
+use dujiang_control_core::archive::{self, ArchiveState, Collection, Description};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec};
@@ -195,7 +195,7 @@ pub(crate) async fn lost_invoice(
     month: Month,
     id: &str,
 ) -> ApiResult<Option<Object<InvoiceSpec>>> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let end = last_second(month);
     let precedes_restore = cache
         .restored

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use dujiang_api::platform::Empty;
 use dujiang_api::{Kind as _, Object, Resource};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::codec;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec, TenantSpec};

@@ -8,8 +8,8 @@ mod history;
 mod invoicing;
 mod usage;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
 use dujiang_iaas::billing::metering::Interval;
 
 /// Adds the service to an API server that has the cloud's kinds.

@@ -1,9 +1,8 @@
 //! Reads the stored usage intervals, the billing clock and the tariff.
 
 use dujiang_api::Kind as _;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::codec;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, codec};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::billing::rating::Tariff;

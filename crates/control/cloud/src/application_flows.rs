@@ -5,10 +5,10 @@ use std::sync::Arc;
 use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::{Record, ResourceCache};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::{Record, ResourceCache};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::application_flows::compile;
 use dujiang_iaas::kinds::{
@@ -55,7 +55,9 @@ impl Controller for FlowCompiler {
         });
         let changes_endpoint = before != after || event.affects(&ENDPOINT_KINDS);
 
-        if event.affects(&POLICY_KINDS) || (changes_endpoint && has_policy(&cluster.cache())) {
+        if event.affects(&POLICY_KINDS)
+            || (changes_endpoint && has_policy(&cluster.unguarded_snapshot()))
+        {
             queue.add(SINGLETON);
         }
     }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::backups::{Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
@@ -26,7 +25,7 @@ pub(crate) const SETTINGS: Settings = Settings::new(NAME)
     .backoff_max(Duration::from_secs(900));
 
 /// [`SINGLETON`] lists the repository, and the other keys are the UIDs of backups.
-pub(crate) struct BackupAdoption(pub(crate) App);
+pub(crate) struct BackupAdoption;
 
 impl Controller for BackupAdoption {
     fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
@@ -37,8 +36,10 @@ impl Controller for BackupAdoption {
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         if key != SINGLETON {
-            Box::pin(adopt(&self.0, key)).await?;
-        } else if cluster.cache().restored.is_some() && repository_of(cluster)?.is_some() {
+            Box::pin(adopt(cluster, key)).await?;
+        } else if cluster.unguarded_snapshot().restored.is_some()
+            && repository_of(cluster)?.is_some()
+        {
             queue_orphans(cluster).await?;
         }
 
@@ -66,8 +67,8 @@ async fn queue_orphans(cluster: &Cluster) -> ApiResult<()> {
 }
 
 /// Deletes only an incomplete backup. One that cannot be adopted remains an error until an operator removes it.
-async fn adopt(app: &App, uid: &str) -> ApiResult<()> {
-    let inventory = inventory(app).await?;
+async fn adopt(cluster: &Cluster, uid: &str) -> ApiResult<()> {
+    let inventory = inventory(cluster).await?;
     if inventory
         .disk_backups
         .values()
@@ -76,14 +77,16 @@ async fn adopt(app: &App, uid: &str) -> ApiResult<()> {
         return Ok(());
     }
 
-    let objects = BackupObjects::open(app, uid).await.map_err(unavailable)?;
+    let objects = BackupObjects::open(cluster, uid)
+        .await
+        .map_err(unavailable)?;
     let Some(manifest) = objects.read_manifest().await.map_err(unavailable)? else {
         return objects.delete().await.map_err(unavailable);
     };
 
     let mut backup = record_of(&inventory, manifest)?;
-    backup.status.provisioned_at = Some(app.now());
-    app.cluster.save(backup).await?;
+    backup.status.provisioned_at = Some(cluster.now());
+    cluster.save(backup).await?;
     tracing::info!(uid, "adopted a disk backup");
     Ok(())
 }

@@ -7,22 +7,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dujiang_apiserver::archive::{Archive, ArchiveState};
-use dujiang_backup::cipher;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::archive::{Archive, ArchiveState};
+use dujiang_control_core::keys::RepositoryCipher;
 use dujiang_iaas::backups::DiskBackup;
 use dujiang_iaas::kinds::DiskBackupContent;
-use dujiang_pki::RootKeys;
-use dujiang_types::Secret;
 use dujiang_types::error::chain;
-use dujiang_types::keys::KeyName;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 
 use crate::export::{self, Export};
-use crate::incus::{self, Engines};
+use crate::incus;
+use crate::keys::CloudKeys;
 use crate::zstd::{self, Verdict};
 
 /// The directory of the archive that has a directory for each backup.
@@ -87,7 +85,7 @@ pub(crate) struct Manifest {
 pub(crate) struct BackupObjects {
     archive: Arc<Archive>,
     directory: String,
-    keys: Arc<RootKeys>,
+    cipher: RepositoryCipher,
     /// Whether the archive has accepted the repository. It refuses a directory that only one control host has.
     is_accepted: bool,
 }
@@ -101,18 +99,20 @@ impl BackupObjects {
         let archive = Archive::open(cluster, &state).map_err(|_| Error::NotReady)?;
         Ok(Self {
             directory: archive.key(&format!("{DIRECTORY}/{uid}")),
-            keys: cluster.extension::<Engines>().keys.current(),
+            cipher: CloudKeys::of(cluster).repository_cipher(),
             is_accepted: state.repository_revision == archive.resource.metadata.revision,
             archive: Arc::new(archive),
         })
     }
 
-    fn locate(&self, content: &DiskBackupContent, number: u64) -> Result<(String, Secret), Error> {
+    fn locate(
+        &self,
+        content: &DiskBackupContent,
+        number: u64,
+    ) -> Result<(String, RepositoryCipher), Error> {
         let key = format!("{}/{}", self.directory, object_name(content, number));
-        let secret = self
-            .keys
-            .private(KeyName::PlatformSecret, content.key_version);
-        Ok((key, secret.ok_or(Error::Damaged(number))?.clone()))
+        let cipher = self.cipher.only(content.key_version);
+        Ok((key, cipher.ok_or(Error::Damaged(number))?))
     }
 
     /// Starts an attempt: deletes the objects of earlier ones, and writes object 0.
@@ -126,7 +126,7 @@ impl BackupObjects {
             attempt: uuid::Uuid::new_v4().simple().to_string(),
             bytes: 0,
             chunks: 0,
-            key_version: self.keys.active(KeyName::PlatformSecret).number,
+            key_version: self.cipher.version(),
             damaged_object: None,
         };
         self.clone().put(content.clone(), 0, description).await?;
@@ -139,9 +139,9 @@ impl BackupObjects {
         number: u64,
         data: Vec<u8>,
     ) -> Result<(), Error> {
-        let (key, secret) = self.locate(&content, number)?;
+        let (key, cipher) = self.locate(&content, number)?;
         let name = key.clone();
-        let object = spawn_blocking(move || cipher::encrypt(&secret, &name, &data)).await??;
+        let object = spawn_blocking(move || cipher.encrypt(&name, &data)).await??;
         Ok(self.archive.repository.put(&key, object, None).await?)
     }
 
@@ -151,11 +151,11 @@ impl BackupObjects {
         content: DiskBackupContent,
         number: u64,
     ) -> Result<Vec<u8>, Error> {
-        let (key, secret) = self.locate(&content, number)?;
+        let (key, cipher) = self.locate(&content, number)?;
         let object = self.archive.repository.get(&key).await?;
         let object = object.ok_or(Error::Damaged(number))?;
 
-        spawn_blocking(move || cipher::decrypt(&[secret], &key, &object))
+        spawn_blocking(move || cipher.decrypt(&key, &object))
             .await?
             .map_err(|_| Error::Damaged(number))
     }
@@ -235,11 +235,7 @@ impl BackupObjects {
     pub(crate) async fn write_manifest(&self, manifest: &Manifest) -> Result<(), Error> {
         let key = self.manifest_key();
         let json = serde_json::to_vec(manifest).map_err(|_| Error::Manifest)?;
-        let object = cipher::encrypt(
-            self.keys.active_private(KeyName::PlatformSecret),
-            &key,
-            &json,
-        )?;
+        let object = self.cipher.encrypt(&key, &json)?;
         Ok(self.archive.repository.put(&key, object, None).await?)
     }
 

@@ -1,10 +1,10 @@
 //! Rotates the platform's client certificate in the trust store of each pool's Incus.
 
 use async_trait::async_trait;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::keys::{KeyConsumer, Stage};
-use dujiang_apiserver::operations::Context;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::keys::{KeyConsumer, Stage};
+use dujiang_control_core::operations::Context;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
 use dujiang_pki::EngineCertificate;
 use dujiang_types::keys::{KeyName, KeyState, RotateKeys};
@@ -28,13 +28,13 @@ impl KeyConsumer for EngineTrust {
         _: Stage,
         _: &RotateKeys,
     ) -> ApiResult<Vec<String>> {
-        let app = &ctx.app;
-        let pools = app.resources.list::<PoolSpec>().await?;
+        let cluster = &ctx.cluster;
+        let pools = cluster.resources.list::<PoolSpec>().await?;
 
         let mut updates = Vec::new();
         for pool in &pools {
             updates.push(async move {
-                let error = update_trust_store(app, &pool.spec.incus).await.err()?;
+                let error = update_trust_store(cluster, &pool.spec.incus).await.err()?;
                 Some(format!("pool {}: {error}", pool.name()))
             });
         }
@@ -51,12 +51,12 @@ fn certificate(pem: &str) -> incus::Result<EngineCertificate> {
 }
 
 /// Makes an engine trust the pending and the active version, and none that is retired.
-async fn update_trust_store(app: &App, spec: &IncusSpec) -> incus::Result<()> {
-    let keys = app.trust.keys.current();
+async fn update_trust_store(cluster: &Cluster, spec: &IncusSpec) -> incus::Result<()> {
+    let keys = cluster.public_keys();
     let mut admitted = None;
     let mut missing = Vec::new();
     for version in keys.trusted(KeyName::EngineClient) {
-        let incus = Incus::connect_as(app, spec, version.number)?;
+        let incus = Incus::connect_as(cluster, spec, version.number)?;
         if is_trusted(&incus).await? {
             admitted = Some(incus);
         } else if version.state != KeyState::Previous {
@@ -66,7 +66,7 @@ async fn update_trust_store(app: &App, spec: &IncusSpec) -> incus::Result<()> {
 
     let admitted = admitted.ok_or_else(Error::untrusted)?;
     for (version, incus) in missing {
-        let name = format!("dujiang-{}-{}", keys.platform, version.number);
+        let name = format!("dujiang-{}-{}", keys.platform(), version.number);
         let entry = json!({"type": "client", "name": name, "certificate": certificate(&version.public)?.base64()});
         admitted.run(Method::POST, "/certificates", &entry).await?;
         if !is_trusted(&incus).await? {

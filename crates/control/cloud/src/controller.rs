@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cache::Subscription;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::Subscription;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{ProjectSpec, TenantSpec};
 use dujiang_service::lock;
@@ -142,7 +142,7 @@ impl Controller for Cloud {
 
         let planned = lock(&self.plan).objects.get(key).cloned();
         let outcome = reconcile::run(self.cluster.clone(), self.inventory(), plural, id).await?;
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(document) = cache.document(plural, id) else {
             return Ok(Action::Done);
         };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dujiang_api::Object;
 use dujiang_api::platform::Application;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::application_flows::{self, application_at, compile};
 use dujiang_iaas::flow::{self, FlowVerdict};
 use dujiang_iaas::kinds::{Endpoint, MachineSpec, Protocol, network_of};

@@ -1,20 +1,20 @@
 //! HTTP handlers for commands in machines, flow checks and the engine certificate.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, State};
 use dujiang_access::Action;
 use dujiang_api::{Kind as _, Object};
-use dujiang_apiserver::body::Json;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::scopes::RequestScope;
-use dujiang_apiserver::{App, authz};
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::scopes::RequestScope;
+use dujiang_control_core::{Cluster, authz};
 use dujiang_iaas::flow::FlowVerdict;
 use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
-use dujiang_service::routes;
 use dujiang_types::keys::KeyName;
 use dujiang_types::{Code, Scope};
 use reqwest::Method;
@@ -40,7 +40,7 @@ pub(crate) fn routes(routes: &mut Routes) {
 #[utoipa::path(post, path = "/v1/machines/{name}/exec", tag = "cloud", params(("name" = String, Path,)),
     request_body = ExecRequest, responses((status = 200, body = ExecResponse)))]
 async fn exec(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
     Json(request): Json<ExecRequest>,
 ) -> ApiResult<axum::Json<ExecResponse>> {
@@ -48,7 +48,7 @@ async fn exec(
         return Err(ApiError::invalid("command: must not be empty"));
     }
 
-    let (_, incus) = running_machine(&app, &name).await?;
+    let (_, incus) = running_machine(&cluster, &name).await?;
 
     // The task outlives a timeout, so that it still deletes the output from the host.
     let task = tokio::spawn(async move { run_command(&incus, &name, &request.command).await });
@@ -65,10 +65,10 @@ async fn exec(
 
 /// A machine that can run commands, and its engine.
 pub(crate) async fn running_machine(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
 ) -> ApiResult<(Object<MachineSpec>, Incus)> {
-    let machine = app.require::<MachineSpec>(name).await?;
+    let machine = cluster.require::<MachineSpec>(name).await?;
     if machine.status.state != ProvisionState::Running {
         return Err(ApiError::new(
             Code::Rejected,
@@ -76,7 +76,7 @@ pub(crate) async fn running_machine(
         ));
     }
 
-    let incus = Incus::of_pool(app, &machine.status.pool).await?;
+    let incus = Incus::of_pool(cluster, &machine.status.pool).await?;
     Ok((machine, incus))
 }
 
@@ -149,7 +149,7 @@ struct FlowQuery {
 /// Explains whether a connection is allowed. The caller must be able to read both ends.
 #[utoipa::path(get, path = "/v1/flows/check", tag = "cloud", params(FlowQuery), responses((status = 200, body = FlowVerdict)))]
 async fn check_flow(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Extension(RequestScope(scope)): Extension<RequestScope>,
     Query(query): Query<FlowQuery>,
@@ -162,7 +162,7 @@ async fn check_flow(
     } = &query;
 
     // The request's scope only resolves names: one end usually lies outside it.
-    let visibility = authz::visibility(&app, &caller, FlowRuleSpec::PLURAL).await?;
+    let visibility = authz::visibility(&cluster, &caller, FlowRuleSpec::PLURAL).await?;
     let base = scope.unwrap_or_else(Scope::built_in);
     let parse = |field: &str, text: &str| match Endpoint::parse(&base, text) {
         Some(endpoint) if visibility.includes(&endpoint.environment) => Ok(endpoint),
@@ -175,15 +175,15 @@ async fn check_flow(
     let from = parse("from", from)?;
     let to = parse("to", to)?;
 
-    let inventory = inventory(&app).await?;
-    flow_check::check(&app, &inventory, &from, &to, *protocol, *port)
+    let inventory = inventory(&cluster).await?;
+    flow_check::check(&cluster, &inventory, &from, &to, *protocol, *port)
         .await
         .map(axum::Json)
 }
 
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.
 #[utoipa::path(get, path = "/v1/engine-certificate", tag = "cloud", responses((status = 200, body = String)))]
-async fn engine_certificate(State(app): State<App>) -> String {
-    let keys = app.trust.keys.current();
+async fn engine_certificate(State(cluster): State<Arc<Cluster>>) -> String {
+    let keys = cluster.public_keys();
     keys.active(KeyName::EngineClient).public.clone()
 }

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
-use dujiang_pki::KeyStore;
 use dujiang_service::lock;
 use dujiang_types::Code;
 use dujiang_types::error::chain;
 use dujiang_types::keys::KeyName;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
+
+use crate::keys::CloudKeys;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of one request. Longer work is a background operation in Incus.
@@ -111,19 +112,9 @@ impl From<Error> for ApiError {
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// The HTTP clients of all engines, by certificate fingerprint and version of the client certificate.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Engines {
-    pub(crate) keys: KeyStore,
     clients: Arc<Mutex<BTreeMap<(String, u32), reqwest::Client>>>,
-}
-
-impl Engines {
-    pub(crate) fn new(keys: KeyStore) -> Self {
-        Self {
-            keys,
-            clients: Arc::default(),
-        }
-    }
 }
 
 /// The connection to one Incus server or cluster.
@@ -135,7 +126,7 @@ pub(crate) struct Incus {
 
 impl Incus {
     pub(crate) fn connect(cluster: &Cluster, spec: &IncusSpec) -> Result<Self> {
-        let keys = cluster.extension::<Engines>().keys.current();
+        let keys = cluster.public_keys();
         Self::connect_as(cluster, spec, keys.active(KeyName::EngineClient).number)
     }
 
@@ -145,9 +136,7 @@ impl Incus {
         let key = (spec.fingerprint.clone(), version);
         let mut clients = lock(&engines.clients);
         if !clients.contains_key(&key) {
-            let builder = engines
-                .keys
-                .current()
+            let builder = CloudKeys::of(cluster)
                 .engine_identity(version)
                 .ok_or_else(|| Error::failed("the client certificate is retired"))?
                 .http_client(&spec.fingerprint)

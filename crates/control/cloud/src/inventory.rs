@@ -5,9 +5,9 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::{Reader, Record};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::{Reader, Record};
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{
     Endpoint, EnvironmentSpec, FlowRuleSpec, ProjectSpec, TenantSpec, ZoneSpec,
@@ -93,8 +93,8 @@ fn shared_ids(tenant: &TenantSpec) -> impl Iterator<Item = String> {
 }
 
 /// The whole inventory.
-pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
-    let reader = &app.cache.read().await?;
+pub(crate) async fn inventory(cluster: &Cluster) -> ApiResult<Inventory> {
+    let reader = &cluster.cache.read().await?;
     let mut loader = Loader {
         reader,
         inventory: Inventory::default(),
@@ -105,8 +105,7 @@ pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
 }
 
 /// The inventory against which a write or deletion of `resource` is admitted.
-pub(crate) async fn inventory_for(app: &App, resource: &Document) -> ApiResult<Inventory> {
-    let reader = &app.cache.read().await?;
+pub(crate) fn inventory_for(reader: &Reader, resource: &Document) -> Inventory {
     let mut loader = Loader {
         reader,
         inventory: Inventory::default(),
@@ -144,5 +143,5 @@ pub(crate) async fn inventory_for(app: &App, resource: &Document) -> ApiResult<I
         loader.load_key(&ApplicationSpec::key(&id));
     }
 
-    Ok(loader.inventory)
+    loader.inventory
 }

@@ -13,6 +13,7 @@ mod flow_check;
 mod handlers;
 mod incus;
 mod inventory;
+mod keys;
 mod metrics;
 mod offers;
 mod ovn;
@@ -24,12 +25,14 @@ mod zstd;
 
 use std::sync::Arc;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
-use dujiang_pki::KeyStore;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
 
-/// Adds the service to an API server. `keys` authenticate it to Incus.
-pub fn register(extensions: &mut Extensions, keys: KeyStore) {
+pub use crate::keys::CloudKeys;
+
+/// Adds the service to an API server.
+pub fn register(extensions: &mut Extensions, keys: CloudKeys) {
+    extensions.state(keys);
     dujiang_iaas::kinds::register(&mut extensions.kinds);
     extensions
         .admission
@@ -39,20 +42,20 @@ pub fn register(extensions: &mut Extensions, keys: KeyStore) {
     offers::routes(&mut extensions.routes);
     terminal::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
-    extensions.state(incus::Engines::new(keys));
+    extensions.state(incus::Engines::default());
     extensions
         .key_consumers
         .push(Arc::new(client_certificate::EngineTrust));
     extensions.controller(Settings::new("application-flows"), |_| {
         application_flows::FlowCompiler
     });
-    extensions.controller(Settings::new(controller::NAME), |app| {
-        controller::Cloud::resources(&app.cluster)
+    extensions.controller(Settings::new(controller::NAME), |cluster| {
+        controller::Cloud::resources(&cluster.handle())
     });
-    extensions.controller(backup_adoption::SETTINGS, |app| {
-        backup_adoption::BackupAdoption(app.clone())
+    extensions.controller(backup_adoption::SETTINGS, |_| {
+        backup_adoption::BackupAdoption
     });
-    extensions.controller(controller::BACKUP_SETTINGS, |app| {
-        controller::Cloud::backups(&app.cluster)
+    extensions.controller(controller::BACKUP_SETTINGS, |cluster| {
+        controller::Cloud::backups(&cluster.handle())
     });
 }

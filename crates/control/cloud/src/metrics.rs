@@ -2,7 +2,7 @@
 
 use dujiang_api::telemetry::OWNER_LABEL;
 use dujiang_api::{ConditionStatus, Kind, Object};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::ProvisionState;

@@ -1,15 +1,16 @@
 //! Tells a form which machines admission would accept. Unlike a dry run, it is a read, so a refusal is not audited.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use dujiang_access::Action;
 use dujiang_api::{Kind as _, Resource};
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::router::Routes;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::router::Routes;
 use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
-use dujiang_service::routes;
 use dujiang_types::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -43,12 +44,12 @@ struct Offer {
 #[utoipa::path(get, path = "/v1/environments/{name}/offers", tag = "cloud", params(("name" = String, Path), OfferQuery),
     responses((status = 200, body = Vec<Offer>)))]
 async fn list_offers(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(id): Path<String>,
     Query(query): Query<OfferQuery>,
 ) -> ApiResult<Json<Vec<Offer>>> {
-    let scope = app.require::<EnvironmentSpec>(&id).await?.inner_scope();
-    let kind = app.require::<ImageSpec>(&query.image).await?.spec.kind;
+    let scope = cluster.require::<EnvironmentSpec>(&id).await?.inner_scope();
+    let kind = cluster.require::<ImageSpec>(&query.image).await?.spec.kind;
     let spec = MachineSpec {
         image: Some(query.image),
         kind,
@@ -57,9 +58,9 @@ async fn list_offers(
 
     // With the name of an existing machine, it would take that one's share of the quota.
     let name = format!("m{}", Uuid::new_v4().simple());
-    let status = spec.initial_status(app.now());
+    let status = spec.initial_status(cluster.now());
     let mut machine = Resource::new(name.as_str(), spec, status).in_scope(&scope);
-    let inventory = inventory_for(&app, &machine.to_document()).await?;
+    let inventory = inventory_for(&cluster.cache.read().await?, &machine.to_document());
 
     let mut new_uid = || Uuid::new_v4().to_string();
     let mut offers = Vec::new();
@@ -73,7 +74,7 @@ async fn list_offers(
             &inventory,
             &machine.to_document(),
             None,
-            app.now(),
+            cluster.now(),
             &mut new_uid,
         );
         offers.push(Offer {

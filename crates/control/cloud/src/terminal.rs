@@ -3,17 +3,17 @@
 //! Incus speaks the protocol. The server passes the client's handshake on to it, and then copies bytes.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use dujiang_access::Action;
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::shares::Activity;
-use dujiang_service::routes;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::shares::Activity;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use reqwest::{Method, Upgraded};
@@ -53,7 +53,7 @@ struct TerminalSize {
 #[utoipa::path(get, path = "/v1/machines/{name}/terminal", tag = "cloud", params(("name" = String, Path), TerminalSize),
     responses((status = 101, description = "The terminal is open")))]
 async fn open_terminal(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Query(size): Query<TerminalSize>,
@@ -65,8 +65,8 @@ async fn open_terminal(
         .zip(parts.headers.remove(header::SEC_WEBSOCKET_KEY))
         .ok_or_else(|| ApiError::invalid("this endpoint needs a WebSocket client"))?;
 
-    let (machine, incus) = running_machine(&app, &name).await?;
-    let slot = Activity::Terminal.try_start(&app, machine.scope())?;
+    let (machine, incus) = running_machine(&cluster, &name).await?;
+    let slot = Activity::Terminal.try_start(&cluster, machine.scope())?;
     let start = Box::pin(Shell::start(&incus, &name, &size, &key));
     let (shell, accept) = tokio::time::timeout(HANDSHAKE_TIMEOUT, start)
         .await
@@ -75,7 +75,7 @@ async fn open_terminal(
     tokio::spawn(async move {
         tokio::select! {
             _ = shell.relay(upgrade) => {}
-            () = caller.access_ended(app) => {}
+            () = caller.access_ended(cluster) => {}
             () = tokio::time::sleep(DURATION_MAX) => {}
         }
         drop(slot);

@@ -4,6 +4,7 @@
 //! accepts only uncompressed content, whose size it can bound.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,14 +13,13 @@ use axum::http::{StatusCode, header};
 use bytes::Bytes;
 use dujiang_access::Action;
 use dujiang_api::Kind;
-use dujiang_apiserver::App;
-use dujiang_apiserver::approval::{works_alone, zone_has_approval};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::shares::Activity;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::approval::{works_alone, zone_has_approval};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::shares::Activity;
 use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType, PoolSpec};
-use dujiang_service::routes;
 use dujiang_types::Code;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
@@ -68,19 +68,19 @@ struct UploadQuery {
 #[utoipa::path(put, path = "/v1/images/{name}/content", tag = "cloud", params(("name" = String, Path), UploadQuery),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204, description = "Stored")))]
 async fn upload_image(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Query(query): Query<UploadQuery>,
     body: Body,
 ) -> ApiResult<StatusCode> {
-    let image = app.require::<ImageSpec>(&name).await?;
-    let pool = app.require::<PoolSpec>(&query.pool).await?.spec;
+    let image = cluster.require::<ImageSpec>(&name).await?;
+    let pool = cluster.require::<PoolSpec>(&query.pool).await?.spec;
 
     // An upload cannot wait for approval, and would change what approved machines run.
     if image.status.pools.contains_key(&query.pool)
-        && zone_has_approval(&app, &pool.zone).await?
-        && !works_alone(&app, &caller).await?
+        && zone_has_approval(&cluster.cache.read().await?, &pool.zone)
+        && !works_alone(&cluster, &caller).await?
     {
         let detail = format!(
             "the zone {} requires approval, so {name} cannot be replaced; add the image under a new name",
@@ -89,10 +89,10 @@ async fn upload_image(
         return Err(ApiError::new(Code::Rejected, detail));
     }
 
-    let _slot = Activity::DiskImport.try_start(&app, image.scope())?;
-    let incus = Incus::connect(&app, &pool.incus)?;
+    let _slot = Activity::DiskImport.try_start(&cluster, image.scope())?;
+    let incus = Incus::connect(&cluster, &pool.incus)?;
     let fingerprint = upload(&incus, image.spec.kind, true, IMAGE_GIB_MAX, body).await?;
-    commit::<ImageSpec>(&app, &incus, &image, &fingerprint, |image| {
+    commit::<ImageSpec>(&cluster, &incus, &image, &fingerprint, |image| {
         Ok(image
             .status
             .pools
@@ -105,7 +105,7 @@ async fn upload_image(
 #[utoipa::path(put, path = "/v1/machines/{name}/content", tag = "cloud", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204, description = "Stored")))]
 async fn upload_disk(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
     body: Body,
 ) -> ApiResult<StatusCode> {
@@ -120,11 +120,11 @@ async fn upload_disk(
         )),
     };
 
-    let machine = app.require::<MachineSpec>(&name).await?;
+    let machine = cluster.require::<MachineSpec>(&name).await?;
     check(&machine)?;
 
-    let _slot = Activity::DiskImport.try_start(&app, machine.scope())?;
-    let incus = Incus::of_pool(&app, &machine.status.pool).await?;
+    let _slot = Activity::DiskImport.try_start(&cluster, machine.scope())?;
+    let incus = Incus::of_pool(&cluster, &machine.status.pool).await?;
     let fingerprint = upload(
         &incus,
         machine.spec.kind,
@@ -134,7 +134,7 @@ async fn upload_disk(
     )
     .await?;
 
-    commit::<MachineSpec>(&app, &incus, &machine, &fingerprint, |machine| {
+    commit::<MachineSpec>(&cluster, &incus, &machine, &fingerprint, |machine| {
         check(machine).map(|()| machine.status.imported_image.replace(fingerprint.clone()))
     })
     .await
@@ -142,14 +142,14 @@ async fn upload_disk(
 
 /// Records a fingerprint with `set`, and deletes the engine's image that no record refers to afterwards.
 async fn commit<K: Kind>(
-    app: &App,
+    cluster: &Cluster,
     incus: &Incus,
     object: &dujiang_api::Object<K>,
     fingerprint: &str,
     set: impl Fn(&mut dujiang_api::Object<K>) -> ApiResult<Option<String>>,
 ) -> ApiResult<StatusCode> {
     let attempt = async || {
-        let mut stored = app.require::<K>(object.id()).await?;
+        let mut stored = cluster.require::<K>(object.id()).await?;
         if stored.metadata.uid != object.metadata.uid || stored.metadata.deleted_at.is_some() {
             return Err(ApiError::new(
                 Code::Rejected,
@@ -158,7 +158,7 @@ async fn commit<K: Kind>(
         }
 
         let replaced = set(&mut stored)?;
-        app.save(stored).await.map(|_| replaced)
+        cluster.save(stored).await.map(|_| replaced)
     };
 
     let result = loop {

@@ -3,10 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::{ConditionStatus, Document, Kind as _, Object};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
-use dujiang_apiserver::{App, deletion};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, Workflows};
+use dujiang_control_core::{Cluster, deletion};
 use dujiang_iaas::kinds::{
     EnvironmentSpec, PoolMemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
 };
@@ -91,8 +91,8 @@ impl Workflow for RestoreWorkflow {
         _: &Caller,
         RestoreSnapshot { snapshot: name }: &RestoreSnapshot,
     ) -> ApiResult<Admission> {
-        let snapshot = ctx.app.require::<SnapshotSpec>(name).await?;
-        let inventory = inventory(&ctx.app).await?;
+        let snapshot = ctx.cluster.require::<SnapshotSpec>(name).await?;
+        let inventory = inventory(&ctx.cluster).await?;
         if !inventory.is_live(&snapshot.metadata) || !is_ready(&snapshot.status.conditions) {
             return Err(rejected(format!(
                 "{name} is not ready; see `dujiang describe snapshot {name}`"
@@ -130,8 +130,11 @@ impl Workflow for RestoreWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let snapshot = ctx.app.require::<SnapshotSpec>(&params.snapshot).await?;
-        let incus = Incus::of_pool(&ctx.app, &snapshot.status.pool).await?;
+        let snapshot = ctx
+            .cluster
+            .require::<SnapshotSpec>(&params.snapshot)
+            .await?;
+        let incus = Incus::of_pool(&ctx.cluster, &snapshot.status.pool).await?;
         let path = source_path(&incus, &snapshot.spec);
         let progress = drive(
             &incus,
@@ -163,19 +166,19 @@ impl Workflow for RestoreWorkflow {
 }
 
 /// The resource with its deletion cancelled.
-async fn restored(app: &App, plural: &str, id: &str) -> ApiResult<Document> {
-    let stored = app.cache.reader().document(plural, id).cloned();
-    let cascades = app.kinds.get(plural).is_some_and(|kind| kind.cascades);
+async fn restored(cluster: &Cluster, plural: &str, id: &str) -> ApiResult<Document> {
+    let stored = cluster.cache.reader().document(plural, id).cloned();
+    let cascades = cluster.kinds.get(plural).is_some_and(|kind| kind.cascades);
     if cascades {
         let stored = stored.ok_or_else(|| ApiError::not_found(plural, id))?;
-        deletion::check_restorable(app, &stored)?;
+        deletion::check_restorable(cluster, &stored)?;
         if stored.kind != EnvironmentSpec::KIND {
             return deletion::restore(stored);
         }
     }
 
     // The cloud's own controller purges these by the clock.
-    undelete(&inventory(app).await?, plural, id, app.now()).map_err(ApiError)
+    undelete(&inventory(cluster).await?, plural, id, cluster.now()).map_err(ApiError)
 }
 
 struct UndeleteWorkflow;
@@ -194,7 +197,7 @@ impl Workflow for UndeleteWorkflow {
         _: &Caller,
         Undelete { kind, object }: &Undelete,
     ) -> ApiResult<Admission> {
-        restored(&ctx.app, kind, object).await?;
+        restored(&ctx.cluster, kind, object).await?;
         Ok(Admission::new(format!(
             "cancel the deletion of {kind}/{object}"
         )))
@@ -206,7 +209,7 @@ impl Workflow for UndeleteWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let document = restored(&ctx.app, kind, object).await?;
+        let document = restored(&ctx.cluster, kind, object).await?;
         let key = format!("{kind}/{object}");
         ctx.txn = Txn::new()
             .check(&*key, document.metadata.revision)
@@ -222,7 +225,7 @@ async fn admit_member_change(
     member: &str,
     drains: bool,
 ) -> ApiResult<()> {
-    let pool = ctx.app.require::<PoolSpec>(name).await?;
+    let pool = ctx.cluster.require::<PoolSpec>(name).await?;
     let members = &pool.status.members;
     if !pool.status.clustered || !members.contains_key(member) {
         return Err(rejected(format!(
@@ -240,7 +243,7 @@ async fn admit_member_change(
         )));
     }
 
-    let pools = ctx.app.resources.list::<PoolSpec>().await?;
+    let pools = ctx.cluster.resources.list::<PoolSpec>().await?;
     let is_same_cluster = |name: &str| {
         pools.iter().any(|candidate| {
             candidate.name() == name
@@ -268,7 +271,7 @@ async fn change_member(
     member: &str,
     drains: bool,
 ) -> ApiResult<Progress> {
-    let incus = Incus::of_pool(&ctx.app, pool).await?;
+    let incus = Incus::of_pool(&ctx.cluster, pool).await?;
     let path = format!("/cluster/members/{member}");
 
     // Incus rejects a repeated request.
@@ -290,7 +293,7 @@ async fn change_member(
     };
 
     if is_engine_busy
-        || (drains && has_volumes_to_move(&inventory(&ctx.app).await?, &incus.spec, member))
+        || (drains && has_volumes_to_move(&inventory(&ctx.cluster).await?, &incus.spec, member))
     {
         return Ok(Progress::Waiting);
     }
@@ -338,10 +341,10 @@ member_workflow!(UndrainWorkflow, UndrainMember, false, "undrain");
 
 /// The pool of a member that can be fenced, because it or the whole engine does not respond.
 async fn pool_to_fence(
-    app: &App,
+    cluster: &Cluster,
     FenceMember { pool: name, member }: &FenceMember,
 ) -> ApiResult<Object<PoolSpec>> {
-    let pool = app.require::<PoolSpec>(name).await?;
+    let pool = cluster.require::<PoolSpec>(name).await?;
     let mut conditions = pool.status.conditions.iter();
     let is_unreachable = conditions.any(|ready| ready.status == ConditionStatus::Unknown);
 
@@ -367,7 +370,7 @@ impl Workflow for FenceWorkflow {
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FenceMember) -> ApiResult<Admission> {
-        pool_to_fence(&ctx.app, params).await?;
+        pool_to_fence(&ctx.cluster, params).await?;
 
         let FenceMember { pool, member } = params;
         Ok(Admission::new(format!(
@@ -381,7 +384,7 @@ impl Workflow for FenceWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut pool = pool_to_fence(&ctx.app, params).await?;
+        let mut pool = pool_to_fence(&ctx.cluster, params).await?;
         pool.status
             .members
             .insert(params.member.clone(), PoolMemberState::Fenced);

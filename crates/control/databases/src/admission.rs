@@ -6,9 +6,8 @@ use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::error::ApiResult;
 
 use crate::applied;
 
@@ -26,7 +25,11 @@ fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
 }
 
 impl AdmissionStep for AppliedMigrations {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let (Some(old), Some(new)) = (
             migrations(request.old.as_ref()),
             migrations(request.new.as_ref()),
@@ -39,11 +42,11 @@ impl AdmissionStep for AppliedMigrations {
             return Ok(());
         }
 
-        let reader = app.cache.read().await?;
+        let reader = &context.reader;
         let mut units = BTreeMap::new();
         for unit in reader.referring::<UnitSpec>(&ApplicationSpec::key(request.name)) {
             if !unit.spec.slots.is_empty() {
-                units.insert(unit.name().to_owned(), applied::read(&reader, unit)?);
+                units.insert(unit.name().to_owned(), applied::read(reader, unit)?);
             }
         }
 

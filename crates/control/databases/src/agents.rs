@@ -7,10 +7,9 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_database::command::Command;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{DatabaseReport, DatabaseView};
@@ -59,7 +58,7 @@ fn interpret<T: DeserializeOwned>(unit: &Unit, dc: &DcId, state: TaskState) -> A
 
 /// Starts or polls an operation's command at the replica in `dc`; see [`tasks::poll`]. Fails with the command's error.
 pub(crate) async fn poll<T: DeserializeOwned>(
-    app: &App,
+    cluster: &Cluster,
     operation: &Operation,
     label: &str,
     (unit, dc): (&Unit, &DcId),
@@ -69,13 +68,13 @@ pub(crate) async fn poll<T: DeserializeOwned>(
     interpret(
         unit,
         dc,
-        Box::pin(tasks::poll(app, operation, label, host, work)).await?,
+        Box::pin(tasks::poll(cluster, operation, label, host, work)).await?,
     )
 }
 
 /// Sends a short command that is safe to repeat, and waits for it; see [`tasks::call`]. Fails with the command's error.
 pub(crate) async fn try_call<T: DeserializeOwned>(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     dc: &DcId,
     command: Command,
@@ -84,18 +83,18 @@ pub(crate) async fn try_call<T: DeserializeOwned>(
     interpret(
         unit,
         dc,
-        Box::pin(tasks::call(app, &unit.key(), host, work)).await?,
+        Box::pin(tasks::call(cluster, &unit.key(), host, work)).await?,
     )
 }
 
 /// Like [`try_call`], but it also fails if the command has no outcome.
 pub(crate) async fn call<T: DeserializeOwned>(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     dc: &DcId,
     command: Command,
 ) -> ApiResult<T> {
-    match try_call(app, unit, dc, command).await? {
+    match try_call(cluster, unit, dc, command).await? {
         Poll::Done(result) => Ok(result),
         Poll::Running => Err(rejected(format!(
             "{} in {dc} did not respond in time",
@@ -115,7 +114,7 @@ pub(crate) fn view(cluster: &Cluster, unit: &Unit) -> DatabaseView {
 
     let repository = unit.spec.repository();
     let has_repository = cluster
-        .cache()
+        .unguarded_snapshot()
         .get::<BackupRepositorySpec>(repository)
         .is_some();
 
@@ -160,7 +159,7 @@ pub(crate) fn link_status(cluster: &Cluster, unit: &Unit) -> Option<LinkStatus> 
     }
 
     let link = unit.status.link()?;
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let peer = cache.get::<UnitSpec>(link.peer.as_str());
     let is_current =
         |end: &Unit| end.status.link().and_then(|link| link.epoch) == Some(end.status.epoch);
@@ -186,8 +185,8 @@ pub(crate) fn current_report(cluster: &Cluster, unit: &Unit) -> Option<DatabaseR
 }
 
 /// The PostgreSQL version that the unit's primary runs.
-pub(crate) fn running_version(app: &App, unit: &Unit) -> ApiResult<String> {
-    let mut view = view(app, unit);
+pub(crate) fn running_version(cluster: &Cluster, unit: &Unit) -> ApiResult<String> {
+    let mut view = view(cluster, unit);
     let version = view
         .replicas
         .remove(&view.home)
@@ -218,14 +217,14 @@ pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
 
 /// The schema of each of an application's units, or why it is unknown.
 pub async fn schema_states(
-    app: &App,
+    cluster: &Cluster,
     application: &str,
 ) -> BTreeMap<UnitId, ApiResult<SchemaState>> {
     let inspect = async |id: &UnitId, unit: &Unit| {
-        let state = call(app, unit, &unit.status.home, Command::InspectSchema).await;
+        let state = call(cluster, unit, &unit.status.home, Command::InspectSchema).await;
         (id.clone(), state)
     };
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let units = cache.units.iter().filter(|(_, unit)| {
         unit.spec.application.as_str() == application && !unit.spec.slots.is_empty()
     });

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use dujiang_api::migration::Migration;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
-use dujiang_cluster::codec;
+use dujiang_control_core::cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_database::schema::checksum;
 use dujiang_store::Txn;
 
@@ -38,8 +37,8 @@ pub(crate) fn read(reader: &Reader, unit: &Unit) -> ApiResult<Checksums> {
 }
 
 /// The transaction that records what a unit has applied.
-pub(crate) fn record(app: &App, unit: &Unit, applied: &Checksums) -> ApiResult<Txn> {
-    let cache = app.cache();
+pub(crate) fn record(cluster: &Cluster, unit: &Unit, applied: &Checksums) -> ApiResult<Txn> {
+    let cache = cluster.unguarded_snapshot();
     let own = key(unit);
     let is_orphan = |other: &&String| {
         let id = other.split('/').nth(1).unwrap_or_default();

@@ -9,13 +9,13 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{FENCE_MATCHES, Phase, SPACE_AVAILABLE, Unit, UnitSpec};
 use dujiang_api::{Kind, Object};
-use dujiang_apiserver::admission::new_object;
-use dujiang_apiserver::deletion::PURGE_FINALIZER;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::new_object;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::deletion::PURGE_FINALIZER;
+use dujiang_control_core::error::ApiResult;
 use dujiang_database::fence::FenceMismatch;
 use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
@@ -43,7 +43,7 @@ pub(crate) struct Catalog;
 impl Controller for Catalog {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            let cache = cluster.cache();
+            let cache = cluster.unguarded_snapshot();
             queue.add_all(cache.applications.keys());
             queue.add_all(
                 cache
@@ -58,14 +58,16 @@ impl Controller for Catalog {
 
         if let Some(operation) = event.written::<OperationSpec>()
             && operation.status.state.is_finished()
-            && let Some(unit) = cluster.cache().get::<UnitSpec>(&operation.spec.target.name)
+            && let Some(unit) = cluster
+                .unguarded_snapshot()
+                .get::<UnitSpec>(&operation.spec.target.name)
         {
             queue.add(&unit.spec.application);
         }
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let key = ApplicationSpec::key(id);
         let is_purging = cache
             .get::<ApplicationSpec>(id)
@@ -269,7 +271,7 @@ fn observe_current(cluster: &Cluster, unit: &Unit, database: &mut Database) -> O
 
 /// Tells an application's units of a forced promotion, and a new unit of earlier ones and of restores.
 async fn fence_senders(cluster: &Cluster, application: &str) -> ApiResult<()> {
-    let units = lineage::units(&cluster.cache(), application);
+    let units = lineage::units(&cluster.unguarded_snapshot(), application);
     let epochs = sender_epochs::required(&units);
 
     for mut unit in units {
@@ -285,7 +287,7 @@ async fn fence_senders(cluster: &Cluster, application: &str) -> ApiResult<()> {
 
 /// Sets the condition `SpaceAvailable` of an application's units from the reports of their primaries.
 async fn show_write_restrictions(cluster: &Cluster, application: &str) -> ApiResult<()> {
-    for unit in lineage::units(&cluster.cache(), application) {
+    for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         // A workflow or a failover is writing the records of the other units.
         if unit.status.phase != Phase::Serving {
             continue;
@@ -304,7 +306,7 @@ async fn show_write_restrictions(cluster: &Cluster, application: &str) -> ApiRes
 
 /// Sets the condition `BackupsIntact` of an application's units from the reports of their primaries.
 async fn show_backup_damage(cluster: &Cluster, application: &str) -> ApiResult<()> {
-    for unit in lineage::units(&cluster.cache(), application) {
+    for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         // A workflow or a failover is writing the records of the other units.
         if unit.status.phase != Phase::Serving || unit.status.holds() {
             continue;
@@ -331,7 +333,7 @@ async fn show_backup_damage(cluster: &Cluster, application: &str) -> ApiResult<(
 /// Shows each fence of an application that differs from its record, and then fails, which raises an alert.
 async fn compare_fences(cluster: &Cluster, application: &str) -> ApiResult<()> {
     let mut result = Ok(());
-    for mut unit in lineage::units(&cluster.cache(), application) {
+    for mut unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         let Some(fence) = agents::current_report(cluster, &unit).and_then(|report| report.fence)
         else {
             continue;

@@ -2,8 +2,8 @@
 
 use dujiang_api::unit::Unit;
 use dujiang_api::{Condition, ConditionStatus};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
 use jiff::Timestamp;
 
 /// The reason of a unit's condition, if it has that.

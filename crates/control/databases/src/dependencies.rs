@@ -7,11 +7,11 @@ use dujiang_api::Kind as _;
 use dujiang_api::dependency::{DataDependency, DependencyKind};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{DATA_INTACT, Phase, Unit, UnitSpec, VERSIONS_MATCH};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_store::Txn;
 use dujiang_types::{DcId, OperationId, UnitId};
@@ -31,7 +31,7 @@ pub(crate) fn reported<'a>(observed: &'a ObservedState, dc: &DcId) -> &'a [DataD
 
 /// Sets or removes the condition on an application's units. A primary whose dependencies are unknown changes nothing.
 pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<()> {
-    for unit in lineage::units(&cluster.cache(), application) {
+    for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         // A workflow or a failover is writing the records of the other units.
         if unit.status.phase != Phase::Serving {
             continue;
@@ -111,7 +111,7 @@ impl Controller for IntegrityMetrics {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let samples = |condition: &str| -> Vec<_> {
             cache
                 .list::<UnitSpec>()

@@ -15,15 +15,14 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use dujiang_access::Action;
 use dujiang_api::operation::{OperationSpec, OperationState, Params as _};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
 use dujiang_assignment::Work;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_database::import::{ExportDatabase, ImportDump};
 use dujiang_hosts::assigned_work;
 use dujiang_service::lock;
-use dujiang_service::routes;
 use dujiang_types::{Code, HostId};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -58,18 +57,24 @@ pub(crate) fn routes(routes: &mut Routes) {
 }
 
 /// Opens a relay if the caller has requested the operation `id`, and that is running on the unit.
-async fn open(app: &App, caller: &Caller, unit: String, id: String, end: HostEnd) -> ApiResult<()> {
+async fn open(
+    cluster: &Cluster,
+    caller: &Caller,
+    unit: String,
+    id: String,
+    end: HostEnd,
+) -> ApiResult<()> {
     let kind = match end {
         HostEnd::Import(_) => ImportDump::TYPE,
         HostEnd::Export(_) => ExportDatabase::TYPE,
     };
-    let cache = app.cache.linearizable().await?;
+    let cache = cluster.cache.linearizable().await?;
     let operation = cache
         .get::<OperationSpec>(&id)
         .filter(|operation| operation.spec.kind == kind && operation.spec.target.name == unit)
         .ok_or_else(|| ApiError::not_found("Operation", &id))?;
 
-    if !caller.is_requester_of(app, operation) {
+    if !caller.is_requester_of(cluster, operation) {
         let detail = format!("only the requester of {id} can transfer its dump");
         return Err(ApiError::new(Code::Forbidden, detail));
     }
@@ -77,9 +82,9 @@ async fn open(app: &App, caller: &Caller, unit: String, id: String, end: HostEnd
         return Err(rejected(format!("{id} is not running")));
     }
 
-    let mut relays = lock(&app.extension::<DumpRelays>().0);
+    let mut relays = lock(&cluster.extension::<DumpRelays>().0);
     relays.retain(|_, (other, _)| {
-        let current = app.cache();
+        let current = cluster.unguarded_snapshot();
         current
             .get::<OperationSpec>(other)
             .is_some_and(|other| !other.status.state.is_finished())
@@ -89,14 +94,14 @@ async fn open(app: &App, caller: &Caller, unit: String, id: String, end: HostEnd
 }
 
 /// Takes the relay of one of the host's tasks, if its requester has connected to this server.
-async fn take(app: &App, host: &HostId, id: &str) -> ApiResult<Option<HostEnd>> {
-    let cache = app.cache.linearizable().await?;
+async fn take(cluster: &Cluster, host: &HostId, id: &str) -> ApiResult<Option<HostEnd>> {
+    let cache = cluster.cache.linearizable().await?;
     let Some(Work::Dump(task)) = assigned_work(&cache, host, id) else {
         let detail = format!("{id} is not in the assignment of {host}");
         return Err(ApiError::new(Code::Forbidden, detail));
     };
 
-    let relay = lock(&app.extension::<DumpRelays>().0).remove(task.unit.as_str());
+    let relay = lock(&cluster.extension::<DumpRelays>().0).remove(task.unit.as_str());
     Ok(relay
         .filter(|(operation, _)| operation == task.operation.as_str())
         .map(|(_, end)| end))
@@ -143,13 +148,13 @@ fn respond(mut frames: Receiver<Bytes>) -> Response {
     params(("name" = String, Path,), ("id" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204)))]
 async fn upload_dump(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
     body: Body,
 ) -> ApiResult<StatusCode> {
     let (sender, receiver) = channel(FRAMES_MAX);
-    open(&app, &caller, name, id, HostEnd::Import(receiver)).await?;
+    open(&cluster, &caller, name, id, HostEnd::Import(receiver)).await?;
     forward(body, sender).await
 }
 
@@ -159,12 +164,12 @@ async fn upload_dump(
     params(("name" = String, Path,), ("id" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_dump(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
 ) -> ApiResult<Response> {
     let (sender, receiver) = channel(FRAMES_MAX);
-    open(&app, &caller, name, id, HostEnd::Export(sender)).await?;
+    open(&cluster, &caller, name, id, HostEnd::Export(sender)).await?;
     Ok(respond(receiver))
 }
 
@@ -173,10 +178,10 @@ async fn download_dump(
     params(("host" = String, Path,), ("id" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_task_dump(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
 ) -> ApiResult<Response> {
-    match take(&app, &host, &id).await? {
+    match take(&cluster, &host, &id).await? {
         Some(HostEnd::Import(frames)) => Ok(respond(frames)),
         _ => Err(not_connected()),
     }
@@ -187,11 +192,11 @@ async fn download_task_dump(
     params(("host" = String, Path,), ("id" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204)))]
 async fn upload_task_dump(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
     body: Body,
 ) -> ApiResult<StatusCode> {
-    match take(&app, &host, &id).await? {
+    match take(&cluster, &host, &id).await? {
         Some(HostEnd::Export(frames)) => forward(body, frames).await,
         _ => Err(not_connected()),
     }

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_database::command::Command;
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::lineage::BackupSource;
@@ -22,7 +21,7 @@ use crate::{agents, lineage};
 const INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Its keys are the ids of applications.
-pub(crate) struct Expiry(pub(crate) App);
+pub(crate) struct Expiry;
 
 /// Whether the unit's present is restorable without any earlier database.
 fn has_own_backups(cluster: &Cluster, unit: &Unit) -> bool {
@@ -34,7 +33,7 @@ fn has_own_backups(cluster: &Cluster, unit: &Unit) -> bool {
 impl Controller for Expiry {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
         if let Some(database) = event.written::<DatabaseSpec>() {
             queue.add(&database.spec.application);
@@ -42,7 +41,7 @@ impl Controller for Expiry {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let known = lineage::of(&cache, &AppId::new(id).map_err(ApiError::internal)?);
         let mut units = lineage::units(&cache, id);
         units.retain(|unit| !unit.spec.slots.is_empty());
@@ -71,7 +70,7 @@ impl Controller for Expiry {
                 before,
             };
             let is_deleted: bool =
-                agents::call(&self.0, worker, &worker.status.home, command).await?;
+                agents::call(cluster, worker, &worker.status.home, command).await?;
             if is_deleted && let Some(stored) = cache.get::<DatabaseSpec>(database.id()) {
                 let mut expired = stored.clone();
                 expired.status.series = None;

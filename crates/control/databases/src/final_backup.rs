@@ -7,10 +7,10 @@ use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::{BackupDatabase, RotateCredentials};
 use dujiang_types::UnitId;
 use jiff::SignedDuration;
@@ -27,13 +27,13 @@ pub(crate) struct FinalBackups;
 impl Controller for FinalBackups {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         match event {
-            Event::Resync => queue.add_all(cluster.cache().applications.keys()),
+            Event::Resync => queue.add_all(cluster.unguarded_snapshot().applications.keys()),
             event => queue.add_all(event.changed::<ApplicationSpec>()),
         }
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(application) = cache.get::<ApplicationSpec>(id).filter(|application| {
             let metadata = &application.metadata;
             metadata.deleted_at.is_some() && metadata.finalizers.contains(FINAL_BACKUP_FINALIZER)
@@ -101,7 +101,7 @@ async fn finalize(cluster: &Cluster, application: &Application, unit: &Unit) -> 
 
     // The preview of the deletion has warned of this.
     if cluster
-        .cache()
+        .unguarded_snapshot()
         .get::<BackupRepositorySpec>(unit.spec.repository())
         .is_none()
     {
@@ -132,7 +132,7 @@ async fn ensure(
         "{}/{}",
         application.metadata.uid, application.metadata.generation
     );
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let attempts: Vec<&Operation> = cache
         .list_in::<OperationSpec>(application.scope())
         .filter(|operation| {

@@ -1,6 +1,7 @@
 //! Access to the databases: the fleet, backups, sessions, copies, schemas and credentials for writing.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -9,21 +10,19 @@ use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsReque
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::body;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::database_certificates;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
-use dujiang_apiserver::visibility::Visibility;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, body};
 use dujiang_database::command::{Command, CopyEndpoint, OpenCopyRequest};
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
 use dujiang_pki::{DBA_DATABASE_ROLE, SpiffeId, credential_name};
-use dujiang_service::routes;
 use dujiang_types::{Secret, UnitId};
 
+use crate::keys::DatabaseKeys;
 use crate::workflows::write_access;
 use crate::{agents, lineage};
 
@@ -40,10 +39,10 @@ pub(crate) fn routes(routes: &mut Routes) {
 #[utoipa::path(get, path = "/v1/database-status", tag = "databases",
     responses((status = 200, body = BTreeMap<String, DatabaseView>)))]
 async fn list_databases(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(visibility): Extension<Visibility>,
 ) -> Json<BTreeMap<UnitId, DatabaseView>> {
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let visible = cache
         .units
         .iter()
@@ -51,7 +50,7 @@ async fn list_databases(
 
     Json(
         visible
-            .map(|(id, unit)| (id.clone(), agents::view(&app, unit)))
+            .map(|(id, unit)| (id.clone(), agents::view(&cluster, unit)))
             .collect(),
     )
 }
@@ -60,16 +59,16 @@ async fn list_databases(
 #[utoipa::path(get, path = "/v1/units/{name}/backups", tag = "databases", params(("name" = String, Path,)),
     responses((status = 200, body = Vec<Series>)))]
 async fn list_backups(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<Vec<Series>>> {
-    let unit = app.require::<UnitSpec>(&name).await?;
-    let view = agents::view(&app, &unit);
+    let unit = cluster.require::<UnitSpec>(&name).await?;
+    let view = agents::view(&cluster, &unit);
     let dc = agents::worker(&unit, &view)?;
-    let mut all: Vec<Series> = agents::call(&app, &unit, &dc, Command::ListSeries).await?;
+    let mut all: Vec<Series> = agents::call(&cluster, &unit, &dc, Command::ListSeries).await?;
 
     // The directory may also hold the backups of an earlier owner of the unit's name.
-    let known = lineage::of(&app.cache(), &unit.spec.application).databases;
+    let known = lineage::of(&cluster.unguarded_snapshot(), &unit.spec.application).databases;
     let written = view.backups().and_then(|status| status.series.as_ref());
     all.retain(|series| {
         let name = Some(&series.name);
@@ -86,11 +85,11 @@ async fn list_backups(
 #[utoipa::path(get, path = "/v1/units/{name}/sessions", tag = "databases", params(("name" = String, Path,)),
     responses((status = 200, body = Vec<DatabaseSession>)))]
 async fn list_database_sessions(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<Vec<DatabaseSession>>> {
-    let unit = app.require::<UnitSpec>(&name).await?;
-    agents::call(&app, &unit, &unit.status.home, Command::ListSessions)
+    let unit = cluster.require::<UnitSpec>(&name).await?;
+    agents::call(&cluster, &unit, &unit.status.home, Command::ListSessions)
         .await
         .map(Json)
 }
@@ -100,15 +99,15 @@ async fn list_database_sessions(
     params(("name" = String, Path,), ("copy" = String, Path,)), request_body = OpenCopyRequest,
     responses((status = 200, body = CopyEndpoint)))]
 async fn open_copy(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((name, copy)): Path<(String, String)>,
     body::Json(OpenCopyRequest { dc }): body::Json<OpenCopyRequest>,
 ) -> ApiResult<Json<CopyEndpoint>> {
-    let unit = app.require::<UnitSpec>(&name).await?;
-    let view = agents::view(&app, &unit);
+    let unit = cluster.require::<UnitSpec>(&name).await?;
+    let view = agents::view(&cluster, &unit);
     let dc = dc.as_ref().or_else(|| Some(view.find_copy(&copy)?.0));
     let dc = dc.ok_or_else(|| ApiError::not_found("Copy", &copy))?;
-    agents::call(&app, &unit, dc, Command::OpenCopy { copy })
+    agents::call(&cluster, &unit, dc, Command::OpenCopy { copy })
         .await
         .map(Json)
 }
@@ -117,17 +116,17 @@ async fn open_copy(
 #[utoipa::path(get, path = "/v1/applications/{name}/schema", tag = "databases", params(("name" = String, Path,)),
     responses((status = 200, body = BTreeMap<String, SchemaDrift>)))]
 async fn get_schema_drift(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<BTreeMap<UnitId, SchemaDrift>>> {
-    app.require::<ApplicationSpec>(&name).await?;
-    let desired = app
+    cluster.require::<ApplicationSpec>(&name).await?;
+    let desired = cluster
         .resources
         .get::<MigrationSetSpec>(&name)
         .await?
         .map(|set| set.spec)
         .unwrap_or_default();
-    let states = agents::schema_states(&app, &name)
+    let states = agents::schema_states(&cluster, &name)
         .await
         .into_iter()
         .map(|(unit, state)| (unit, state.map_err(|error| error.0.detail)))
@@ -140,24 +139,26 @@ async fn get_schema_drift(
 #[utoipa::path(post, path = "/v1/units/{name}/write-credentials", tag = "databases", params(("name" = String, Path,)),
     request_body = DatabaseCredentialsRequest, responses((status = 200, body = DatabaseCredentials)))]
 async fn issue_write_credentials(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     body::Json(body): body::Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<Json<DatabaseCredentials>> {
-    let unit = app.require::<UnitSpec>(&name).await?;
-    let ca = app.trust.ca();
-    let lifetime = write_access::remaining(&app, &caller, &name).await?;
-    let dba = SpiffeId::dba(ca.platform());
-    let certificate =
-        database_certificates::issue(&app, &caller, &body.request, &dba, lifetime).await?;
+    let unit = cluster.require::<UnitSpec>(&name).await?;
+    let keys = DatabaseKeys::of(&cluster);
+    let public_keys = cluster.public_keys();
+    let lifetime = write_access::remaining(&cluster, &caller, &name).await?;
+    let dba = SpiffeId::dba(public_keys.platform());
+    let certificate = keys
+        .issue_certificate(&cluster, &caller, &body.request, &dba, lifetime)
+        .await?;
     let id = UnitId::new(name).map_err(ApiError::internal)?;
     let role = credential_name(DBA_DATABASE_ROLE, unit.status.password_generation);
-    let password = Secret(app.trust.keys.current().keyring().password(&id, &role));
+    let password = Secret(keys.keyring().password(&id, &role));
 
     Ok(Json(DatabaseCredentials {
         certificate,
-        ca_certificate: ca.certificate().to_owned(),
+        ca_certificate: public_keys.ca_certificate(),
         passwords: [(id, password)].into(),
     }))
 }

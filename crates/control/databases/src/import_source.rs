@@ -1,17 +1,19 @@
 //! Encrypts the password of an import's source, so that no operation, task or audit entry contains it.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::{Path, State};
 use dujiang_access::Action;
 use dujiang_api::database_import::{DatabaseImportSource, ExternalDatabase};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::body;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::{Cluster, body};
 use dujiang_database::import::ImportSourceRequest;
-use dujiang_service::routes;
 use dujiang_types::{FieldErrors, UnitId};
+
+use crate::keys::DatabaseKeys;
 
 const PASSWORD_BYTES_MAX: usize = 1024;
 
@@ -30,10 +32,14 @@ fn validate(database: &ExternalDatabase, field: &str) -> ApiResult<()> {
 }
 
 /// Fails unless the source is valid, and its password was encrypted for this unit and database.
-pub(crate) fn check(app: &App, unit: &UnitId, source: &DatabaseImportSource) -> ApiResult<()> {
+pub(crate) fn check(
+    cluster: &Cluster,
+    unit: &UnitId,
+    source: &DatabaseImportSource,
+) -> ApiResult<()> {
     validate(&source.database, "params.server.database")?;
 
-    let keys = app.trust.keys.current().keyring().import_keys(unit);
+    let keys = DatabaseKeys::of(cluster).keyring().import_keys(unit);
     let password = keys.decrypt(
         &source.database.password_context(),
         &source.encrypted_password,
@@ -47,11 +53,11 @@ pub(crate) fn check(app: &App, unit: &UnitId, source: &DatabaseImportSource) -> 
 #[utoipa::path(post, path = "/v1/units/{name}/import-source", tag = "databases", params(("name" = String, Path,)),
     request_body = ImportSourceRequest, responses((status = 200, body = DatabaseImportSource)))]
 async fn encrypt_import_source(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
     body::Json(request): body::Json<ImportSourceRequest>,
 ) -> ApiResult<Json<DatabaseImportSource>> {
-    app.require::<UnitSpec>(&name).await?;
+    cluster.require::<UnitSpec>(&name).await?;
     let unit = UnitId::new(name).map_err(ApiError::internal)?;
 
     let ImportSourceRequest { database, password } = request;
@@ -62,10 +68,7 @@ async fn encrypt_import_source(
         )));
     }
 
-    let key = app
-        .trust
-        .keys
-        .current()
+    let key = DatabaseKeys::of(&cluster)
         .keyring()
         .import_keys(&unit)
         .active();

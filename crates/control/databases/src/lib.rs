@@ -15,6 +15,7 @@ mod final_backup;
 mod handlers;
 mod import_adoption;
 mod import_source;
+mod keys;
 mod lineage;
 mod lineage_objects;
 mod rebuild;
@@ -28,16 +29,20 @@ mod workflows;
 
 use std::sync::Arc;
 
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
+use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
+
 pub use agents::schema_states;
 pub use applied::check_migration_change;
 pub use conditions::set_fault;
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
-use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
 pub use workflows::barrier;
 
+pub use crate::keys::DatabaseKeys;
+
 /// Adds the service to an API server.
-pub fn register(extensions: &mut Extensions) {
+pub fn register(extensions: &mut Extensions, keys: DatabaseKeys) {
+    extensions.state(keys);
     extensions.kinds.register::<DatabaseSpec>();
     extensions.kinds.register::<BackupSpec>();
     extensions
@@ -48,21 +53,15 @@ pub fn register(extensions: &mut Extensions) {
         .key_consumers
         .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
-    extensions.record::<applied::Checksums>(dujiang_cache::APPLIED_MIGRATIONS_PREFIX);
+    extensions.record::<applied::Checksums>(dujiang_control_core::cache::APPLIED_MIGRATIONS_PREFIX);
     import_source::routes(&mut extensions.routes);
     dump_relay::routes(&mut extensions.routes);
     extensions.state(dump_relay::DumpRelays::default());
     workflows::register(&mut extensions.workflows);
     extensions.controller(Settings::new(catalog::NAME), |_| catalog::Catalog);
-    extensions.controller(Settings::new(recorder::NAME), |app| {
-        recorder::Recorder(app.trust.keys.clone())
-    });
-    extensions.controller(Settings::new("rebuild"), |app| {
-        rebuild::Rebuild(app.trust.keys.clone())
-    });
-    extensions.controller(Settings::new("backup-expiry"), |app| {
-        expiry::Expiry(app.clone())
-    });
+    extensions.controller(Settings::new(recorder::NAME), |_| recorder::Recorder);
+    extensions.controller(Settings::new("rebuild"), |_| rebuild::Rebuild);
+    extensions.controller(Settings::new("backup-expiry"), |_| expiry::Expiry);
     extensions.controller(Settings::new("test-restores"), |_| {
         scheduler::TestRestores::default()
     });

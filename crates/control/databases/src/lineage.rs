@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 use dujiang_api::Kind as _;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::admission::new_object;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Context;
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::new_object;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Context;
 use dujiang_database::kinds::{
     Database, DatabaseOrigin, DatabaseSpec, DatabaseState, derived_name,
 };
@@ -63,7 +63,7 @@ pub(crate) fn of(cache: &ResourceCache, application: &AppId) -> Lineage {
 
 /// Stores databases from a repository. The latest come first, so that an earlier one never appears to be the last.
 pub(crate) async fn import(cluster: &Cluster, mut databases: Vec<Database>) -> ApiResult<()> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     databases
         .sort_by_key(|database| Reverse(database.status.periods.last().map(|period| period.from)));
 
@@ -82,7 +82,7 @@ pub(crate) async fn import(cluster: &Cluster, mut databases: Vec<Database>) -> A
 
 /// The start of a period that begins now. It follows all others, even if an earlier leader's clock was ahead.
 pub(crate) fn next_start(cluster: &Cluster, unit: &Unit) -> Timestamp {
-    let latest = of(&cluster.cache(), &unit.spec.application)
+    let latest = of(&cluster.unguarded_snapshot(), &unit.spec.application)
         .changed_at()
         .max(unit.metadata.created_at)
         .unwrap_or_default();
@@ -110,7 +110,7 @@ pub(crate) fn observe(
 
 /// A unit's database before the step that changes the unit. The catalog may not have seen its series yet.
 fn before_switch(cluster: &Cluster, unit: &Unit) -> Database {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let stored = cache.get::<UnitSpec>(unit.id()).unwrap_or(unit);
     let mut database = current(&cache, stored);
 
@@ -192,7 +192,7 @@ pub(crate) fn record_transfer(
     target: &Unit,
     origin: DatabaseOrigin,
 ) -> ApiResult<()> {
-    let cache = ctx.app.cache();
+    let cache = ctx.cluster.unguarded_snapshot();
     let mut child = current(&cache, target);
     child.spec.origin = origin;
     child.spec.parent = Some(current(&cache, source).id().to_owned());
@@ -207,10 +207,10 @@ pub(crate) fn record_cutover(
     target: &Unit,
     is_exchange: bool,
 ) -> ApiResult<()> {
-    let cache = ctx.app.cache();
-    let now = next_start(&ctx.app, source);
-    let mut old = before_switch(&ctx.app, source);
-    let mut new = before_switch(&ctx.app, target);
+    let cache = ctx.cluster.unguarded_snapshot();
+    let now = next_start(&ctx.cluster, source);
+    let mut old = before_switch(&ctx.cluster, source);
+    let mut new = before_switch(&ctx.cluster, target);
 
     // A rollback returns to the parent.
     if new.spec.parent.as_deref() == Some(old.id()) {
@@ -273,7 +273,7 @@ pub(crate) fn record_activation(
     source: &BackupSource,
     record: RestoreRecord,
 ) -> ApiResult<()> {
-    let mut replaced = before_switch(&ctx.app, unit);
+    let mut replaced = before_switch(&ctx.cluster, unit);
 
     // A unit that has awaited the restore had no database.
     if replaced.metadata.revision > Revision(0) || !replaced.status.periods.is_empty() {
@@ -291,7 +291,7 @@ pub(crate) fn record_activation(
 
 /// Records that no host has the copy any more.
 pub(crate) fn record_deleted_copy(ctx: &mut Context, unit: &Unit, name: &str) -> ApiResult<()> {
-    let Some(mut database) = find_copy(&ctx.app.cache(), unit, name) else {
+    let Some(mut database) = find_copy(&ctx.cluster.unguarded_snapshot(), unit, name) else {
         return Ok(());
     };
 

@@ -8,15 +8,17 @@ use std::time::Duration;
 use dujiang_api::Object;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::Application;
-use dujiang_apiserver::error::{ApiError, ApiResult, chain};
-use dujiang_backup::{Error, Repository, cipher};
+use dujiang_backup::{Error, Repository};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
+use dujiang_control_core::keys::RepositoryCipher;
 use dujiang_database::lineage::Lineage;
-use dujiang_pki::{KeyName, KeyStore};
-use dujiang_types::{Secret, tolerant};
+use dujiang_types::tolerant;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use crate::agents::rejected;
+use crate::keys::DatabaseKeys;
 
 /// No unit's directory starts with an underscore.
 const ROOT: &str = "_lineage";
@@ -29,9 +31,7 @@ const PROBE_BYTES: usize = 256 << 10;
 pub(crate) struct LineageObjects {
     name: String,
     repository: Repository,
-    active: Secret,
-    /// Every version of the platform secret.
-    secrets: Vec<Secret>,
+    cipher: RepositoryCipher,
 }
 
 /// An application's own object.
@@ -50,17 +50,15 @@ fn failed(repository: &str, error: &Error) -> ApiError {
 
 impl LineageObjects {
     pub(crate) fn open(
+        cluster: &Cluster,
         resource: &Object<BackupRepositorySpec>,
-        keys: &KeyStore,
     ) -> ApiResult<Self> {
         let name = resource.name();
-        let secret = keys.current().secret(KeyName::PlatformSecret);
 
         Ok(Self {
             name: name.to_owned(),
             repository: Repository::open(&resource.spec).map_err(|error| failed(name, &error))?,
-            active: secret.active().value,
-            secrets: secret.0.into_iter().map(|version| version.value).collect(),
+            cipher: DatabaseKeys::of(cluster).repository_cipher(),
         })
     }
 
@@ -72,7 +70,7 @@ impl LineageObjects {
     }
 
     fn decode(&self, key: &str, object: &[u8]) -> Result<Lineage, Error> {
-        let content = cipher::decrypt(&self.secrets, key, object)?;
+        let content = self.cipher.decrypt(key, object)?;
         Ok(tolerant::from_slice(&content)?)
     }
 
@@ -88,10 +86,10 @@ impl LineageObjects {
             return Ok(None);
         };
 
-        let active = std::slice::from_ref(&self.active);
+        let active = self.cipher.only(self.cipher.version());
         Ok(self.decode(&key, &object).ok().map(|lineage| Recorded {
             lineage,
-            has_active_key: cipher::decrypt(active, &key, &object).is_ok(),
+            has_active_key: active.is_some_and(|active| active.decrypt(&key, &object).is_ok()),
         }))
     }
 
@@ -130,7 +128,10 @@ impl LineageObjects {
     ) -> ApiResult<()> {
         let key = key_of(application);
         let content = serde_json::to_vec(lineage).map_err(ApiError::internal)?;
-        let object = cipher::encrypt(&self.active, &key, &content).map_err(ApiError::internal)?;
+        let object = self
+            .cipher
+            .encrypt(&key, &content)
+            .map_err(ApiError::internal)?;
 
         self.call(self.repository.put(&key, object, None)).await
     }

@@ -11,16 +11,15 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::ownership::expand;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep, new_object};
-use dujiang_apiserver::deletion;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::admission::{
+    AdmissionContext, AdmissionRequest, AdmissionStep, new_object,
+};
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::kinds::{Database, DatabaseSpec};
 use dujiang_database::lineage::Lineage;
-use dujiang_pki::KeyStore;
 use dujiang_store::Txn;
 use dujiang_types::scope::{SCOPE_KINDS, name_of};
 use dujiang_types::validation::join;
@@ -53,7 +52,11 @@ fn recovery_choice(unit: &Unit) -> Option<bool> {
 pub(crate) struct AwaitRestore;
 
 impl AdmissionStep for AwaitRestore {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let (None, Some(new)) = (&request.old, &mut request.new) else {
             return Ok(());
         };
@@ -62,7 +65,7 @@ impl AdmissionStep for AwaitRestore {
         }
 
         let mut unit: Unit = new.typed().map_err(ApiError::internal)?;
-        if recovery_choice(&unit).unwrap_or(app.trust.keys.current().is_rebuilt) {
+        if recovery_choice(&unit).unwrap_or(context.public_keys().is_rebuilt()) {
             unit.status.awaits_restore = true;
             *new = unit.to_document();
         }
@@ -72,7 +75,7 @@ impl AdmissionStep for AwaitRestore {
 }
 
 /// The controller. Its keys are the ids of applications.
-pub(crate) struct Rebuild(pub(crate) KeyStore);
+pub(crate) struct Rebuild;
 
 impl Controller for Rebuild {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
@@ -83,13 +86,17 @@ impl Controller for Rebuild {
         };
 
         if event.affects(&[BackupRepositorySpec::PLURAL, TENANTS]) {
-            cluster.cache().units.values().for_each(&mut add);
+            cluster
+                .unguarded_snapshot()
+                .units
+                .values()
+                .for_each(&mut add);
         }
         event.versions::<UnitSpec>().for_each(add);
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let units = lineage::units(&cache, id);
         let Some(application) = cache
             .get::<ApplicationSpec>(id)
@@ -122,7 +129,7 @@ impl Controller for Rebuild {
             return Ok(Action::Done);
         }
 
-        let recorded = match self.find(cluster, application, &units).await {
+        let recorded = match find(cluster, application, &units).await {
             Ok(Some(recorded)) => recorded,
             Ok(None) => {
                 forget(cluster, &units, inherited).await?;
@@ -161,67 +168,63 @@ impl Controller for Rebuild {
     }
 }
 
-impl Rebuild {
-    /// The lineage that the repositories have under an application's id, if that is to be restored.
-    async fn find(
-        &self,
-        cluster: &Cluster,
-        application: &Application,
-        units: &[Unit],
-    ) -> ApiResult<Option<Lineage>> {
-        let id = application.id();
-        let cache = cluster.cache();
-        let resources: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
+/// The lineage that the repositories have under an application's id, if that is to be restored.
+async fn find(
+    cluster: &Cluster,
+    application: &Application,
+    units: &[Unit],
+) -> ApiResult<Option<Lineage>> {
+    let id = application.id();
+    let cache = cluster.unguarded_snapshot();
+    let resources: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
 
-        let mut is_empty = true;
-        let mut found = Vec::new();
-        for resource in resources {
-            let objects = LineageObjects::open(resource, &self.0)?;
-            is_empty &= objects.is_empty().await?;
-            found.extend(objects.read_all(id).await?);
-        }
-
-        let requested = units
-            .iter()
-            .find(|unit| recovery_choice(unit) == Some(true));
-        if let Some(unit) = requested {
-            found
-                .retain(|(_, recorded)| recorded.units.keys().any(|own| own.as_str() == unit.id()));
-            is_empty = found.is_empty();
-        }
-        if is_empty {
-            return Err(rejected(
-                "no repository has a lineage; apply the BackupRepository that holds the backups",
-            ));
-        }
-
-        let is_wanted = |recorded: &Lineage| !recorded.is_deleted || requested.is_some();
-        if !found.iter().any(|(_, recorded)| is_wanted(recorded))
-            || (requested.is_none() && !is_former_owner(cluster, application.scope())?)
-        {
-            return Ok(None);
-        }
-
-        let origin = units
-            .iter()
-            .find_map(|unit| unit.metadata.labels.get(ORIGIN_LABEL));
-        let latest = choose(found, origin.map(String::as_str))?.filter(is_wanted);
-
-        for unit in latest.iter().flat_map(|recorded| recorded.units.keys()) {
-            let is_taken = match cache.units.get(unit) {
-                Some(existing) => existing.spec.application.as_str() != id,
-                None => deletion::is_reserved(cluster, &UnitSpec::key(unit.as_str())),
-            };
-            if is_taken {
-                return Err(rejected(format!(
-                    "another unit or a tombstone has the name {}; delete that",
-                    name_of(unit.as_str())
-                )));
-            }
-        }
-
-        Ok(latest)
+    let mut is_empty = true;
+    let mut found = Vec::new();
+    for resource in resources {
+        let objects = LineageObjects::open(cluster, resource)?;
+        is_empty &= objects.is_empty().await?;
+        found.extend(objects.read_all(id).await?);
     }
+
+    let requested = units
+        .iter()
+        .find(|unit| recovery_choice(unit) == Some(true));
+    if let Some(unit) = requested {
+        found.retain(|(_, recorded)| recorded.units.keys().any(|own| own.as_str() == unit.id()));
+        is_empty = found.is_empty();
+    }
+    if is_empty {
+        return Err(rejected(
+            "no repository has a lineage; apply the BackupRepository that holds the backups",
+        ));
+    }
+
+    let is_wanted = |recorded: &Lineage| !recorded.is_deleted || requested.is_some();
+    if !found.iter().any(|(_, recorded)| is_wanted(recorded))
+        || (requested.is_none() && !is_former_owner(cluster, application.scope())?)
+    {
+        return Ok(None);
+    }
+
+    let origin = units
+        .iter()
+        .find_map(|unit| unit.metadata.labels.get(ORIGIN_LABEL));
+    let latest = choose(found, origin.map(String::as_str))?.filter(is_wanted);
+
+    for unit in latest.iter().flat_map(|recorded| recorded.units.keys()) {
+        let is_taken = match cache.units.get(unit) {
+            Some(existing) => existing.spec.application.as_str() != id,
+            None => deletion::is_reserved(cluster, &UnitSpec::key(unit.as_str())),
+        };
+        if is_taken {
+            return Err(rejected(format!(
+                "another unit or a tombstone has the name {}; delete that",
+                name_of(unit.as_str())
+            )));
+        }
+    }
+
+    Ok(latest)
 }
 
 /// The lineage with the UID `origin`, or else the only one that can be meant.
@@ -333,7 +336,7 @@ fn is_former_owner(cluster: &Cluster, scope: &Scope) -> ApiResult<bool> {
     }
 
     let name = scope.tenant().unwrap_or_default();
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let label = cache
         .document(TENANTS, name)
         .and_then(|tenant| tenant.metadata.labels.get(RECOVER_LABEL));
@@ -362,7 +365,7 @@ async fn release(cluster: &Cluster, mut unit: Unit) -> ApiResult<()> {
 }
 
 async fn report(cluster: &Cluster, application: &str, reason: &str) -> ApiResult<()> {
-    for unit in lineage::units(&cluster.cache(), application) {
+    for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         if unit.status.awaits_restore {
             conditions::set_fault(cluster, &unit, RESTORED, Some(reason)).await?;
         }
@@ -453,7 +456,7 @@ async fn adopt(
         }
     }
 
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let mut databases = recorded.databases;
     databases.retain(|database| cache.get::<DatabaseSpec>(database.id()).is_none());
     for database in &mut databases {

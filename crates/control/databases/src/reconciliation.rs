@@ -2,9 +2,9 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{Phase, RECONCILED, Unit};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::ReconcileUnit;
 use dujiang_types::UnitId;
 
@@ -17,7 +17,7 @@ const PENDING: &str = "the database refuses the application until a promotion wi
 /// Returns whether a unit may be refusing the application, so that the caller should look again soon.
 pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<bool> {
     let mut is_urgent = false;
-    for unit in lineage::units(&cluster.cache(), application) {
+    for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         let report = agents::current_report(cluster, &unit);
         let Some(report) = report.filter(|report| report.version.is_some()) else {
             is_urgent |=
@@ -42,9 +42,13 @@ pub(crate) async fn track(cluster: &Cluster, application: &str) -> ApiResult<boo
 
 /// Starts a unit's reconciliation, unless it is running.
 async fn start(cluster: &Cluster, unit: &Unit) -> ApiResult<()> {
-    let is_running = cluster.cache().operations.values().any(|operation| {
-        operation.spec.is::<ReconcileUnit>() && operation.spec.target.name == unit.id()
-    });
+    let is_running = cluster
+        .unguarded_snapshot()
+        .operations
+        .values()
+        .any(|operation| {
+            operation.spec.is::<ReconcileUnit>() && operation.spec.target.name == unit.id()
+        });
     if is_running {
         return Ok(());
     }

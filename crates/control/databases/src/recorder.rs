@@ -11,14 +11,12 @@ use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
-use dujiang_apiserver::deletion::PURGE_FINALIZER;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::deletion::PURGE_FINALIZER;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::lineage::Lineage;
-use dujiang_pki::KeyStore;
 use dujiang_types::AppId;
 
 use crate::agents::rejected;
@@ -31,12 +29,12 @@ const INTERVAL: Duration = Duration::from_secs(600);
 const STORE_IS_BEHIND: &str = "it has units or databases that the control store has lost; restore a later backup of the store, or rebuild the platform";
 
 /// Its keys are the ids of applications.
-pub(crate) struct Recorder(pub(crate) KeyStore);
+pub(crate) struct Recorder;
 
 impl Controller for Recorder {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[BackupRepositorySpec::PLURAL]) {
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
 
         if let Some(database) = event.written::<DatabaseSpec>() {
@@ -57,7 +55,7 @@ impl Controller for Recorder {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
 
         // A purge removes the databases one by one, but their backups remain.
         let Some(application) = cache
@@ -79,7 +77,7 @@ impl Controller for Recorder {
         let names: BTreeSet<&str> = own.units.values().map(UnitSpec::repository).collect();
         let mut result = Ok(());
         for name in names {
-            let outcome = self.record(cluster, name, application, &own).await;
+            let outcome = record(cluster, name, application, &own).await;
             result = result.and(outcome);
         }
 
@@ -89,7 +87,7 @@ impl Controller for Recorder {
                 error.0.detail
             )
         });
-        for unit in lineage::units(&cluster.cache(), id) {
+        for unit in lineage::units(&cluster.unguarded_snapshot(), id) {
             conditions::set_fault(cluster, &unit, LINEAGE_RECORDED, reason.as_deref()).await?;
         }
 
@@ -97,27 +95,24 @@ impl Controller for Recorder {
     }
 }
 
-impl Recorder {
-    async fn record(
-        &self,
-        cluster: &Cluster,
-        repository: &str,
-        application: &Application,
-        own: &Lineage,
-    ) -> ApiResult<()> {
-        let cache = cluster.cache();
-        let Some(resource) = cache.get::<BackupRepositorySpec>(repository) else {
-            return Ok(());
-        };
+async fn record(
+    cluster: &Cluster,
+    repository: &str,
+    application: &Application,
+    own: &Lineage,
+) -> ApiResult<()> {
+    let cache = cluster.unguarded_snapshot();
+    let Some(resource) = cache.get::<BackupRepositorySpec>(repository) else {
+        return Ok(());
+    };
 
-        let objects = LineageObjects::open(resource, &self.0)?;
-        match objects.read(application).await? {
-            Some(recorded) if recorded.lineage == *own && recorded.has_active_key => Ok(()),
-            Some(recorded) if own.is_behind(&recorded.lineage) => {
-                catch_up(cluster, own, recorded.lineage).await
-            }
-            _ => objects.write(application, own).await,
+    let objects = LineageObjects::open(cluster, resource)?;
+    match objects.read(application).await? {
+        Some(recorded) if recorded.lineage == *own && recorded.has_active_key => Ok(()),
+        Some(recorded) if own.is_behind(&recorded.lineage) => {
+            catch_up(cluster, own, recorded.lineage).await
         }
+        _ => objects.write(application, own).await,
     }
 }
 
@@ -145,25 +140,25 @@ async fn catch_up(cluster: &Cluster, own: &Lineage, recorded: Lineage) -> ApiRes
 /// Why a platform that is rebuilt now would not find the backups of the unit's current database; `None` if it would.
 ///
 /// It also wakes the controllers that remove the cause, so a step can wait for `None`.
-pub(crate) async fn pending(app: &App, unit: &Unit) -> Option<String> {
-    let cache = app.cache();
+pub(crate) async fn pending(cluster: &Cluster, unit: &Unit) -> Option<String> {
+    let cache = cluster.unguarded_snapshot();
     let id = &unit.spec.application;
     let application = cache.applications.get(id)?;
     let resource = cache.get::<BackupRepositorySpec>(unit.spec.repository())?;
 
     if lineage::current(&cache, unit).status.series.is_none() {
-        app.events.trigger(catalog::NAME, id);
+        cluster.events.trigger(catalog::NAME, id);
         return Some(format!("{} has not reported its backups yet", unit.name()));
     }
 
-    let recorded = match LineageObjects::open(resource, &app.trust.keys) {
+    let recorded = match LineageObjects::open(cluster, resource) {
         Ok(objects) => objects.read(application).await,
         Err(error) => Err(error),
     };
     match recorded {
         Ok(Some(recorded)) if recorded.lineage == lineage::of(&cache, id) => None,
         Ok(_) => {
-            app.events.trigger(NAME, id);
+            cluster.events.trigger(NAME, id);
             let cause = conditions::fault(unit, LINEAGE_RECORDED);
             Some(cause.unwrap_or("the lineage is being recorded").to_owned())
         }
@@ -172,25 +167,25 @@ pub(crate) async fn pending(app: &App, unit: &Unit) -> Option<String> {
 }
 
 /// The repositories that hold an application's lineage.
-fn open_all(app: &App, id: &AppId) -> ApiResult<Vec<LineageObjects>> {
-    let cache = app.cache();
+fn open_all(cluster: &Cluster, id: &AppId) -> ApiResult<Vec<LineageObjects>> {
+    let cache = cluster.unguarded_snapshot();
     let own = lineage::of(&cache, id);
     let names: BTreeSet<&str> = own.units.values().map(UnitSpec::repository).collect();
 
     names
         .into_iter()
         .filter_map(|name| cache.get::<BackupRepositorySpec>(name))
-        .map(|resource| LineageObjects::open(resource, &app.trust.keys))
+        .map(|resource| LineageObjects::open(cluster, resource))
         .collect()
 }
 
 /// Fails unless a change of the lineage could be recorded now. It precedes an outage that lasts until [`is_recorded`].
-pub(crate) async fn check_writable(app: &App, id: &AppId) -> ApiResult<()> {
-    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
+pub(crate) async fn check_writable(cluster: &Cluster, id: &AppId) -> ApiResult<()> {
+    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
     let refusal =
         |cause: &str| rejected(format!("the repository cannot record the lineage: {cause}"));
 
-    for objects in open_all(app, id)? {
+    for objects in open_all(cluster, id)? {
         objects.probe(&application).await.map_err(|error| {
             refusal(&format!(
                 "{}; make it writable, or set another in the units' spec.backup_repository",
@@ -199,7 +194,7 @@ pub(crate) async fn check_writable(app: &App, id: &AppId) -> ApiResult<()> {
         })?;
 
         if let Some(recorded) = objects.read(&application).await?
-            && lineage::of(&app.cache(), id).is_behind(&recorded.lineage)
+            && lineage::of(&cluster.unguarded_snapshot(), id).is_behind(&recorded.lineage)
         {
             return Err(refusal(STORE_IS_BEHIND));
         }
@@ -212,18 +207,18 @@ pub(crate) async fn check_writable(app: &App, id: &AppId) -> ApiResult<()> {
 ///
 /// # Errors
 /// If a repository is unreadable, or the controller's last write has failed.
-pub(crate) async fn is_recorded(app: &App, id: &AppId) -> ApiResult<bool> {
-    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
-    let cache = app.cache();
+pub(crate) async fn is_recorded(cluster: &Cluster, id: &AppId) -> ApiResult<bool> {
+    let application = cluster.require::<ApplicationSpec>(id.as_str()).await?;
+    let cache = cluster.unguarded_snapshot();
     let own = lineage::of(&cache, id);
     if !has_series(&own) {
         return Ok(true);
     }
 
-    for objects in open_all(app, id)? {
+    for objects in open_all(cluster, id)? {
         let recorded = objects.read(&application).await?;
         if recorded.is_none_or(|recorded| recorded.lineage.is_behind(&own)) {
-            app.events.trigger(NAME, id);
+            cluster.events.trigger(NAME, id);
 
             let units = lineage::units(&cache, id.as_str());
             let fault = units

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::unit::{LOGICAL_REPLICATION, Unit, UnitSpec};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
 use dujiang_database::replication::ReplicationState;
 use tokio::sync::Mutex;
 
@@ -38,7 +38,7 @@ impl Controller for ReplicationMonitor {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let mut suspects = self.suspects.lock().await;
         let earlier = std::mem::take(&mut *suspects);
         let mut working = Vec::new();

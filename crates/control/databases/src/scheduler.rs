@@ -8,10 +8,10 @@ use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::controller_operation;
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
 use dujiang_service::lock;
@@ -40,7 +40,7 @@ impl Controller for TestRestores {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let repositories: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
         if repositories.is_empty() {
             return Ok(Action::Done);

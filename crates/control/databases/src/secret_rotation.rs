@@ -4,10 +4,10 @@
 
 use async_trait::async_trait;
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::keys::{KeyConsumer, Stage};
-use dujiang_apiserver::operations::Context;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::keys::{KeyConsumer, Stage};
+use dujiang_control_core::operations::Context;
 use dujiang_database::report::DatabaseView;
 use dujiang_types::keys::{KeyName, RotateKeys};
 
@@ -27,8 +27,8 @@ impl KeyConsumer for DatabaseSecrets {
         stage: Stage,
         rotation: &RotateKeys,
     ) -> ApiResult<Vec<String>> {
-        let active = ctx.app.trust.keys.current().active(self.key()).number;
-        let cache = ctx.app.cache();
+        let active = ctx.cluster.public_keys().active(self.key()).number;
+        let cache = ctx.cluster.unguarded_snapshot();
 
         let mut pending = Vec::new();
         for unit in cache.units.values() {
@@ -40,7 +40,7 @@ impl KeyConsumer for DatabaseSecrets {
                     "its upgrade or split must end first; see `dujiang db finalize`".to_owned(),
                 ),
                 Stage::Use if !is_excused => {
-                    let mut view = agents::view(&ctx.app, unit);
+                    let mut view = agents::view(&ctx.cluster, unit);
                     // The leftover of a failed transfer may never have archived.
                     view.repository.take_if(|_| unit.is_transfer_target());
                     outdated_part(&view, active)
@@ -74,14 +74,8 @@ fn outdated_part(view: &DatabaseView, active: u32) -> Option<String> {
 }
 
 /// Refuses to link a unit with another during a rotation, because a subscription knows only one password of its publisher.
-pub(crate) fn check_may_link(app: &App, source: &Unit) -> ApiResult<()> {
-    let is_rotating = app
-        .trust
-        .keys
-        .current()
-        .trusted(KeyName::PlatformSecret)
-        .len()
-        > 1;
+pub(crate) fn check_may_link(cluster: &Cluster, source: &Unit) -> ApiResult<()> {
+    let is_rotating = cluster.public_keys().trusted(KeyName::PlatformSecret).len() > 1;
     if is_rotating && source.status.link().is_none() {
         return Err(rejected(
             "a rotation of the platform secret is unfinished; try again after it",

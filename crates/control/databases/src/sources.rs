@@ -2,8 +2,8 @@
 
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_database::command::Command;
 use dujiang_database::kinds::{DatabaseSpec, DatabaseState};
 use dujiang_database::lineage::BackupSource;
@@ -15,8 +15,8 @@ use jiff::Timestamp;
 use crate::agents::{self, Poll, rejected};
 
 /// The unit that still writes the series. After an upgrade, that is a shadow.
-fn writer(app: &App, source: &BackupSource) -> Option<Unit> {
-    let cache = app.cache();
+fn writer(cluster: &Cluster, source: &BackupSource) -> Option<Unit> {
+    let cache = cluster.unguarded_snapshot();
     let status = &cache.get::<DatabaseSpec>(&source.database)?.status;
     let unit = cache.units.get(status.unit.as_ref()?)?;
 
@@ -26,14 +26,14 @@ fn writer(app: &App, source: &BackupSource) -> Option<Unit> {
 
 /// Makes the primary that writes `source` verify its repository, because a restore from `source` has failed. Damage that the
 /// restore has met then shows in the recovery window. A long verification continues after this function has returned.
-pub(crate) async fn request_verification(app: &App, source: &BackupSource) {
+pub(crate) async fn request_verification(cluster: &Cluster, source: &BackupSource) {
     // During a platform upgrade, the primary's agent may not know the command.
-    let is_upgrading = app
-        .cache()
+    let is_upgrading = cluster
+        .unguarded_snapshot()
         .platform_version
         .as_ref()
         .is_some_and(|version| version.target.is_some());
-    let Some(unit) = writer(app, source) else {
+    let Some(unit) = writer(cluster, source) else {
         return;
     };
     if is_upgrading || unit.status.phase != Phase::Serving {
@@ -42,7 +42,7 @@ pub(crate) async fn request_verification(app: &App, source: &BackupSource) {
 
     // If this request fails, the next test restore verifies the repository.
     let home = &unit.status.home;
-    let _ = agents::try_call::<Vec<String>>(app, &unit, home, Command::VerifyRepository).await;
+    let _ = agents::try_call::<Vec<String>>(cluster, &unit, home, Command::VerifyRepository).await;
 }
 
 fn covers(status: &BackupStatus, time: Timestamp) -> bool {
@@ -96,14 +96,14 @@ fn base_backup(series: &Series, target: &RecoveryTarget) -> ApiResult<BackupSet>
 ///
 /// It asks no host, so the admission of a request can call it. It returns the same errors as [`check_reachable`].
 pub(crate) fn check_reported_damage(
-    app: &App,
+    cluster: &Cluster,
     source: &BackupSource,
     target: &RecoveryTarget,
 ) -> ApiResult<()> {
-    let Some(unit) = writer(app, source) else {
+    let Some(unit) = writer(cluster, source) else {
         return Ok(());
     };
-    let view = agents::view(app, &unit);
+    let view = agents::view(cluster, &unit);
     let Some(status) = view.backups() else {
         return Ok(());
     };
@@ -123,32 +123,33 @@ pub(crate) fn check_reported_damage(
 
 /// The part of [`check_reachable`] that a dry run performs: it reads the repository, but archives no WAL.
 pub(crate) async fn check_repository(
-    app: &App,
+    cluster: &Cluster,
     (unit, dc): (&Unit, &DcId),
     source: &BackupSource,
     target: &RecoveryTarget,
 ) -> ApiResult<BackupSet> {
     let source = Box::new(source.clone());
-    let series: Series = agents::call(app, unit, dc, Command::ReadSeries { source }).await?;
+    let series: Series = agents::call(cluster, unit, dc, Command::ReadSeries { source }).await?;
 
     base_backup(&series, target)
 }
 
 /// Makes a primary archive its WAL up to `target`. `None` means that it has not finished.
 async fn archive(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     target: &RecoveryTarget,
 ) -> ApiResult<Option<BackupStatus>> {
     if let RecoveryTarget::Time(time) = target
-        && let Some(status) = agents::current_report(app, unit).and_then(|report| report.backups)
+        && let Some(status) =
+            agents::current_report(cluster, unit).and_then(|report| report.backups)
         && covers(&status, *time)
     {
         return Ok(Some(status));
     }
 
     let outcome: Poll<(BackupStatus, Option<String>)> =
-        agents::try_call(app, unit, &unit.status.home, Command::Archive).await?;
+        agents::try_call(cluster, unit, &unit.status.home, Command::Archive).await?;
     let Poll::Done((status, error)) = outcome else {
         return Ok(None);
     };
@@ -169,16 +170,16 @@ async fn archive(
 ///
 /// It leaves the operation's tasks alone. Without a primary, only recovery itself can tell where the archive ends.
 pub(crate) async fn check_reachable(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     (unit, dc): (&Unit, &DcId),
     source: &BackupSource,
     target: &RecoveryTarget,
 ) -> ApiResult<Option<BackupSet>> {
     let mut reported = None;
-    if let Some(writer) = writer(app, source) {
+    if let Some(writer) = writer(cluster, source) {
         match writer.status.phase {
-            Phase::Serving => match archive(app, &writer, target).await? {
+            Phase::Serving => match archive(cluster, &writer, target).await? {
                 Some(status) => reported = status.series,
                 None => return Ok(None),
             },
@@ -188,7 +189,7 @@ pub(crate) async fn check_reachable(
                     format!("{name} has no primary, so its last commits may not be archived");
                 let events = &operation.status.events;
                 if events.iter().all(|event| event.reason != reason) {
-                    operation.status.log("warning", reason, app.now());
+                    operation.status.log("warning", reason, cluster.now());
                 }
             }
             _ => return Ok(None),
@@ -197,7 +198,7 @@ pub(crate) async fn check_reachable(
 
     let backup = match reported.filter(|own| own.name == source.series) {
         Some(series) => base_backup(&series, target)?,
-        None => check_repository(app, (unit, dc), source, target).await?,
+        None => check_repository(cluster, (unit, dc), source, target).await?,
     };
     Ok(Some(backup))
 }

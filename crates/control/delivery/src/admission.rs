@@ -4,18 +4,18 @@ use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::{Document, Kind, Object};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::approval::Requirement;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::scopes::is_implicit_name;
 use dujiang_applications::encrypt_values;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::approval::Requirement;
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::scopes::is_implicit_name;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
 use dujiang_types::{Code, Scope};
 
-use crate::support::{is_production, pipeline_key, rejected};
+use crate::keys::DeliveryKeys;
+use crate::support::{is_production, rejected};
 
 /// The transports with which Git uses neither the files nor the SSH keys of the build host.
 const REMOTE_SCHEMES: [&str; 3] = ["https://", "http://", "git://"];
@@ -27,7 +27,12 @@ fn typed<K: Kind>(document: Option<&Document>) -> Option<Object<K>> {
 }
 
 impl AdmissionStep for DeliveryAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        let reader = &context.reader;
         let old = request.old.as_ref();
         let new = request.new.as_ref();
         match request.kind.info.kind.as_str() {
@@ -37,7 +42,7 @@ impl AdmissionStep for DeliveryAdmission {
 
                 // An approved change passed the check of its credential when it was requested.
                 let has_certificate = request.caller.has_certificate() || request.approved;
-                check_program(app, typed(old).as_ref(), &new, has_certificate).await?;
+                check_program(reader, typed(old).as_ref(), &new, has_certificate)?;
             }
             PipelineSpec::KIND => {
                 let old = typed::<PipelineSpec>(old);
@@ -48,7 +53,7 @@ impl AdmissionStep for DeliveryAdmission {
                             "metadata.name: the suffix -deploy is reserved for `dujiang app deploy`; choose another",
                         ));
                     }
-                    check_stages(app, new).await?;
+                    check_stages(reader, new)?;
                     if old.as_ref().is_none_or(|old| old.spec != new.spec) {
                         check_may_change(request, new)?;
                         check_source_url(request, old.as_ref(), new)?;
@@ -57,22 +62,24 @@ impl AdmissionStep for DeliveryAdmission {
                 }
 
                 for version in old.iter().chain(&new) {
-                    require_approval_for(app, request, version).await?;
+                    require_approval_for(reader, request, version)?;
                 }
             }
             PipelineSecretSpec::KIND => {
-                let pipeline = app.require::<PipelineSpec>(request.name).await?;
+                let pipeline = reader
+                    .find::<PipelineSpec>(request.name)?
+                    .ok_or_else(|| ApiError::not_found(PipelineSpec::KIND, request.name))?;
                 if let Some(mut secret) = typed::<PipelineSecretSpec>(new) {
                     // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
                     check_may_change(request, &pipeline)?;
                     encrypt_values(
-                        &pipeline_key(app, request.name).await?,
+                        &context.extension::<DeliveryKeys>().pipeline_keys(&pipeline),
                         &mut secret.spec.secrets,
                     )?;
                     request.new = Some(secret.to_document());
                 }
 
-                require_approval_for(app, request, &pipeline).await?;
+                require_approval_for(reader, request, &pipeline)?;
             }
             // A window guards the zones with approval, even on a platform that is not in production.
             FreezeWindowSpec::KIND if !request.is_harmless() => {
@@ -82,7 +89,7 @@ impl AdmissionStep for DeliveryAdmission {
                 if request
                     .old
                     .as_ref()
-                    .is_some_and(|release| is_in_use(app, release)) =>
+                    .is_some_and(|release| is_in_use(reader, release)) =>
             {
                 return Err(rejected(format!(
                     "an application runs {}; promote another release first",
@@ -97,14 +104,14 @@ impl AdmissionStep for DeliveryAdmission {
 }
 
 /// A pipeline is in no zone, but it and its secrets decide what runs in the zones of its stages.
-async fn require_approval_for(
-    app: &App,
+fn require_approval_for(
+    reader: &Reader,
     request: &mut AdmissionRequest<'_>,
     pipeline: &Pipeline,
 ) -> ApiResult<()> {
     let mut is_sensitive = pipeline.spec.grants_privileges();
     for stage in &pipeline.spec.stages {
-        is_sensitive |= is_production(app, &stage.scope(pipeline.scope())).await?;
+        is_sensitive |= is_production(reader, &stage.scope(pipeline.scope()))?;
     }
 
     if is_sensitive && !request.is_harmless() {
@@ -171,15 +178,14 @@ fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiR
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
-fn is_in_use(cluster: &Cluster, release: &Document) -> bool {
-    releases_in_use(cluster, release.scope())
+fn is_in_use(reader: &Reader, release: &Document) -> bool {
+    releases_in_use(reader, release.scope())
         .iter()
         .any(|id| id == release.id())
 }
 
 /// The releases that any instance within `scope` runs or is about to.
-pub(crate) fn releases_in_use(cluster: &Cluster, scope: &Scope) -> Vec<String> {
-    let reader = cluster.cache.reader();
+pub(crate) fn releases_in_use(reader: &Reader, scope: &Scope) -> Vec<String> {
     let releases = reader
         .list_in::<ApplicationSpec>(scope)
         .flat_map(|application| {
@@ -198,9 +204,9 @@ pub(crate) fn releases_in_use(cluster: &Cluster, scope: &Scope) -> Vec<String> {
 }
 
 /// Checks each stage against its application and its zone.
-async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<()> {
+fn check_stages(reader: &Reader, pipeline: &Pipeline) -> ApiResult<()> {
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
-        let is_production = is_production(app, &stage.scope(pipeline.scope())).await?;
+        let is_production = is_production(reader, &stage.scope(pipeline.scope()))?;
         if is_production && stage.automatic {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
@@ -218,8 +224,8 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<()> {
 }
 
 /// Only an operator certificate, which could sign anything anyway, can replace a release in production by an unsigned program.
-async fn check_program(
-    app: &App,
+fn check_program(
+    reader: &Reader,
     old: Option<&Application>,
     new: &Application,
     has_certificate: bool,
@@ -236,13 +242,13 @@ async fn check_program(
             release: Some(_),
             ..
         })
-    ) || app.cache().settings().production;
-    let rollout = app.resources.get::<RolloutSpec>(new.id()).await?;
+    ) || reader.settings().production;
+    let rollout = reader.find::<RolloutSpec>(new.id())?;
     let cause = if rollout.is_some() {
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"
     } else if new.spec.release.is_some() {
         "only a rollout sets or changes a release; use `dujiang release promote`"
-    } else if needs_release && !has_certificate && is_production(app, new.scope()).await? {
+    } else if needs_release && !has_certificate && is_production(reader, new.scope())? {
         "outside the dev/test zone it runs only signed releases; use `dujiang release promote`"
     } else {
         return Ok(());

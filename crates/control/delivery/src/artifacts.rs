@@ -9,15 +9,14 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use dujiang_api::Kind as _;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_apiserver::{App, admission};
 use dujiang_artifact::{
     ArtifactError, Layout, LayoutIndex, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata,
     registry, sha256_of_file, validate,
 };
-use dujiang_cluster::Cluster;
-use dujiang_pki::{KeyStore, ReleaseKey};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, admission};
+use dujiang_pki::ReleaseKey;
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::disk_space::DiskSpace;
@@ -33,6 +32,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
 
+use crate::keys::DeliveryKeys;
 use crate::support::{build_zone, rejected};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ struct FileState {
 #[derive(Debug)]
 pub struct ArtifactStore {
     dir: PathBuf,
-    keys: KeyStore,
+    pub(crate) keys: DeliveryKeys,
     /// Serializes the replacement of layouts, so that hosts that miss the same release pull it once.
     replacing: Mutex<()>,
     /// When each package has matched its digest.
@@ -91,7 +91,7 @@ pub struct ArtifactStore {
 
 impl ArtifactStore {
     /// The directory is created when it is first needed.
-    pub fn new(dir: PathBuf, keys: KeyStore) -> Self {
+    pub fn new(dir: PathBuf, keys: DeliveryKeys) -> Self {
         Self {
             dir,
             keys,
@@ -101,10 +101,7 @@ impl ArtifactStore {
     }
 
     fn key(&self) -> Result<ReleaseKey, ArtifactError> {
-        self.keys
-            .current()
-            .release_key()
-            .map_err(ArtifactError::Sign)
+        self.keys.release_key().map_err(ArtifactError::Sign)
     }
 
     fn layout(&self, digest: &str) -> Layout {
@@ -264,10 +261,10 @@ pub(crate) async fn metadata(cluster: &Cluster, release: &ReleaseSpec) -> ApiRes
 
 /// Writes an uploaded package into a temporary directory.
 pub(crate) async fn receive<E: std::error::Error>(
-    app: &App,
+    cluster: &Cluster,
     body: impl Stream<Item = Result<Bytes, E>>,
 ) -> ApiResult<TempDir> {
-    let staging = store(app).staging().map_err(rejected)?;
+    let staging = store(cluster).staging().map_err(rejected)?;
     let mut body = std::pin::pin!(body);
     let mut size = 0;
     let mut file = tokio::fs::File::create(staging.path().join(PACKAGE_FILE))
@@ -321,7 +318,7 @@ fn check_free_space(dir: &Path) -> ApiResult<()> {
 pub(crate) fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
     let store = store(cluster);
     let tenant = scope.truncate(ScopeLevel::Tenant);
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let sources = cache
         .operations
         .values()
@@ -361,7 +358,7 @@ pub(crate) async fn digest(staging: &TempDir) -> ApiResult<String> {
 /// Checks a release's files, and the application that results from them, against the standards.
 /// Returns the findings that do not block it.
 pub(crate) async fn check_standards(
-    app: &App,
+    cluster: &Cluster,
     metadata: &Metadata,
     options: SourceOptions,
     application: Option<Input>,
@@ -377,8 +374,8 @@ pub(crate) async fn check_standards(
         },
     });
 
-    let rulebook = rulebook(app, &scope).await?;
-    let mut findings = Evaluator::new(app, &scope)
+    let rulebook = rulebook(&cluster.cache.read().await?, &scope)?;
+    let mut findings = Evaluator::new(cluster, &scope)
         .check(rulebook, inputs)
         .await?
         .findings;
@@ -389,7 +386,7 @@ pub(crate) async fn check_standards(
 
 /// Checks, signs and stores a received package. The result has no number yet.
 pub(crate) async fn create(
-    app: &App,
+    cluster: &Cluster,
     pipeline: &str,
     staging: TempDir,
     origin: ReleaseOrigin,
@@ -413,8 +410,8 @@ pub(crate) async fn create(
         )));
     }
 
-    let stored = app.require::<PipelineSpec>(pipeline).await?;
-    check_share(app, stored.scope())?;
+    let stored = cluster.require::<PipelineSpec>(pipeline).await?;
+    check_share(cluster, stored.scope())?;
 
     let environment = stored
         .spec
@@ -423,12 +420,14 @@ pub(crate) async fn create(
         .map(|stage| stage.scope(stored.scope()));
     let options = SourceOptions {
         name: Some(subject_id(&stored).to_owned()),
-        zone: build_zone(app, &stored).await?,
+        zone: build_zone(cluster, &stored).await?,
         environment,
         ..SourceOptions::default()
     };
 
-    let findings = check_standards(app, &metadata, options, None).await?.len();
+    let findings = check_standards(cluster, &metadata, options, None)
+        .await?
+        .len();
     // The server parses YAML and SBOMs only after the sandbox has done so within its limits.
     let components = blocking(move || {
         metadata.project()?;
@@ -440,8 +439,8 @@ pub(crate) async fn create(
     })
     .await?;
 
-    let store = store(app);
-    let remote = remote(app).await?;
+    let store = store(cluster);
+    let remote = remote(cluster).await?;
     let pipeline = pipeline.to_owned();
     let created_by = created_by.to_owned();
 
@@ -482,13 +481,16 @@ pub(crate) async fn create(
 }
 
 /// Gives a release the pipeline's next number. Returns its id, and the transaction that stores it.
-pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(String, Txn)> {
-    let mut pipeline = app.require::<PipelineSpec>(&release.pipeline).await?;
+pub(crate) async fn number(
+    cluster: &Cluster,
+    mut release: ReleaseSpec,
+) -> ApiResult<(String, Txn)> {
+    let mut pipeline = cluster.require::<PipelineSpec>(&release.pipeline).await?;
     let mut txn = Txn::new();
     release.number = pipeline.status.releases + 1;
 
     // Releases outlast a deleted pipeline of the same name while they run.
-    while app
+    while cluster
         .store()
         .get(&ReleaseSpec::key(&release.to_ref().name))
         .await?
@@ -500,7 +502,7 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
     pipeline.status.releases = release.number;
     let mut object =
         admission::new_object(name_of(&release.to_ref().name), release).in_scope(pipeline.scope());
-    object.metadata.created_at = Some(app.now());
+    object.metadata.created_at = Some(cluster.now());
     object
         .metadata
         .labels
@@ -544,7 +546,7 @@ pub(crate) async fn running_releases(
     visibility: Visibility,
 ) -> ApiResult<Vec<Input>> {
     let mut inputs = Vec::new();
-    for application in cluster.cache().applications.values() {
+    for application in cluster.unguarded_snapshot().applications.values() {
         let (Some(release), spec) = (&application.spec.release, &application.spec) else {
             continue;
         };
@@ -562,12 +564,16 @@ pub(crate) async fn running_releases(
             .sbom()
             .map_err(rejected)
         };
-        let (team, zone) = team_and_zone(cluster, application.scope(), spec.owner.clone()).await?;
+        let (team, zone) = team_and_zone(
+            &cluster.cache.read().await?,
+            application.scope(),
+            spec.owner.clone(),
+        )?;
 
         let pipeline = dujiang_release::release::pipeline_of(&release.name);
         let name = name_of(
             cluster
-                .cache()
+                .unguarded_snapshot()
                 .get::<PipelineSpec>(&pipeline)
                 .map_or(pipeline.as_str(), subject_id),
         )

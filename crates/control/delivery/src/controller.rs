@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_cache::transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::controller_operation;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
 use dujiang_release::operation::{
@@ -19,9 +19,8 @@ use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, 
 use dujiang_store::Txn;
 
 use crate::admission::releases_in_use;
-use crate::artifacts;
-use crate::source::GitServers;
 use crate::support::result_of;
+use crate::{artifacts, source};
 
 /// Deployments leave the metrics' window without any event.
 const METRICS_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -41,7 +40,12 @@ pub(crate) struct Promotions;
 impl Controller for Promotions {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().list::<PipelineSpec>().map(Pipeline::id));
+            queue.add_all(
+                cluster
+                    .unguarded_snapshot()
+                    .list::<PipelineSpec>()
+                    .map(Pipeline::id),
+            );
         }
         queue.add_all(event.changed::<PipelineSpec>());
         queue.add_all(
@@ -56,7 +60,7 @@ impl Controller for Promotions {
     }
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         if key == SINGLETON {
             publish_metrics(cluster, cache.list::<PipelineSpec>().as_slice());
             return Ok(Action::RequeueAfter(METRICS_INTERVAL));
@@ -77,12 +81,17 @@ impl Controller for Promotions {
 }
 
 /// Looks for new commits in the repository of each pipeline that has a polling interval.
-pub(crate) struct SourcePolling(pub(crate) GitServers);
+pub(crate) struct SourcePolling;
 
 impl Controller for SourcePolling {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().list::<PipelineSpec>().map(Pipeline::id));
+            queue.add_all(
+                cluster
+                    .unguarded_snapshot()
+                    .list::<PipelineSpec>()
+                    .map(Pipeline::id),
+            );
         }
 
         let previous = event.previous::<PipelineSpec>();
@@ -99,7 +108,7 @@ impl Controller for SourcePolling {
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let poll_s = cluster
-            .cache()
+            .unguarded_snapshot()
             .get::<PipelineSpec>(id)
             .and_then(|pipeline| pipeline.spec.source.as_ref()?.poll_s);
         let Some(poll_s) = poll_s else {
@@ -107,18 +116,23 @@ impl Controller for SourcePolling {
         };
 
         // A failure is in the pipeline's status, and the team has chosen how often to try.
-        drop(self.0.poll(id).await);
+        drop(source::poll(cluster, id).await);
         Ok(Action::RequeueAfter(Duration::from_secs(poll_s.into())))
     }
 }
 
 /// Acts on each finished pipeline run and rollout.
-pub(crate) struct Outcomes(pub(crate) GitServers);
+pub(crate) struct Outcomes;
 
 impl Controller for Outcomes {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().list::<OperationSpec>().map(Operation::id));
+            queue.add_all(
+                cluster
+                    .unguarded_snapshot()
+                    .list::<OperationSpec>()
+                    .map(Operation::id),
+            );
         }
 
         let written = event.written::<OperationSpec>();
@@ -134,7 +148,10 @@ impl Controller for Outcomes {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let operation = cluster.cache().get::<OperationSpec>(id).cloned();
+        let operation = cluster
+            .unguarded_snapshot()
+            .get::<OperationSpec>(id)
+            .cloned();
         let Some(operation) = operation.filter(|operation| operation.status.state.is_finished())
         else {
             return Ok(Action::Done);
@@ -145,7 +162,7 @@ impl Controller for Outcomes {
             record_failure(cluster, &operation).await?;
         } else if finished_at > Some(cluster.now() - RESEND_WINDOW) {
             artifacts::store(cluster).remove_source(id)?;
-            conclude_run(&self.0, operation).await;
+            conclude_run(cluster, operation).await;
         }
         Ok(Action::Done)
     }
@@ -169,7 +186,7 @@ impl Controller for Retention {
 
 /// The partition of work that calls a team's Git server, so that one that hangs delays no other team.
 fn scope_of(cluster: &Cluster, plural: &str, id: &str) -> String {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let scope = cache
         .document(plural, id)
         .map(|document| document.scope().to_string());
@@ -262,12 +279,13 @@ fn last_reason(operation: &Operation) -> &str {
 }
 
 /// Reports a run's outcome to the Git server.
-async fn conclude_run(git: &GitServers, run: Operation) {
+async fn conclude_run(cluster: &Cluster, run: Operation) {
     let BuildProgress { commit, .. } = result_of(&run);
     let pipeline = &run.spec.target.name;
     let is_failed = run.status.state.is_unsuccessful();
 
-    git.report_status(
+    source::report_status(
+        cluster,
         pipeline,
         &commit,
         if is_failed { "failure" } else { "success" },
@@ -402,7 +420,7 @@ fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
 /// Deletes the releases that nothing needs. It conflicts with a new rollout.
 async fn prune(cluster: &Cluster) -> ApiResult<()> {
     let pipelines = cluster.resources.list::<PipelineSpec>().await?;
-    let mut needed = releases_in_use(cluster, &dujiang_types::Scope::PLATFORM);
+    let mut needed = releases_in_use(&cluster.cache.reader(), &dujiang_types::Scope::PLATFORM);
     needed.extend(
         pipelines
             .iter()

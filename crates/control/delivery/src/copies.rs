@@ -11,14 +11,12 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use dujiang_access::Action as ApiAction;
 use dujiang_api::host::Host;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::{App, proxy};
 use dujiang_artifact::{LayoutIndex, SignedImage};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::{Cluster, proxy};
 use dujiang_release::release::{Release, ReleaseSpec};
-use dujiang_service::routes;
 use dujiang_types::error::chain;
 use dujiang_types::{Code, HostId};
 use futures_util::future::select_ok;
@@ -61,40 +59,43 @@ fn image_of(id: &str) -> ApiResult<SignedImage> {
 #[utoipa::path(get, path = "/v1/artifacts/{id}/index", tag = "delivery", params(("id" = String, Path,)),
     responses((status = 200, body = Object)))]
 async fn get_artifact_index(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<LayoutIndex>> {
-    artifacts::index(&app, image_of(&id)?).await.map(Json)
+    artifacts::index(&cluster, image_of(&id)?).await.map(Json)
 }
 
 /// Downloads the package of this server's copy of a release.
 #[utoipa::path(get, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
-async fn download_artifact(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Response> {
-    send_package(artifacts::open_local(&app, image_of(&id)?).await?).await
+async fn download_artifact(
+    State(cluster): State<Arc<Cluster>>,
+    Path(id): Path<String>,
+) -> ApiResult<Response> {
+    send_package(artifacts::open_local(&cluster, image_of(&id)?).await?).await
 }
 
 /// Makes this server pull a release from its peers. Responds once its copy is verified and durable.
 #[utoipa::path(post, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,)),
     responses((status = 204)))]
 async fn replicate_artifact(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(id): Path<String>,
 ) -> ApiResult<StatusCode> {
-    pull(&app, &image_of(&id)?).await?;
+    pull(&cluster, &image_of(&id)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The control hosts of the other data centers, those that report first. A control plane of one server has none.
-fn peers(app: &App) -> Vec<Host> {
-    let own = app.trust.identity.name().dc();
-    let mut hosts = app.hosts_nearest_first();
+fn peers(cluster: &Cluster) -> Vec<Host> {
+    let own = cluster.local_server().dc.as_ref();
+    let mut hosts = cluster.hosts_nearest_first();
     hosts.retain(|host| host.spec.control && own.is_some_and(|dc| *dc != host.spec.dc));
     hosts
 }
 
 async fn call(
-    app: &App,
+    cluster: &Cluster,
     peer: &Host,
     method: Method,
     image: &SignedImage,
@@ -103,7 +104,7 @@ async fn call(
 ) -> ApiResult<reqwest::Response> {
     let manifest = image.digest.trim_start_matches("sha256:");
     let path = format!("/v1/artifacts/{manifest}-{}/{part}", image.package_sha256);
-    let request = proxy::to_peer(app, &peer.spec, method, &path).timeout(timeout);
+    let request = proxy::to_peer(cluster, &peer.spec, method, &path).timeout(timeout);
 
     let response = request.send().await;
     response
@@ -119,13 +120,13 @@ async fn call(
 }
 
 /// Waits until one other control server has a new release. A server without a running peer keeps the only copy for now.
-pub(crate) async fn replicate(app: &App, release: &ReleaseSpec) -> ApiResult<()> {
+pub(crate) async fn replicate(cluster: &Cluster, release: &ReleaseSpec) -> ApiResult<()> {
     let image = SignedImage::from(release);
-    let mut running = peers(app);
+    let mut running = peers(cluster);
     running.retain(|host| {
         host.name()
             .parse::<HostId>()
-            .is_ok_and(|name| app.is_reporting(&name))
+            .is_ok_and(|name| cluster.is_reporting(&name))
     });
     if running.is_empty() {
         return Ok(());
@@ -133,7 +134,7 @@ pub(crate) async fn replicate(app: &App, release: &ReleaseSpec) -> ApiResult<()>
 
     let requests = running.iter().map(|peer| {
         Box::pin(call(
-            app,
+            cluster,
             peer,
             Method::POST,
             &image,
@@ -145,40 +146,49 @@ pub(crate) async fn replicate(app: &App, release: &ReleaseSpec) -> ApiResult<()>
 }
 
 /// Replaces a missing or damaged copy with that of the first peer that has an intact one.
-async fn pull(app: &App, image: &SignedImage) -> ApiResult<()> {
-    let mut result = artifacts::open_local(app, image.clone()).await.map(drop);
-    for peer in peers(app) {
+async fn pull(cluster: &Cluster, image: &SignedImage) -> ApiResult<()> {
+    let mut result = artifacts::open_local(cluster, image.clone())
+        .await
+        .map(drop);
+    for peer in peers(cluster) {
         if result.is_err() {
-            result = pull_from(app, &peer, image).await;
+            result = pull_from(cluster, &peer, image).await;
         }
     }
 
     result
 }
 
-async fn pull_from(app: &App, peer: &Host, image: &SignedImage) -> ApiResult<()> {
-    let response = call(app, peer, Method::GET, image, "index", INDEX_TIMEOUT).await?;
+async fn pull_from(cluster: &Cluster, peer: &Host, image: &SignedImage) -> ApiResult<()> {
+    let response = call(cluster, peer, Method::GET, image, "index", INDEX_TIMEOUT).await?;
     let index = response.json().await.map_err(ApiError::internal)?;
 
-    let response = call(app, peer, Method::GET, image, "content", TRANSFER_TIMEOUT).await?;
-    let staging = artifacts::receive(app, response.bytes_stream()).await?;
+    let response = call(
+        cluster,
+        peer,
+        Method::GET,
+        image,
+        "content",
+        TRANSFER_TIMEOUT,
+    )
+    .await?;
+    let staging = artifacts::receive(cluster, response.bytes_stream()).await?;
 
-    artifacts::import(app, staging, index, image.clone()).await
+    artifacts::import(cluster, staging, index, image.clone()).await
 }
 
 /// Runs on every server, and makes its directory hold exactly the recorded releases.
-pub(crate) struct Copies(App);
-
-impl Copies {
-    pub(crate) fn new(app: &App) -> Self {
-        Self(Arc::clone(app))
-    }
-}
+pub(crate) struct Copies;
 
 impl Controller for Copies {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().list::<ReleaseSpec>().map(Release::id));
+            queue.add_all(
+                cluster
+                    .unguarded_snapshot()
+                    .list::<ReleaseSpec>()
+                    .map(Release::id),
+            );
             queue.add_after(SINGLETON, PRUNE_INTERVAL);
         }
         queue.add_all(event.changed::<ReleaseSpec>());
@@ -192,13 +202,17 @@ impl Controller for Copies {
             return Ok(Action::RequeueAfter(PRUNE_INTERVAL));
         }
 
-        let Some(release) = cluster.cache().get::<ReleaseSpec>(key).cloned() else {
+        let Some(release) = cluster
+            .unguarded_snapshot()
+            .get::<ReleaseSpec>(key)
+            .cloned()
+        else {
             return Ok(Action::Done);
         };
 
         // Opening it also tries the registry.
-        if !peers(&self.0).is_empty() && artifacts::open(cluster, &release.spec).await.is_err() {
-            pull(&self.0, &SignedImage::from(&release.spec)).await?;
+        if !peers(cluster).is_empty() && artifacts::open(cluster, &release.spec).await.is_err() {
+            pull(cluster, &SignedImage::from(&release.spec)).await?;
         }
         Ok(Action::RequeueAfter(SCRUB_INTERVAL))
     }

@@ -4,11 +4,11 @@ use axum::body::Body;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_apiserver::{App, admission};
-use dujiang_cache::transaction;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
+use dujiang_control_core::{Cluster, admission};
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{PipelineSpec, implicit_pipeline_id, is_implicit};
 use dujiang_store::Txn;
@@ -20,7 +20,7 @@ use crate::{artifacts, source};
 
 /// Stores the source in `body`, and returns the run that builds it.
 pub(crate) async fn start(
-    app: &App,
+    cluster: &Cluster,
     caller: &Caller,
     application: &AppId,
     environment: &Scope,
@@ -33,7 +33,7 @@ pub(crate) async fn start(
 
     let pipeline = implicit_pipeline_id(application.as_str())
         .ok_or_else(|| ApiError::invalid("name: must have at most 33 characters"))?;
-    let staging = artifacts::receive(app, body.into_data_stream()).await?;
+    let staging = artifacts::receive(cluster, body.into_data_stream()).await?;
     let params = RunPipeline {
         pipeline: pipeline.clone(),
         commit: Some(artifacts::digest(&staging).await?),
@@ -44,19 +44,19 @@ pub(crate) async fn start(
         OperationSpec::new(&params),
         &format!("build the upload of {}", caller.name),
         environment,
-        app.now(),
+        cluster.now(),
     );
     // The release names the requester as its uploader, who must be a person for the two-person rule.
     caller.person().clone_into(&mut run.spec.requested_by);
 
-    let store = artifacts::store(app);
+    let store = artifacts::store(cluster);
     store.keep_source(&staging, run.id())?;
     let committed = transaction(|| async {
-        let mut txn = ensure_pipeline(app, &pipeline, application, environment).await?;
-        source::check_queue(app, &pipeline, environment)?;
-        artifacts::check_share(app, environment)?;
+        let mut txn = ensure_pipeline(cluster, &pipeline, application, environment).await?;
+        source::check_queue(cluster, &pipeline, environment)?;
+        artifacts::check_share(cluster, environment)?;
         txn.save(&run)?;
-        app.commit(txn).await
+        cluster.commit(txn).await
     })
     .await;
 
@@ -68,12 +68,12 @@ pub(crate) async fn start(
 
 /// The transaction that creates the implicit pipeline `id` if it is missing.
 async fn ensure_pipeline(
-    app: &App,
+    cluster: &Cluster,
     id: &str,
     application: &AppId,
     environment: &Scope,
 ) -> ApiResult<Txn> {
-    let reader = app.cache.read().await?;
+    let reader = cluster.cache.read().await?;
     let definition = reader.document("environments", &environment.id());
     let exists = environment.is_built_in()
         || definition.is_some_and(|definition| definition.metadata.deleted_at.is_none());
@@ -93,7 +93,7 @@ async fn ensure_pipeline(
             deleted.name()
         )));
     }
-    check_no_stage(app, application, environment)?;
+    check_no_stage(cluster, application, environment)?;
 
     let mut txn = Txn::new();
     match reader.get::<PipelineSpec>(id) {
@@ -114,8 +114,12 @@ async fn ensure_pipeline(
 }
 
 /// Fails if the application is a stage of a project's pipeline, whose order and analysis a deployment would bypass.
-pub(crate) fn check_no_stage(app: &App, application: &AppId, environment: &Scope) -> ApiResult<()> {
-    let reader = app.cache.reader();
+pub(crate) fn check_no_stage(
+    cluster: &Cluster,
+    application: &AppId,
+    environment: &Scope,
+) -> ApiResult<()> {
+    let reader = cluster.cache.reader();
     for pipeline in reader.list_in::<PipelineSpec>(&environment.truncate(ScopeLevel::Project)) {
         let has_stage = pipeline
             .spec

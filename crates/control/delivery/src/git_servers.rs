@@ -3,9 +3,9 @@
 //! A build's sandbox can connect to that server, so choosing it opens a flow from the hosts to any address.
 
 use dujiang_api::{Document, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::PoolSpec;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_types::Code;
@@ -13,17 +13,25 @@ use dujiang_types::Code;
 pub(crate) struct GitServerAdmission;
 
 impl AdmissionStep for GitServerAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let new = request.new.as_ref().and_then(server);
         let is_changed = new.is_some() && new != request.old.as_ref().and_then(server);
 
         let kind = request.new.as_ref().map(|document| &*document.kind);
-        if kind == Some(PoolSpec::KIND) && !is_restricted(app) {
-            return require_no_git_server(app);
+        if kind == Some(PoolSpec::KIND) && !is_restricted(&context.reader) {
+            return require_no_git_server(&context.reader);
         }
 
         // An approved change passed this check when it was requested.
-        if !is_changed || request.approved || request.caller.is_staff() || !is_restricted(app) {
+        if !is_changed
+            || request.approved
+            || request.caller.is_staff()
+            || !is_restricted(&context.reader)
+        {
             return Ok(());
         }
 
@@ -35,15 +43,13 @@ impl AdmissionStep for GitServerAdmission {
 
 /// Machines admit the hosts of their applications, on which builds run too. The transaction guards this read, so that a
 /// pipeline and the first pool cannot be admitted concurrently.
-fn is_restricted(app: &App) -> bool {
-    app.cache().settings().production || app.cache.reader().list::<PoolSpec>().next().is_some()
+fn is_restricted(reader: &Reader) -> bool {
+    reader.settings().production || reader.list::<PoolSpec>().next().is_some()
 }
 
 /// Refuses the first pool while a pipeline has a server that a tenant could choose, because it may be a future machine.
-fn require_no_git_server(app: &App) -> ApiResult<()> {
-    let has_server = app
-        .cache
-        .reader()
+fn require_no_git_server(reader: &Reader) -> ApiResult<()> {
+    let has_server = reader
         .list::<PipelineSpec>()
         .any(|pipeline| pipeline.spec.source.is_some());
     if !has_server {

@@ -1,5 +1,7 @@
 //! HTTP handlers for webhooks, packages, run logs, the control of rollouts and delivery metrics.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, Request, State};
@@ -9,18 +11,17 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::scopes::RequestScope;
-use dujiang_apiserver::shares::Activity;
-use dujiang_apiserver::{App, body, proxy};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::scopes::RequestScope;
+use dujiang_control_core::shares::Activity;
+use dujiang_control_core::{Cluster, body, proxy};
 use dujiang_release::build::{BuildLog, BuildProgress};
 use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
-use dujiang_service::routes;
 use dujiang_types::keys::KeyName;
 use dujiang_types::{AppId, Code, Scope};
 use ring::hmac;
@@ -52,17 +53,17 @@ pub(crate) fn routes(all: &mut Routes) {
     params(("name" = String, Path), ("X-Hub-Signature-256" = String, Header, description = "sha256= and the body's HMAC with WEBHOOK_SECRET")),
     request_body = Object, responses((status = 200, body = Object, description = "`run` names the new run, if there is one")))]
 async fn receive_webhook(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
     request: Request,
 ) -> ApiResult<Response> {
-    if app.leader.term().is_none() {
-        return proxy::anonymously_to_leader(&app, request).await;
+    if cluster.leader.term().is_none() {
+        return proxy::anonymously_to_leader(&cluster, request).await;
     }
 
     let (parts, content) = request.into_parts();
     let content = body::read(content).await?;
-    let secret = source::secrets(&app, &name)
+    let secret = source::secrets(&cluster, &name)
         .await
         .ok()
         .and_then(|mut all| all.remove(WEBHOOK_SECRET));
@@ -88,21 +89,21 @@ async fn receive_webhook(
     }
 
     // The slot bounds the processes that replayed webhooks can start.
-    let pipeline = app.require::<PipelineSpec>(&name).await?;
-    let _slot = Activity::Webhook.try_start(&app, pipeline.scope())?;
-    Ok(Json(json!({"run": source::poll(&app, &name).await?})).into_response())
+    let pipeline = cluster.require::<PipelineSpec>(&name).await?;
+    let _slot = Activity::Webhook.try_start(&cluster, pipeline.scope())?;
+    Ok(Json(json!({"run": source::poll(&cluster, &name).await?})).into_response())
 }
 
 /// Creates an unverified release from a package, as `dujiang release create` builds it. The pipeline must allow uploads.
 #[utoipa::path(put, path = "/v1/pipelines/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Release)))]
 async fn upload_release(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     body: Body,
 ) -> ApiResult<Response> {
-    let pipeline = app.require::<PipelineSpec>(&name).await?;
+    let pipeline = cluster.require::<PipelineSpec>(&name).await?;
     if !pipeline.spec.allow_uploads {
         return Err(rejected(format!(
             "{} does not accept uploads; run the pipeline, or set `allow_uploads: true` in it",
@@ -110,9 +111,9 @@ async fn upload_release(
         )));
     }
 
-    let staging = artifacts::receive(&app, body.into_data_stream()).await?;
+    let staging = artifacts::receive(&cluster, body.into_data_stream()).await?;
     let release = artifacts::create(
-        &app,
+        &cluster,
         &name,
         staging,
         ReleaseOrigin::UnverifiedUpload,
@@ -120,16 +121,16 @@ async fn upload_release(
         caller.has_certificate(),
     )
     .await?;
-    copies::replicate(&app, &release).await?;
+    copies::replicate(&cluster, &release).await?;
 
     let name = retry_conflicts(|| async {
-        let (name, txn) = artifacts::number(&app, release.clone()).await?;
-        app.commit(txn).await.map(|_| name)
+        let (name, txn) = artifacts::number(&cluster, release.clone()).await?;
+        cluster.commit(txn).await.map(|_| name)
     });
 
     Ok((
         StatusCode::CREATED,
-        Json(app.require::<ReleaseSpec>(&name.await?).await?),
+        Json(cluster.require::<ReleaseSpec>(&name.await?).await?),
     )
         .into_response())
 }
@@ -138,14 +139,14 @@ async fn upload_release(
 #[utoipa::path(put, path = "/v1/applications/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Operation)))]
 async fn upload_source(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Extension(RequestScope(scope)): Extension<RequestScope>,
     Path(name): Path<AppId>,
     body: Body,
 ) -> ApiResult<(StatusCode, Json<Operation>)> {
     let environment = scope.unwrap_or_else(Scope::built_in);
-    let run = deploy::start(&app, &caller, &name, &environment, body).await?;
+    let run = deploy::start(&cluster, &caller, &name, &environment, body).await?;
 
     Ok((StatusCode::CREATED, Json(run)))
 }
@@ -166,23 +167,24 @@ async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(
 #[utoipa::path(get, path = "/v1/releases/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 pub(crate) async fn download_release(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
+    let package =
+        artifacts::open(&cluster, &cluster.require::<ReleaseSpec>(&name).await?.spec).await?;
     send_package(package).await
 }
 
 /// Returns the public key that verifies new releases, in PEM. `GET /v1/keys` also has the earlier ones.
 #[utoipa::path(get, path = "/v1/release-key", tag = "delivery", responses((status = 200, body = String, content_type = "text/plain")))]
-async fn get_release_key(State(app): State<App>) -> String {
-    let keys = app.trust.keys.current();
+async fn get_release_key(State(cluster): State<Arc<Cluster>>) -> String {
+    let keys = cluster.public_keys();
     keys.active(KeyName::ReleaseSigning).public.clone()
 }
 
 /// A run or a rollout of this pipeline.
-async fn own_operation(app: &App, pipeline: &str, name: &str) -> ApiResult<Operation> {
-    let operation = app.require::<OperationSpec>(name).await?;
+async fn own_operation(cluster: &Cluster, pipeline: &str, name: &str) -> ApiResult<Operation> {
+    let operation = cluster.require::<OperationSpec>(name).await?;
     let is_own = operation.spec.target.name == pipeline
         && (operation.spec.is::<RunPipeline>() || rollout_of(&operation.spec).is_some());
     Some(operation)
@@ -202,11 +204,11 @@ struct LogRange {
 #[utoipa::path(get, path = "/v1/pipelines/{name}/operations/{id}/log", tag = "delivery",
     params(("name" = String, Path), ("id" = String, Path), LogRange), responses((status = 200, body = BuildLog)))]
 async fn get_run_log(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((name, id)): Path<(String, String)>,
     Query(range): Query<LogRange>,
 ) -> ApiResult<Json<BuildLog>> {
-    let BuildProgress { host, .. } = result_of(&own_operation(&app, &name, &id).await?);
+    let BuildProgress { host, .. } = result_of(&own_operation(&cluster, &name, &id).await?);
     let offset = range.offset.unwrap_or_default();
     if host.is_empty() {
         return Ok(Json(BuildLog {
@@ -215,7 +217,7 @@ async fn get_run_log(
         }));
     }
 
-    let response = source::download(&app, &host, &format!("{name}/{id}/log/{offset}")).await?;
+    let response = source::download(&cluster, &host, &format!("{name}/{id}/log/{offset}")).await?;
     response.json().await.map(Json).map_err(ApiError::internal)
 }
 
@@ -239,7 +241,7 @@ struct OperationControl {
 #[utoipa::path(post, path = "/v1/pipelines/{name}/operations/{id}", tag = "delivery", params(("name" = String, Path), ("id" = String, Path)),
     request_body = OperationControl, responses((status = 200, body = Operation)))]
 async fn control_operation(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Path((name, id)): Path<(String, String)>,
     body::Json(OperationControl { verb }): body::Json<OperationControl>,
@@ -250,9 +252,9 @@ async fn control_operation(
         ControlVerb::Cancel => dujiang_workflow::cancel,
     };
     let updated = retry_conflicts(|| async {
-        let mut operation = own_operation(&app, &name, &id).await?;
-        transition(&mut operation, &caller.name, app.now())?;
-        app.save(operation).await
+        let mut operation = own_operation(&cluster, &name, &id).await?;
+        transition(&mut operation, &caller.name, cluster.now())?;
+        cluster.save(operation).await
     });
 
     updated.await.map(Json)
@@ -262,11 +264,15 @@ async fn control_operation(
 #[utoipa::path(get, path = "/v1/pipelines/{name}/metrics", tag = "delivery", params(("name" = String, Path,)),
     responses((status = 200, body = DeliveryMetrics)))]
 async fn get_delivery_metrics(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(name): Path<String>,
 ) -> ApiResult<Json<DeliveryMetrics>> {
     Ok(Json(DeliveryMetrics::of(
-        &app.require::<PipelineSpec>(&name).await?.status.deployments,
-        app.now(),
+        &cluster
+            .require::<PipelineSpec>(&name)
+            .await?
+            .status
+            .deployments,
+        cluster.now(),
     )))
 }

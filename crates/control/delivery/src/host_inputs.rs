@@ -1,16 +1,17 @@
 //! What an agent downloads because it is too large or too secret for its assignment. That assignment is the authorization.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::operation::OperationSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
 use dujiang_assignment::Work;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_hosts::assigned_work;
 use dujiang_release::build::BuildRequest;
 use dujiang_release::mirror::PackageMirrorSpec;
@@ -18,7 +19,6 @@ use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{
     GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
 };
-use dujiang_service::routes;
 use dujiang_types::{Code, HostId};
 use serde_json::json;
 
@@ -42,31 +42,34 @@ fn not_assigned(host: &HostId, id: &str) -> ApiError {
 #[utoipa::path(get, path = "/v1/agents/{host}/tasks/{id}/input", tag = "agents",
     params(("host" = String, Path), ("id" = String, Path)), responses((status = 200, body = Object)))]
 async fn get_task_input(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
 ) -> ApiResult<Response> {
     // The agent may watch a server that is ahead of this one.
-    let cache = app.cache.linearizable().await?;
+    let cache = cluster.cache.linearizable().await?;
 
     match assigned_work(&cache, &host, &id) {
         Some(Work::ResolveBranch { pipeline }) => {
-            let pipeline = app.require::<PipelineSpec>(pipeline.as_str()).await?;
-            Ok(Json(source::repository(&app, &pipeline).await?).into_response())
+            let pipeline = cluster.require::<PipelineSpec>(pipeline.as_str()).await?;
+            Ok(Json(source::repository(&cluster, &pipeline).await?).into_response())
         }
         Some(Work::Build {
             pipeline,
             commit,
             run,
         }) => {
-            let pipeline = app.require::<PipelineSpec>(pipeline.as_str()).await?;
-            Ok(Json(build_request(&app, pipeline, run.as_str(), commit).await?).into_response())
+            let pipeline = cluster.require::<PipelineSpec>(pipeline.as_str()).await?;
+            Ok(
+                Json(build_request(&cluster, pipeline, run.as_str(), commit).await?)
+                    .into_response(),
+            )
         }
         _ => Err(not_assigned(&host, &id)),
     }
 }
 
 async fn build_request(
-    app: &App,
+    cluster: &Cluster,
     pipeline: Pipeline,
     run: &str,
     commit: String,
@@ -75,24 +78,25 @@ async fn build_request(
     let mut secrets = BTreeMap::new();
     let mut cache_owner = None;
     if is_implicit(&pipeline) {
-        cache_owner = Some(owner_of_cache(app, &pipeline, run).await?);
+        cache_owner = Some(owner_of_cache(cluster, &pipeline, run).await?);
     } else {
-        repository = Some(source::repository(app, &pipeline).await?);
-        secrets = source::secrets(app, pipeline.id()).await?;
+        repository = Some(source::repository(cluster, &pipeline).await?);
+        secrets = source::secrets(cluster, pipeline.id()).await?;
         secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
     }
 
-    let mut mirrors = if app.cache().settings().production {
+    let mut mirrors = if cluster.unguarded_snapshot().settings().production {
         BTreeMap::new()
     } else {
         PackageMirrorSpec::public()
     };
-    for mirror in app.cache().list::<PackageMirrorSpec>() {
+    for mirror in cluster.unguarded_snapshot().list::<PackageMirrorSpec>() {
         mirrors.insert(mirror.name().to_owned(), mirror.spec.clone());
     }
 
     // The runner evaluates rules without a sandbox. A tenant's run in this server's, before it signs the release.
-    let mut rulebook = dujiang_standards_service::rulebook(app, pipeline.scope()).await?;
+    let mut rulebook =
+        dujiang_standards_service::rulebook(&cluster.cache.read().await?, pipeline.scope())?;
     rulebook.tenant_standards.clear();
 
     let environment = pipeline
@@ -102,7 +106,7 @@ async fn build_request(
         .map(|stage| stage.scope(pipeline.scope()));
     Ok(BuildRequest {
         subject: subject_id(&pipeline).to_owned(),
-        zone: build_zone(app, &pipeline).await?,
+        zone: build_zone(cluster, &pipeline).await?,
         pipeline_uid: pipeline.metadata.uid.clone(),
         cache_owner,
         repository,
@@ -117,13 +121,13 @@ async fn build_request(
 
 /// A build needs no approval, and can alter the cached dependencies. Those must not reach another user's release if that
 /// gets privileges or an approval.
-async fn owner_of_cache(app: &App, pipeline: &Pipeline, run: &str) -> ApiResult<String> {
-    let spec = app.require::<OperationSpec>(run).await?.spec;
+async fn owner_of_cache(cluster: &Cluster, pipeline: &Pipeline, run: &str) -> ApiResult<String> {
+    let spec = cluster.require::<OperationSpec>(run).await?.spec;
     let params: RunPipeline = serde_json::from_value(spec.params).map_err(ApiError::internal)?;
 
     Ok(if params.trusted_upload {
         format!("operator {}", spec.requested_by)
-    } else if is_production(app, pipeline.scope()).await? {
+    } else if is_production(&cluster.cache.read().await?, pipeline.scope())? {
         format!("user {}", spec.requested_by)
     } else {
         "team".to_owned()
@@ -135,15 +139,15 @@ async fn owner_of_cache(app: &App, pipeline: &Pipeline, run: &str) -> ApiResult<
     params(("host" = String, Path), ("id" = String, Path)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_task_source(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
 ) -> ApiResult<Response> {
-    let cache = app.cache.linearizable().await?;
+    let cache = cluster.cache.linearizable().await?;
     let Some(Work::Build { run, .. }) = assigned_work(&cache, &host, &id) else {
         return Err(not_assigned(&host, &id));
     };
 
-    let source = artifacts::store(&app).source(run.as_str());
+    let source = artifacts::store(&cluster).source(run.as_str());
     if !source.exists() {
         return Err(rejected(
             "this server does not have the upload; deploy again",
@@ -157,10 +161,10 @@ async fn download_task_source(
     params(("host" = String, Path), ("id" = String, Path)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
 async fn download_assigned_release(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path((host, id)): Path<(HostId, String)>,
 ) -> ApiResult<Response> {
-    let cache = app.cache.linearizable().await?;
+    let cache = cluster.cache.linearizable().await?;
     let is_assigned = cache
         .applications
         .values()
@@ -179,5 +183,5 @@ async fn download_assigned_release(
     if !is_assigned {
         return Err(not_assigned(&host, &id));
     }
-    handlers::download_release(State(app), Path(id)).await
+    handlers::download_release(State(cluster), Path(id)).await
 }

@@ -10,6 +10,7 @@ mod deploy;
 mod git_servers;
 mod handlers;
 mod host_inputs;
+mod keys;
 mod privileges;
 mod source;
 mod support;
@@ -17,9 +18,12 @@ mod workflows;
 
 use std::sync::Arc;
 
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
+
 pub use artifacts::ArtifactStore;
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+
+pub use crate::keys::DeliveryKeys;
 
 /// Adds the service, and the standards service on which it depends, to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
@@ -38,19 +42,18 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     host_inputs::routes(&mut extensions.routes);
     copies::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
+    extensions.state(store.keys.clone());
     extensions.state(Arc::new(store));
     extensions.controller(Settings::new("promotions"), |_| controller::Promotions);
-    extensions.controller(Settings::new("source-polling"), |app| {
-        controller::SourcePolling(source::GitServers::new(app))
+    extensions.controller(Settings::new("source-polling"), |_| {
+        controller::SourcePolling
     });
-    extensions.controller(Settings::new("delivery-outcomes"), |app| {
-        controller::Outcomes(source::GitServers::new(app))
-    });
+    extensions.controller(Settings::new("delivery-outcomes"), |_| controller::Outcomes);
     extensions.controller(
         Settings::new("release-copies")
             .on_every_server()
             .concurrency(2),
-        copies::Copies::new,
+        |_| copies::Copies,
     );
     extensions.controller(Settings::new("release-retention"), |_| {
         controller::Retention

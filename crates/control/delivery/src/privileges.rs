@@ -1,8 +1,8 @@
 //! Checks what a release asks for against what its pipeline grants (ADR 0070). A commit's author needs no platform account.
 
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_apiserver::error::ApiResult;
 use dujiang_applications::{Privilege, check_privileges, required_privileges};
+use dujiang_control_core::error::ApiResult;
 use dujiang_release::pipeline::Stage;
 
 use crate::support::rejected;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::http::header;
 use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::controller_operation;
-use dujiang_apiserver::{App, proxy};
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cache::transaction;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::controller_operation;
+use dujiang_control_core::{Cluster, proxy};
 use dujiang_hosts::tasks;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{anonymous_http_client, plain_http_client};
@@ -33,43 +33,23 @@ const TENANT_RUNS_MAX: usize = 20;
 const RETRY_AFTER_S: u32 = 30;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Lets a controller contact Git servers, without access to the key that protects their tokens.
-pub(crate) struct GitServers(App);
-
-impl GitServers {
-    pub(crate) fn new(app: &App) -> Self {
-        Self(app.clone())
-    }
-
-    pub(crate) async fn poll(&self, pipeline: &str) -> ApiResult<Option<String>> {
-        poll(&self.0, pipeline).await
-    }
-
-    pub(crate) async fn report_status(
-        &self,
-        pipeline: &str,
-        commit: &str,
-        state: &str,
-        description: &str,
-    ) {
-        report_status(&self.0, pipeline, commit, state, description).await;
-    }
-}
-
-pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<String, Secret>> {
-    let stored = app
+pub(crate) async fn secrets(
+    cluster: &Cluster,
+    pipeline: &str,
+) -> ApiResult<BTreeMap<String, Secret>> {
+    let stored = cluster
         .resources
         .get::<PipelineSecretSpec>(pipeline)
         .await?
         .map(|secret| secret.spec)
         .unwrap_or_default();
-    Ok(pipeline_key(app, pipeline)
+    Ok(pipeline_key(cluster, pipeline)
         .await?
         .decrypt_all(&stored.secrets))
 }
 
 /// The repository, if agents may run its code.
-pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repository> {
+pub(crate) async fn repository(cluster: &Cluster, pipeline: &Pipeline) -> ApiResult<Repository> {
     if pipeline.metadata.deleted_at.is_some() {
         return Err(rejected(format!(
             "{} is deleted; `dujiang undelete` restores it",
@@ -94,14 +74,14 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
         pipeline_uid: pipeline.metadata.uid.clone(),
         pipeline: name.to_owned(),
         source,
-        token: secrets(app, name).await?.remove(GIT_TOKEN),
+        token: secrets(cluster, name).await?.remove(GIT_TOKEN),
     })
 }
 
 /// A reporting host for a pipeline's runs, and the same one each time, which has its cache. A build runs unreviewed code, so it
 /// belongs to the dev/test zone. Hosts that name the role or the zone are the only ones used if there are any.
-pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
-    let cache = app.cache();
+pub(crate) fn build_host(cluster: &Cluster, pipeline: &str) -> ApiResult<HostId> {
+    let cache = cluster.unguarded_snapshot();
     let accepts = |host: &Host| host.spec.accepts(HostRole::Builds, DEV_TEST);
     let is_reserved =
         |host: &Host| accepts(host) && !(host.spec.roles.is_empty() && host.spec.zones.is_empty());
@@ -110,7 +90,7 @@ pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
         accepts(host)
             && is_reserved(host) == has_reserved
             && host.status.phase.accepts_clients()
-            && app.is_reporting(id)
+            && cluster.is_reporting(id)
     });
 
     let rank = |id: &HostId| {
@@ -125,9 +105,13 @@ pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
 }
 
 /// Downloads a run's log or package from its host.
-pub(crate) async fn download(app: &App, host: &str, path: &str) -> ApiResult<reqwest::Response> {
-    let spec = app.require::<HostSpec>(host).await?.spec;
-    let response = proxy::from_agent(app, &spec, &format!("/v1/builds/{path}")).await;
+pub(crate) async fn download(
+    cluster: &Cluster,
+    host: &str,
+    path: &str,
+) -> ApiResult<reqwest::Response> {
+    let spec = cluster.require::<HostSpec>(host).await?.spec;
+    let response = proxy::from_agent(cluster, &spec, &format!("/v1/builds/{path}")).await;
 
     response.map_err(|cause| {
         ApiError::new(
@@ -138,15 +122,15 @@ pub(crate) async fn download(app: &App, host: &str, path: &str) -> ApiResult<req
 }
 
 /// The commit at the head of the pipeline's branch.
-pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String> {
-    repository(app, pipeline).await?;
+pub(crate) async fn resolve(cluster: &Cluster, pipeline: &Pipeline) -> ApiResult<String> {
+    repository(cluster, pipeline).await?;
 
-    let host = build_host(app, pipeline.id())?;
+    let host = build_host(cluster, pipeline.id())?;
     let work = Work::ResolveBranch {
         pipeline: pipeline.id().parse().map_err(ApiError::internal)?,
     };
 
-    match tasks::call(app, &pipeline.key(), &host, work).await? {
+    match tasks::call(cluster, &pipeline.key(), &host, work).await? {
         TaskState::Succeeded(commit) => serde_json::from_value(commit).map_err(ApiError::internal),
         TaskState::Blocked(cause) | TaskState::Failed(cause) => Err(rejected(cause)),
         TaskState::Running(_) => Err(rejected("the Git server did not respond in time")),
@@ -154,7 +138,7 @@ pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String>
 }
 
 /// Fails if the pipeline, which is in `scope`, or its tenant has too many unfinished runs.
-pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult<()> {
+pub(crate) fn check_queue(cluster: &Cluster, pipeline: &str, scope: &Scope) -> ApiResult<()> {
     if let Some(tenant) = charged_tenant(scope) {
         let owner = tenant.to_owned();
         let is_tenants_run = move |operation: &Operation| {
@@ -162,7 +146,7 @@ pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult
                 && charged_tenant(operation.scope()) == Some(owner.as_str())
         };
 
-        let queued = app.cache.reader().unfinished(is_tenants_run).len();
+        let queued = cluster.cache.reader().unfinished(is_tenants_run).len();
         if queued >= TENANT_RUNS_MAX {
             return Err(ApiError::retry_after(
                 RETRY_AFTER_S,
@@ -176,7 +160,7 @@ pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult
     let is_run = move |operation: &Operation| {
         operation.spec.is::<RunPipeline>() && operation.spec.target.name == target
     };
-    let queued = app.cache.reader().unfinished(is_run).len();
+    let queued = cluster.cache.reader().unfinished(is_run).len();
     if queued < QUEUED_RUNS_MAX {
         Ok(())
     } else {
@@ -187,18 +171,18 @@ pub(crate) fn check_queue(app: &App, pipeline: &str, scope: &Scope) -> ApiResult
 }
 
 /// Starts a run if the branch has a new head, and records any failure in the pipeline's status. Returns the run's name.
-pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
-    let seen = app.require::<PipelineSpec>(name).await?;
-    let head = resolve(app, &seen).await.and_then(|commit| {
+pub(crate) async fn poll(cluster: &Cluster, name: &str) -> ApiResult<Option<String>> {
+    let seen = cluster.require::<PipelineSpec>(name).await?;
+    let head = resolve(cluster, &seen).await.and_then(|commit| {
         // Only a new commit starts a run, so a full queue is no error for an idle pipeline.
         if seen.status.commit.as_ref() != Some(&commit) {
-            check_queue(app, name, seen.scope())?;
+            check_queue(cluster, name, seen.scope())?;
         }
         Ok(commit)
     });
 
     transaction(|| async {
-        let mut pipeline = app.require::<PipelineSpec>(name).await?;
+        let mut pipeline = cluster.require::<PipelineSpec>(name).await?;
         let mut txn = Txn::new();
         let mut run = None;
         let before = pipeline.status.clone();
@@ -217,13 +201,13 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
                 spec,
                 &format!("build the new commit {commit:.12}"),
                 pipeline.scope(),
-                app.now(),
+                cluster.now(),
             )))?;
         }
 
         if pipeline.status != before {
             txn.save(&pipeline)?;
-            app.commit(txn).await?;
+            cluster.commit(txn).await?;
         }
 
         head.clone().map(|_| run.map(|run| run.metadata.name))
@@ -233,14 +217,14 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
 
 /// Posts a commit status in the format of Gitea and GitHub. `state` is `pending`, `success` or `failure`.
 pub(crate) async fn report_status(
-    app: &App,
+    cluster: &Cluster,
     pipeline: &str,
     commit: &str,
     state: &str,
     description: &str,
 ) {
     let post = async {
-        let source = app.require::<PipelineSpec>(pipeline).await?.spec.source;
+        let source = cluster.require::<PipelineSpec>(pipeline).await?.spec.source;
         let Some(url) = source
             .and_then(|source| source.status_url)
             .filter(|_| !commit.is_empty())
@@ -258,7 +242,7 @@ pub(crate) async fn report_status(
             .build()
             .map_err(ApiError::internal)?;
 
-        let token = secrets(app, pipeline)
+        let token = secrets(cluster, pipeline)
             .await?
             .remove(GIT_TOKEN)
             .map(|token| token.0)

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, approval};
+use dujiang_control_core::cache::Reader;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, approval};
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
@@ -17,6 +18,8 @@ use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use tokio_util::io::ReaderStream;
+
+use crate::keys::DeliveryKeys;
 
 /// Bounds the size of an operation that waits for changing reasons.
 const WAITING_EVENTS_MAX: usize = 100;
@@ -31,25 +34,28 @@ pub(crate) fn has_isolation() -> bool {
 }
 
 /// Whether an environment is in a zone other than dev/test or one with approval.
-pub(crate) async fn is_production(app: &App, environment: &Scope) -> ApiResult<bool> {
-    let (_, zone) = team_and_zone(app, environment, None).await?;
-    Ok(zone != DEV_TEST || approval::zone_has_approval(app, &zone).await?)
+pub(crate) fn is_production(reader: &Reader, environment: &Scope) -> ApiResult<bool> {
+    let (_, zone) = team_and_zone(reader, environment, None)?;
+    Ok(zone != DEV_TEST || approval::zone_has_approval(reader, &zone))
 }
 
 /// The zone of an implicit pipeline. The builds of any other must meet the standards of the strictest zone.
-pub(crate) async fn build_zone(app: &App, pipeline: &Pipeline) -> ApiResult<Option<String>> {
+pub(crate) async fn build_zone(
+    cluster: &Cluster,
+    pipeline: &Pipeline,
+) -> ApiResult<Option<String>> {
     if !is_implicit(pipeline) {
         return Ok(None);
     }
 
-    let (_, zone) = team_and_zone(app, pipeline.scope(), None).await?;
+    let (_, zone) = team_and_zone(&cluster.cache.read().await?, pipeline.scope(), None)?;
     Ok(Some(zone))
 }
 
 /// The key of a pipeline's secrets.
-pub(crate) async fn pipeline_key(app: &App, id: &str) -> ApiResult<ApplicationKeys> {
-    let pipeline = app.require::<PipelineSpec>(id).await?;
-    Ok(ApplicationKeys::of(&app.trust.secret(), &pipeline.metadata))
+pub(crate) async fn pipeline_key(cluster: &Cluster, id: &str) -> ApiResult<ApplicationKeys> {
+    let pipeline = cluster.require::<PipelineSpec>(id).await?;
+    Ok(DeliveryKeys::of(cluster).pipeline_keys(&pipeline))
 }
 
 /// An operation's result, or the default before it has one.
@@ -82,11 +88,11 @@ pub(crate) fn wait(
 
 /// An older and a newer approved, unfinished operation that `competes` with this one.
 pub(crate) fn competitors(
-    app: &App,
+    cluster: &Cluster,
     operation: &Operation,
     competes: impl Fn(&Operation) -> bool,
 ) -> [Option<Operation>; 2] {
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let order = |operation: &Operation| {
         (
             operation.metadata.created_at,

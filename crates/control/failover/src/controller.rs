@@ -13,12 +13,12 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::cell::UnitCell;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
-use dujiang_cluster::leader;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cluster::cell::UnitCell;
+use dujiang_control_core::cluster::leader;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::{Txn, TxnOutcome, resources};
 use dujiang_types::{Revision, UnitId};
 use dujiang_unit::Timing;
@@ -45,7 +45,7 @@ impl Controller for Units {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         queue.add_all(event.changed::<UnitSpec>());
         if event.affects(&[DataCenterSpec::PLURAL, SettingsSpec::PLURAL]) {
-            queue.add_all(cluster.cache().units.keys());
+            queue.add_all(cluster.unguarded_snapshot().units.keys());
         }
 
         match event {
@@ -62,7 +62,7 @@ impl Controller for Units {
             Event::Changed(change) if change.new.is_some() => {}
             Event::Changed(_) | Event::Resync => {
                 if event.affects(&[UnitSpec::PLURAL, HostSpec::PLURAL, DataCenterSpec::PLURAL]) {
-                    let cache = cluster.cache();
+                    let cache = cluster.unguarded_snapshot();
                     cluster.retain_units(&cache);
                     cluster.observed().retain(&cache);
                 }
@@ -73,7 +73,7 @@ impl Controller for Units {
     /// Decides one transition and commits it. A failed commit is decided again.
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         let id = UnitId::new(key).ok();
-        let Some(id) = id.filter(|id| cluster.cache().units.contains_key(id)) else {
+        let Some(id) = id.filter(|id| cluster.unguarded_snapshot().units.contains_key(id)) else {
             return Ok(Action::Done);
         };
 
@@ -84,7 +84,7 @@ impl Controller for Units {
         let cell = cluster.unit(&id);
         let lock = cell.lock().await;
 
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(unit) = cache.units.get(&id) else {
             return Ok(Action::Done);
         };

@@ -1,6 +1,7 @@
 //! Injects a drill's fault through the agents, for a drill that does not run on the platform's own machine.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -9,14 +10,13 @@ use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget, HostFault};
 use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::platform::DataCenter;
-use dujiang_apiserver::caller::OperatorCertificate;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cache::transaction;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::OperatorCertificate;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
-use dujiang_service::routes;
 use dujiang_types::{Code, HostId, UnitId};
 
 /// Label of a drill whose fault was injected. An approval covers one fault.
@@ -33,13 +33,13 @@ pub(crate) fn routes(routes: &mut Routes) {
 #[utoipa::path(post, path = "/v1/operations/{name}/fault", tag = "operations", params(("name" = String, Path,)),
     responses((status = 204), (status = 409, description = "Not a running drill, already injected, or an agent failed")))]
 async fn inject(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: OperatorCertificate,
     Path(name): Path<String>,
 ) -> ApiResult<StatusCode> {
     let rejected = |detail: String| ApiError::new(Code::Rejected, detail);
     let (operation, fault, hosts) = transaction(|| async {
-        let mut operation = app.require::<OperationSpec>(&name).await?;
+        let mut operation = cluster.require::<OperationSpec>(&name).await?;
         let is_running =
             operation.status.state == OperationState::Running && operation.status.abort.is_none();
         let drill = operation
@@ -60,14 +60,14 @@ async fn inject(
             )));
         }
 
-        let (fault, hosts) = targets(&app, &name, &drill)
+        let (fault, hosts) = targets(&cluster, &name, &drill)
             .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
-        ApiResult::Ok((app.save(operation).await?, fault, hosts))
+        ApiResult::Ok((cluster.save(operation).await?, fault, hosts))
     })
     .await?;
 
     let task = tasks::assign(
-        &app,
+        &cluster,
         &operation,
         INJECTED,
         hosts.clone(),
@@ -81,14 +81,14 @@ async fn inject(
     })?;
 
     for host in &hosts {
-        let cause = match tasks::wait(&app, host, &task, INJECTION_TIMEOUT).await {
+        let cause = match tasks::wait(&cluster, host, &task, INJECTION_TIMEOUT).await {
             TaskState::Succeeded(_) => continue,
             TaskState::Blocked(cause) | TaskState::Failed(cause) => cause,
             TaskState::Running(_) => "the agent has not confirmed it".to_owned(),
         };
 
         // A host that returns later must not suffer the fault unobserved.
-        tasks::withdraw(&app, &operation).await?;
+        tasks::withdraw(&cluster, &operation).await?;
         return Err(rejected(format!(
             "cannot inject the fault on {host}: {cause}"
         )));
@@ -101,11 +101,11 @@ async fn inject(
 #[utoipa::path(delete, path = "/v1/operations/{name}/fault", tag = "operations", operation_id = "heal_fault",
     params(("name" = String, Path,)), responses((status = 204), (status = 409, description = "Not a drill")))]
 async fn heal(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: OperatorCertificate,
     Path(name): Path<String>,
 ) -> ApiResult<StatusCode> {
-    let operation = app.require::<OperationSpec>(&name).await?;
+    let operation = cluster.require::<OperationSpec>(&name).await?;
     if !operation.spec.is::<Drill>() {
         return Err(ApiError::new(
             Code::Rejected,
@@ -113,12 +113,16 @@ async fn heal(
         ));
     }
 
-    tasks::withdraw(&app, &operation).await?;
+    tasks::withdraw(&cluster, &operation).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, BTreeSet<HostId>)> {
-    let cache = app.cache();
+fn targets(
+    cluster: &Cluster,
+    operation: &str,
+    drill: &Drill,
+) -> Option<(HostFault, BTreeSet<HostId>)> {
+    let cache = cluster.unguarded_snapshot();
     if drill.kind == DrillTarget::Unit {
         let unit = UnitId::new(&drill.object).ok()?;
         let status = &cache.units.get(&unit)?.status;
@@ -136,7 +140,7 @@ fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, BTre
             }
     };
     let running = cache.hosts.iter().filter(|(name, host)| {
-        cache.datacenters.get(&host.spec.dc).is_some_and(is_target) && app.is_reporting(name)
+        cache.datacenters.get(&host.spec.dc).is_some_and(is_target) && cluster.is_reporting(name)
     });
     let hosts: BTreeSet<HostId> = running.map(|(name, _)| name.clone()).collect();
     let fault = HostFault::PowerOff {

@@ -5,6 +5,7 @@
 mod controller;
 mod evidence;
 mod faults;
+mod keys;
 mod placement;
 mod readiness;
 pub mod restore;
@@ -13,40 +14,35 @@ mod workflows;
 
 use std::sync::Arc;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
-use dujiang_pki::KeyStore;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
 
-use crate::evidence::signing::EvidenceKey;
+pub use crate::keys::EvidenceKey;
 
-/// The API server's built-in extensions plus this service and the host assignments that it acts through.
-pub fn extensions(keys: KeyStore) -> Extensions {
-    let mut extensions = Extensions::default();
-    dujiang_hosts::register(&mut extensions);
-
+/// Adds the service to an API server that has the host assignments, through which it acts.
+pub fn register(extensions: &mut Extensions, evidence_key: EvidenceKey) {
     workflows::register(&mut extensions.workflows);
-    upgrade::register(&mut extensions);
+    upgrade::register(extensions);
     faults::routes(&mut extensions.routes);
     readiness::routes(&mut extensions.routes);
     evidence::handlers::routes(&mut extensions.routes);
-    extensions.state(EvidenceKey(keys.clone()));
-    extensions.key_consumers.push(Arc::new(EvidenceKey(keys)));
+    extensions.state(evidence_key.clone());
+    extensions.key_consumers.push(Arc::new(evidence_key));
     extensions
         .admission
         .push(Box::new(placement::InitialPlacement));
-    extensions.controller(controller::SETTINGS, |app| {
-        controller::Units(app.cluster.clone())
+    extensions.controller(controller::SETTINGS, |cluster| {
+        controller::Units(cluster.handle())
     });
     extensions.controller(Settings::new("replica-placement").concurrency(1), |_| {
         placement::ReplicaPlacement::default()
     });
-    extensions.controller(evidence::recorder::SETTINGS, |app| {
-        evidence::recorder::Recorder::new(app)
-    });
+    extensions.controller(
+        evidence::recorder::SETTINGS,
+        evidence::recorder::Recorder::new,
+    );
     extensions.collections.push(evidence::reports::COLLECTION);
     extensions
         .record::<dujiang_evidence::Envelope>(evidence::reports::PREFIX)
         .record::<dujiang_evidence::Link>(evidence::reports::HEAD_KEY);
-
-    extensions
 }

@@ -8,14 +8,12 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{PLACED, Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
-use dujiang_cache::ResourceCache;
-use dujiang_cache::transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::cache::{Reader, ResourceCache, transaction};
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_hosts::placement::zone_of;
 use dujiang_service::lock;
 use dujiang_types::{DcId, UnitId};
@@ -32,7 +30,11 @@ const RETRY_SPACING: Duration = Duration::from_millis(20);
 pub(crate) struct InitialPlacement;
 
 impl AdmissionStep for InitialPlacement {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let Some(new) = request
             .new
             .as_mut()
@@ -42,8 +44,14 @@ impl AdmissionStep for InitialPlacement {
         };
 
         let mut unit: Unit = new.typed().map_err(ApiError::internal)?;
-        place(app, &mut stored_scheduler(app).await?, &mut unit);
-        unit.status.timing = app.cache().timing();
+        // Placement also depends on the hosts' reports, which no transaction can guard.
+        let cluster = context.unguarded();
+        place(
+            cluster,
+            &mut stored_scheduler(cluster, &context.reader),
+            &mut unit,
+        );
+        unit.status.timing = context.reader.settings().timing;
         new.status = json!(unit.status);
         Ok(())
     }
@@ -59,7 +67,7 @@ pub(crate) struct ReplicaPlacement {
 impl Controller for ReplicaPlacement {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().units.keys());
+            queue.add_all(cluster.unguarded_snapshot().units.keys());
         }
         queue.add_all(event.changed::<UnitSpec>());
 
@@ -73,7 +81,7 @@ impl Controller for ReplicaPlacement {
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         let id = UnitId::new(key).map_err(ApiError::internal)?;
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let Some(unit) = cache
             .units
             .get(&id)
@@ -97,7 +105,7 @@ impl Controller for ReplicaPlacement {
 
 async fn place_stored(cluster: &Cluster, id: &UnitId) -> ApiResult<()> {
     let _unit_lock = cluster.unit(id).lock().await;
-    let mut scheduler = stored_scheduler(cluster).await?;
+    let mut scheduler = stored_scheduler(cluster, &cluster.cache.read().await?);
     let Some(mut unit) = cluster.resources.get::<UnitSpec>(id.as_str()).await? else {
         return Ok(());
     };
@@ -126,14 +134,13 @@ pub(crate) fn cached_scheduler(cluster: &Cluster, cache: &ResourceCache) -> Sche
 }
 
 /// A scheduler for decisions. The caller's transaction conflicts if a host is cordoned or filled meanwhile.
-async fn stored_scheduler(cluster: &Cluster) -> ApiResult<Scheduler> {
-    let reader = cluster.cache.read().await?;
-    Ok(Scheduler::new(
+fn stored_scheduler(cluster: &Cluster, reader: &Reader) -> Scheduler {
+    Scheduler::new(
         reader.list::<DataCenterSpec>(),
         reader.list::<HostSpec>(),
         reader.list::<UnitSpec>(),
         |host| cluster.is_reporting(host),
-    ))
+    )
 }
 
 fn unplaced(unit: &Unit) -> impl Iterator<Item = &DcId> {
@@ -152,7 +159,11 @@ fn place(cluster: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool 
     let before = unit.status.clone();
     let mut reasons = Vec::new();
     for dc in unplaced(unit).cloned().collect::<Vec<_>>() {
-        match scheduler.place(unit, &dc, zone_of(&cluster.cache(), unit.scope())) {
+        match scheduler.place(
+            unit,
+            &dc,
+            zone_of(&cluster.unguarded_snapshot(), unit.scope()),
+        ) {
             Ok(placement) => drop(unit.status.placement.insert(dc, placement)),
             Err(reason) => reasons.push(reason.to_string()),
         }

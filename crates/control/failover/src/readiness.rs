@@ -1,5 +1,6 @@
 //! HTTP handlers for failover readiness and for the preflight checks that agents run.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -9,15 +10,14 @@ use dujiang_access::Action;
 use dujiang_api::readiness::{PreflightCheck, PreflightRequest, PreflightStatus, Readiness};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AuthzAttributes, Kind as _};
-use dujiang_apiserver::authz::UnauthorizedBody;
-use dujiang_apiserver::caller::Operator;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{Task, TaskState, Work};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::authz::UnauthorizedBody;
+use dujiang_control_core::caller::Operator;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
-use dujiang_service::routes;
 use dujiang_types::Code;
 use dujiang_unit::readiness::failover_readiness;
 use serde_json::Value;
@@ -36,12 +36,12 @@ pub(crate) fn routes(routes: &mut Routes) {
 
 /// Reports for every replica whether its unit could fail over to it now.
 #[utoipa::path(get, path = "/v1/readiness", tag = "platform", responses((status = 200, body = Readiness)))]
-async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
+async fn get_readiness(State(cluster): State<Arc<Cluster>>) -> Json<Readiness> {
     let mut candidates = Vec::new();
-    for (id, unit) in &app.cache().units {
-        let observed = ObservedState::of(&app, unit);
+    for (id, unit) in &cluster.unguarded_snapshot().units {
+        let observed = ObservedState::of(&cluster, unit);
         let view = observed.view(unit, None);
-        let lag = app.observed().progress(id);
+        let lag = cluster.observed().progress(id);
         candidates.extend(
             unit.spec
                 .replicas
@@ -51,7 +51,7 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
     }
 
     Json(Readiness {
-        at: app.now(),
+        at: cluster.now(),
         candidates,
     })
 }
@@ -60,7 +60,7 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
 #[utoipa::path(post, path = "/v1/preflight-checks", tag = "platform", request_body = PreflightRequest,
     responses((status = 201, body = PreflightStatus), (status = 409, description = "The agent is running another check")))]
 async fn create_preflight_check(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(requested_by): Operator,
     body: UnauthorizedBody,
 ) -> ApiResult<(StatusCode, Json<PreflightStatus>)> {
@@ -76,9 +76,9 @@ async fn create_preflight_check(
         unit,
         dc,
         test_promotion,
-    } = body.authorize_only_in(&app, scope).await?;
+    } = body.authorize_only_in(&cluster, scope).await?;
 
-    let Some(host) = app
+    let Some(host) = cluster
         .require::<UnitSpec>(unit.as_str())
         .await?
         .status
@@ -93,7 +93,7 @@ async fn create_preflight_check(
 
     tracing::info!(requested_by, %dc, %unit, test_promotion, "preflight check requested");
     let task = tasks::start_preflight(
-        &app,
+        &cluster,
         &host,
         PreflightCheck {
             unit,
@@ -102,31 +102,31 @@ async fn create_preflight_check(
     )
     .await?;
 
-    Ok((StatusCode::CREATED, Json(status_of(&app, task)?)))
+    Ok((StatusCode::CREATED, Json(status_of(&cluster, task)?)))
 }
 
 /// Returns the progress or result of a preflight check.
 #[utoipa::path(get, path = "/v1/preflight-checks/{id}", tag = "platform", params(("id" = String, Path,)),
     responses((status = 200, body = PreflightStatus), (status = 404, description = "Expired, replaced by a later check, or interrupted")))]
 async fn get_preflight_check(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<PreflightStatus>> {
-    let task = tasks::find_preflight(&app, &id).await?;
+    let task = tasks::find_preflight(&cluster, &id).await?;
     let task = task.ok_or_else(|| ApiError::not_found("Preflight check", &id))?;
 
-    status_of(&app, task).map(Json)
+    status_of(&cluster, task).map(Json)
 }
 
-fn status_of(app: &App, task: Task) -> ApiResult<PreflightStatus> {
+fn status_of(cluster: &Cluster, task: Task) -> ApiResult<PreflightStatus> {
     let (Work::Preflight(check), Some(host)) = (task.work, task.hosts.first()) else {
         return Err(ApiError::not_found("Preflight check", &task.id));
     };
 
     let mut findings = None;
-    let progress = match tasks::state(app, host, &task.id) {
+    let progress = match tasks::state(cluster, host, &task.id) {
         TaskState::Running(Value::String(step)) => step,
-        TaskState::Blocked(cause) if task.created_at + START_TIMEOUT < app.now() => {
+        TaskState::Blocked(cause) if task.created_at + START_TIMEOUT < cluster.now() => {
             return Err(ApiError::new(
                 Code::NotFound,
                 format!("the preflight check has no result: {cause}"),

@@ -8,17 +8,17 @@ use dujiang_api::deletion::RETENTION_FINALIZER;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::{Condition, ConditionStatus, Kind as _, Resource};
-use dujiang_apiserver::admission::new_object;
-use dujiang_apiserver::deletion::{DependencyGraph, PURGE_FINALIZER};
-use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{BucketReport, StorageReport};
-use dujiang_cache::transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
-use dujiang_pki::KeyStore;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::new_object;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::deletion::{DependencyGraph, PURGE_FINALIZER};
+use dujiang_control_core::error::ApiResult;
 use dujiang_store::Txn;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::keys::AssignmentKeys;
 use crate::reports::work_report;
 use crate::storage_keys;
 
@@ -31,7 +31,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const USAGE_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
 /// Its keys are the ids of buckets, and [`SINGLETON`] for the store.
-pub(crate) struct BucketController(pub(crate) KeyStore);
+pub(crate) struct BucketController;
 
 impl BucketController {
     pub(crate) const SETTINGS: Settings = Settings::new("buckets").backoff_max(IDLE_INTERVAL);
@@ -40,7 +40,7 @@ impl BucketController {
 impl Controller for BucketController {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[ObjectStoreSpec::PLURAL]) {
-            let cache = cluster.cache();
+            let cache = cluster.unguarded_snapshot();
             let declaring = cache
                 .list::<ApplicationSpec>()
                 .filter(|application| application.declared_bucket().is_some());
@@ -61,7 +61,7 @@ impl Controller for BucketController {
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         if key == SINGLETON {
             export_metrics(cluster);
-            reconcile_store(cluster, &self.0).await
+            reconcile_store(cluster).await
         } else {
             transaction(|| reconcile_bucket(cluster, key)).await
         }
@@ -191,9 +191,9 @@ fn conditions(
     conditions
 }
 
-async fn reconcile_store(cluster: &Cluster, keys: &KeyStore) -> ApiResult<Action> {
+async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
     let Some(mut store) = cluster
-        .cache()
+        .unguarded_snapshot()
         .get::<ObjectStoreSpec>(OBJECT_STORE)
         .cloned()
     else {
@@ -208,7 +208,8 @@ async fn reconcile_store(cluster: &Cluster, keys: &KeyStore) -> ApiResult<Action
         &observation.problems,
         cluster.now(),
     );
-    let key_versions = storage_keys::advance(cluster, &store, &keys.current());
+    let key_versions =
+        storage_keys::advance(cluster, &store, &AssignmentKeys::of(cluster).current());
     if current != store.status.conditions || key_versions != store.status.key_versions {
         store.status.key_versions = key_versions;
         store.status.conditions = current;
@@ -330,7 +331,7 @@ fn update_status(
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
 fn export_metrics(cluster: &Cluster) {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let mut conditions = Vec::new();
     for condition in cache
         .list::<ObjectStoreSpec>()

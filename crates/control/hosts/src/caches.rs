@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use dujiang_api::cache::{CacheReport, DurableCacheSpec, READY, REPLICATED};
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_apiserver::admission::new_object;
-use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::cache_failover::{CacheHost, CacheView, ElectionTimer, stopped};
-use dujiang_cache::Transaction;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::new_object;
+use dujiang_control_core::cache::Transaction;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::error::ApiResult;
 use dujiang_service::lock;
 use dujiang_types::{AppId, HostId};
 
@@ -38,7 +38,7 @@ impl Controller for CacheController {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
             queue.add(SINGLETON);
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
 
         let durable = event
@@ -55,7 +55,7 @@ impl Controller for CacheController {
         }
 
         let mut timer = lock(&self.timers).remove(id).unwrap_or_default();
-        let resources = cluster.cache();
+        let resources = cluster.unguarded_snapshot();
         let Some(application) = resources
             .get::<ApplicationSpec>(id)
             .filter(|application| application.spec.has_durable_cache())
@@ -127,7 +127,7 @@ fn fresh_report(cluster: &Cluster, application: &str, host: &HostId) -> Option<C
 }
 
 fn observe(cluster: &Cluster, application: &Application) -> CacheView {
-    let resources = cluster.cache();
+    let resources = cluster.unguarded_snapshot();
     let next = plan(cluster, &resources, application, None);
     let hosts = application
         .status
@@ -162,7 +162,7 @@ fn observe(cluster: &Cluster, application: &Application) -> CacheView {
 }
 
 fn export_metrics(cluster: &Cluster) {
-    let resources = cluster.cache();
+    let resources = cluster.unguarded_snapshot();
     let mut ready = Vec::new();
     let mut replicated = Vec::new();
     let mut lag = Vec::new();

@@ -18,13 +18,14 @@ use dujiang_assignment::{
     AssignedBucket, Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section,
     Task, UnitSummary, Work, replacement,
 };
-use dujiang_cache::{ResourceCache, TASKS_PREFIX};
+use dujiang_control_core::cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::SourceAccess;
-use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys};
+use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
 use dujiang_types::isolation::ApplicationFlows;
 use dujiang_types::{AppId, DcId, HostId, ObjectMeta, Revision, Secret, UnitId};
 
+use crate::keys::KeySnapshot;
 use crate::{records, storage};
 
 /// A host that is down while more units are purged keeps their files. No unit can open them.
@@ -43,8 +44,8 @@ pub(crate) struct Catalog {
     pub(crate) cache: Arc<ResourceCache>,
     /// The hosts of the primary and standby telemetry collectors, each with its data center.
     pub(crate) collectors: BTreeMap<HostId, DcId>,
-    /// The root keys, as of the last [`Self::load_platform`].
-    pub(crate) keys: Arc<RootKeys>,
+    /// The keys as of the last [`Self::load_platform`].
+    pub(crate) keys: KeySnapshot,
     platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
     hosts: Section<HostId, Host>,
@@ -54,7 +55,7 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(cache: &Arc<ResourceCache>, keys: Arc<RootKeys>) -> Self {
+    pub(crate) fn new(cache: &Arc<ResourceCache>, keys: KeySnapshot) -> Self {
         let mut catalog = Self {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
@@ -99,7 +100,7 @@ impl Catalog {
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
-            revoked_certificates: dujiang_apiserver::database_certificates::revocation_checksum(
+            revoked_certificates: dujiang_control_core::database_certificates::revocation_checksum(
                 cache,
             ),
             store_generation: cache

@@ -2,10 +2,10 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cache::TASKS_PREFIX;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::TASKS_PREFIX;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::error::ApiResult;
 
 use crate::records;
 
@@ -23,7 +23,7 @@ impl Controller for TaskCollector {
         match event {
             Event::Resync => queue.add_all(
                 cluster
-                    .cache()
+                    .unguarded_snapshot()
                     .records(TASKS_PREFIX)
                     .map(|record| &record.entry.key),
             ),
@@ -31,14 +31,14 @@ impl Controller for TaskCollector {
                 queue.add(&change.key);
             }
             Event::Changed(change) if change.plural() == OperationSpec::PLURAL => {
-                queue.add_all(records::keys_of(&cluster.cache(), change.id()));
+                queue.add_all(records::keys_of(&cluster.unguarded_snapshot(), change.id()));
             }
             _ => {}
         }
     }
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let count = u32::try_from(cache.records(TASKS_PREFIX).count()).unwrap_or(u32::MAX);
         cluster.metrics.set_gauge(
             "host_tasks",

@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_api::Kind as _;
 use dujiang_api::host::HostSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{Assignment, AssignmentPatch};
-use dujiang_cache::Change;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::Change;
+use dujiang_control_core::error::ApiResult;
 use dujiang_service::lock;
 use dujiang_types::HostId;
 use tokio::sync::{Notify, mpsc};
 
 use crate::catalog::{Catalog, Outdated};
 use crate::interest::Interest;
+use crate::keys::AssignmentKeys;
 use crate::reports::WorkReports;
 
 /// A host that lags by more patches is disconnected, and starts over with a snapshot.
@@ -78,11 +78,11 @@ impl AssignmentFeed {
     }
 
     /// Serves the subscriptions. It runs on every server, and outside the controller runtime, because failovers wait for it.
-    pub(crate) async fn run(&self, app: &App) -> Infallible {
-        let cluster: &Cluster = app;
+    pub(crate) async fn run(&self, cluster: &Cluster) -> Infallible {
+        let capability = AssignmentKeys::of(cluster);
         let mut subscription = cluster.cache.subscribe();
-        let mut key_changes = app.trust.keys.subscribe();
-        let mut catalog = Catalog::new(&subscription.snapshot(), app.trust.keys.current());
+        let mut key_changes = capability.subscribe();
+        let mut catalog = Catalog::new(&subscription.snapshot(), capability.current());
         let mut watchers = BTreeMap::<HostId, Vec<Watcher>>::new();
 
         loop {
@@ -101,8 +101,8 @@ impl AssignmentFeed {
             let old = std::mem::replace(&mut catalog.cache, subscription.snapshot());
             let mut interest = Interest::of(&mut catalog, &old, &changes);
 
-            let keys = app.trust.keys.current();
-            if !Arc::ptr_eq(&keys, &catalog.keys) {
+            let keys = capability.current();
+            if !keys.is_same(&catalog.keys) {
                 catalog.keys = keys;
                 catalog.load_platform();
                 interest.is_global = true;

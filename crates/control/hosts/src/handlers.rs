@@ -1,5 +1,7 @@
 //! The endpoints through which an agent watches its assignment and reports its work. It may call them only for its own host.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
@@ -8,14 +10,13 @@ use axum::response::Response;
 use dujiang_access::Action;
 use dujiang_api::member::MemberReport;
 use dujiang_api::status::HostView;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::stream::{Closed, respond};
-use dujiang_apiserver::{App, body};
 use dujiang_assignment::{PATCH_EVENT, SNAPSHOT_EVENT, WorkReport};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::stream::{Closed, respond};
+use dujiang_control_core::{Cluster, body};
 use dujiang_service::http::Disconnect;
-use dujiang_service::routes;
 use dujiang_types::{HostId, tolerant};
 
 use crate::feed::AssignmentFeed;
@@ -31,17 +32,17 @@ pub(crate) fn routes(all: &mut Routes) {
 #[utoipa::path(get, path = "/v1/agents/{host}/watch", tag = "agents", params(("host" = String, Path,)),
     responses((status = 200, body = Object, content_type = "text/event-stream")))]
 async fn watch_assignment(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(caller): Extension<Caller>,
     Extension(disconnect): Extension<Disconnect>,
     Path(host): Path<HostId>,
 ) -> ApiResult<Response> {
-    let mut patches = app
+    let mut patches = cluster
         .extension::<AssignmentFeed>()
-        .subscribe(&app, host)
+        .subscribe(&cluster, host)
         .await?;
 
-    respond(&app, &caller, disconnect, |sender| async move {
+    respond(&cluster, &caller, disconnect, |sender| async move {
         let mut event = SNAPSHOT_EVENT;
         loop {
             let patch = tokio::select! {
@@ -59,12 +60,12 @@ async fn watch_assignment(
 #[utoipa::path(post, path = "/v1/agents/{host}/assignment/report", tag = "agents", params(("host" = String, Path,)),
     request_body = Object, responses((status = 204)))]
 async fn report_work(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(host): Path<HostId>,
     content: Body,
 ) -> ApiResult<StatusCode> {
     // Only existing hosts may report, which bounds the memory.
-    if !app.cache().hosts.contains_key(&host) {
+    if !cluster.unguarded_snapshot().hosts.contains_key(&host) {
         return Err(ApiError::not_found("Host", host.as_str()));
     }
 
@@ -76,7 +77,9 @@ async fn report_work(
     let report =
         decoded.map_err(|error| ApiError::invalid(format!("not a work report: {error}")))?;
 
-    app.extension::<WorkReports>().record(&app, &host, report);
+    cluster
+        .extension::<WorkReports>()
+        .record(&cluster, &host, report);
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -84,16 +87,16 @@ async fn report_work(
 #[utoipa::path(get, path = "/v1/agents/{host}/status", tag = "agents", params(("host" = String, Path,)),
     responses((status = 200, body = HostView)))]
 async fn get_agent_status(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Path(host): Path<HostId>,
 ) -> ApiResult<Json<HostView>> {
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let record = cache
         .hosts
         .get(&host)
         .ok_or_else(|| ApiError::not_found("Host", host.as_str()))?;
-    let reporting = app.is_reporting(&host);
-    let observed = app.observed();
+    let reporting = cluster.is_reporting(&host);
+    let observed = cluster.observed();
     let seen = observed.agents.get(&host);
     let member = seen.and_then(|seen| seen.report.member.as_ref());
 
@@ -105,6 +108,6 @@ async fn get_agent_status(
         version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, member.filter(|_| reporting)),
         reporting,
-        age_ms: seen.map(|seen| app.age_ms(seen.at)),
+        age_ms: seen.map(|seen| cluster.age_ms(seen.at)),
     }))
 }

@@ -18,11 +18,11 @@ use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::database_certificates::revocation_checksum;
 use dujiang_assignment::UnitSummary;
-use dujiang_cache::{
+use dujiang_control_core::cache::{
     Change, DATABASE_CERTIFICATES_PREFIX, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX, USERS_PREFIX,
 };
+use dujiang_control_core::database_certificates::revocation_checksum;
 use dujiang_types::{AppId, HostId, UnitId};
 
 use crate::catalog::{Catalog, Outdated, share_of};

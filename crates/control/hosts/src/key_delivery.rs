@@ -1,9 +1,9 @@
 //! Makes a rotation wait for the hosts, whose agents pass new versions on to instances and caches.
 
 use async_trait::async_trait;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::keys::{KeyConsumer, Stage, pending_hosts};
-use dujiang_apiserver::operations::Context;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::keys::{KeyConsumer, Stage, pending_hosts};
+use dujiang_control_core::operations::Context;
 use dujiang_types::keys::{KeyName, RotateKeys};
 
 pub(crate) struct KeyDelivery(pub(crate) KeyName);
@@ -20,6 +20,6 @@ impl KeyConsumer for KeyDelivery {
         _: Stage,
         rotation: &RotateKeys,
     ) -> ApiResult<Vec<String>> {
-        Ok(pending_hosts(&ctx.app, self.0, rotation))
+        Ok(pending_hosts(&ctx.cluster, self.0, rotation))
     }
 }

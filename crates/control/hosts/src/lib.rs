@@ -9,6 +9,7 @@ mod feed;
 mod handlers;
 mod interest;
 mod key_delivery;
+mod keys;
 pub mod placement;
 mod records;
 mod reports;
@@ -18,7 +19,7 @@ pub mod tasks;
 
 use std::sync::Arc;
 
-use dujiang_apiserver::Extensions;
+use dujiang_control_core::Extensions;
 use dujiang_pki::KeyName;
 
 use crate::buckets::BucketController;
@@ -27,16 +28,20 @@ use crate::collector::TaskCollector;
 use crate::feed::AssignmentFeed;
 use crate::key_delivery::KeyDelivery;
 use crate::placement::InstancePlacer;
-pub use crate::records::assigned_work;
 use crate::reports::WorkReports;
-pub use crate::reports::work_report;
-pub use crate::storage::s3_gateways;
 use crate::storage_keys::StorageKeys;
 
+pub use crate::records::assigned_work;
+pub use crate::reports::work_report;
+pub use crate::storage::s3_gateways;
+
+pub use crate::keys::AssignmentKeys;
+
 /// Adds the service to an API server.
-pub fn register(extensions: &mut Extensions) {
+pub fn register(extensions: &mut Extensions, keys: AssignmentKeys) {
+    extensions.state(keys);
     handlers::routes(&mut extensions.routes);
-    extensions.record::<dujiang_assignment::Task>(dujiang_cache::TASKS_PREFIX);
+    extensions.record::<dujiang_assignment::Task>(dujiang_control_core::cache::TASKS_PREFIX);
     extensions.state(WorkReports::default());
     extensions.state(AssignmentFeed::default());
 
@@ -48,10 +53,8 @@ pub fn register(extensions: &mut Extensions) {
     extensions.controller(TaskCollector::SETTINGS, |_| TaskCollector);
     extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
     extensions.controller(CacheController::SETTINGS, |_| CacheController::default());
-    extensions.controller(BucketController::SETTINGS, |app| {
-        BucketController(app.trust.keys.clone())
-    });
-    extensions.task("assignment feed", |app| async move {
-        match app.extension::<AssignmentFeed>().run(&app).await {}
+    extensions.controller(BucketController::SETTINGS, |_| BucketController);
+    extensions.task("assignment feed", |cluster| async move {
+        match cluster.extension::<AssignmentFeed>().run(&cluster).await {}
     });
 }

@@ -10,11 +10,11 @@ use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
-use dujiang_cache::{ResourceCache, Transaction};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::{ResourceCache, Transaction};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::error::ApiResult;
 use dujiang_service::lock;
 use dujiang_types::validation::join;
 use dujiang_types::{DcId, HostId, Scope};
@@ -44,7 +44,7 @@ impl InstancePlacer {
 
     /// Queues the applications of each data center in which the liveness of a host has changed.
     fn sweep(&self, cluster: &Cluster) {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let current: BTreeMap<_, _> = cache
             .hosts
             .keys()
@@ -78,7 +78,13 @@ impl Controller for InstancePlacer {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[HostSpec::PLURAL]) {
             queue.add(SINGLETON);
-            queue.add_all(cluster.cache().applications.values().map(Application::id));
+            queue.add_all(
+                cluster
+                    .unguarded_snapshot()
+                    .applications
+                    .values()
+                    .map(Application::id),
+            );
         }
         if let Event::AgentReport(host) = event
             && lock(&self.liveness).get(host) != Some(&Liveness::Reporting)
@@ -112,7 +118,7 @@ impl Controller for InstancePlacer {
 
 async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
     let reader = cluster.cache.read().await?;
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let Some(application) = reader.get::<ApplicationSpec>(id) else {
         return Ok(Action::Done);
     };
@@ -242,7 +248,12 @@ pub fn check_drain(
         return Ok(());
     };
 
-    let mut plan = plan(cluster, &cluster.cache(), application, Some(host));
+    let mut plan = plan(
+        cluster,
+        &cluster.unguarded_snapshot(),
+        application,
+        Some(host),
+    );
     let has_other = plan
         .placement
         .iter()

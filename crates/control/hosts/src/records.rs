@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use dujiang_apiserver::UnfencedStore;
-use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{Task, Work};
-use dujiang_cache::{Record, ResourceCache, TASKS_PREFIX};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::cache::{Record, ResourceCache, TASKS_PREFIX};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, UnfencedStore};
 use dujiang_store::Txn;
 use dujiang_types::{HostId, tolerant};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_assignment::WorkReport;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
 use dujiang_types::HostId;
 use tokio::sync::watch;
 

@@ -8,18 +8,17 @@ use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec};
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
-use dujiang_cache::ResourceCache;
-use dujiang_pki::RootKeys;
-use dujiang_types::keys::KeyName;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_types::versioned_secret::{SecretVersion, VersionedSecret};
 use dujiang_types::{DcId, HostId};
 
+use crate::keys::KeySnapshot;
 use crate::storage_keys;
 
 pub(crate) type StorageAssignments = BTreeMap<HostId, Arc<StorageAssignment>>;
 
 /// The assignments of the store's hosts; `None` without a store, or if it or one of its hosts is unreadable.
-pub(crate) fn assignments(cache: &ResourceCache, keys: &RootKeys) -> Option<StorageAssignments> {
+pub(crate) fn assignments(cache: &ResourceCache, keys: &KeySnapshot) -> Option<StorageAssignments> {
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE)?;
     let address = |host: &HostId| Some((host.clone(), cache.hosts.get(host)?.spec.address));
 
@@ -39,7 +38,7 @@ pub(crate) fn assignments(cache: &ResourceCache, keys: &RootKeys) -> Option<Stor
             .collect(),
     };
 
-    let secret = keys.secret(KeyName::ObjectStore);
+    let secret = keys.object_store_secret();
     let versions = storage_keys::assigned(store, keys);
     let mut assignments = StorageAssignments::new();
     for host in &store.spec.hosts {

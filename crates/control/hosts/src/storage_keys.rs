@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use dujiang_api::Object;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::keys::{KeyConsumer, Stage};
-use dujiang_apiserver::operations::Context;
-use dujiang_cluster::Cluster;
-use dujiang_pki::RootKeys;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::keys::{KeyConsumer, Stage};
+use dujiang_control_core::operations::Context;
 use dujiang_types::HostId;
 use dujiang_types::keys::{KeyName, RotateKeys};
 
+use crate::keys::{AssignmentKeys, KeySnapshot};
 use crate::reports::work_report;
 
 /// The versions that each host trusts. It uses the first.
 type KeyVersions = BTreeMap<HostId, Vec<u32>>;
 
-fn target(keys: &RootKeys) -> Vec<u32> {
-    keys.secret(KeyName::ObjectStore).trusted().numbers()
+fn target(keys: &KeySnapshot) -> Vec<u32> {
+    keys.object_store_secret().trusted().numbers()
 }
 
 /// The versions of each host of SeaweedFS. One that has none recorded gets those of another, or else the current ones.
-pub(crate) fn assigned(store: &Object<ObjectStoreSpec>, keys: &RootKeys) -> KeyVersions {
+pub(crate) fn assigned(store: &Object<ObjectStoreSpec>, keys: &KeySnapshot) -> KeyVersions {
     if store.spec.s3.is_some() {
         return KeyVersions::new();
     }
@@ -40,7 +40,7 @@ pub(crate) fn assigned(store: &Object<ObjectStoreSpec>, keys: &RootKeys) -> KeyV
 pub(crate) fn advance(
     cluster: &Cluster,
     store: &Object<ObjectStoreSpec>,
-    keys: &RootKeys,
+    keys: &KeySnapshot,
 ) -> KeyVersions {
     let mut versions = assigned(store, keys);
     let is_settled = versions
@@ -98,15 +98,15 @@ impl KeyConsumer for StorageKeys {
         _: Stage,
         _: &RotateKeys,
     ) -> ApiResult<Vec<String>> {
-        let cache = ctx.app.cache();
+        let cache = ctx.cluster.unguarded_snapshot();
         let Some(store) = cache.get::<ObjectStoreSpec>(OBJECT_STORE) else {
             return Ok(Vec::new());
         };
 
-        let keys = ctx.app.trust.keys.current();
+        let keys = AssignmentKeys::of(&ctx.cluster).current();
         let target = target(&keys);
         let pending = assigned(store, &keys).into_keys().filter_map(|host| {
-            let obstacle = obstacle(&ctx.app, &host, &target)?;
+            let obstacle = obstacle(&ctx.cluster, &host, &target)?;
             Some(format!("the object store on {host}: {obstacle}"))
         });
         Ok(pending.collect())

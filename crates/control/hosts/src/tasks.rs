@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use dujiang_api::operation::Operation;
 use dujiang_api::readiness::PreflightCheck;
-use dujiang_apiserver::UnfencedStore;
-use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{Task, TaskState, Work};
-use dujiang_cache::TASKS_PREFIX;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::cache::TASKS_PREFIX;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, UnfencedStore};
 use dujiang_store::{Store, Txn};
 use dujiang_types::{Code, HostId, OperationId, Problem, Revision};
 use serde_json::Value;
@@ -65,7 +64,7 @@ pub fn state(cluster: &Cluster, host: &HostId, id: &str) -> TaskState {
 
 /// The state of an operation's task on its first host; `None` if it has no task.
 pub fn state_of(cluster: &Cluster, operation: &Operation) -> Option<TaskState> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let task = cache
         .record(&records::operation_key(operation.id()))
         .and_then(records::decode)?;
@@ -108,7 +107,7 @@ async fn assign_at(
     hosts: BTreeSet<HostId>,
     work: Work,
 ) -> ApiResult<Option<String>> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let record = cache.record(key);
     if let Some(task) = record.and_then(records::decode)
         && task.label == label
@@ -168,7 +167,10 @@ async fn poll_at(
     host: &HostId,
     work: Work,
 ) -> ApiResult<TaskState> {
-    let earlier = cluster.cache().record(key).and_then(records::decode);
+    let earlier = cluster
+        .unguarded_snapshot()
+        .record(key)
+        .and_then(records::decode);
 
     match assign_at(cluster, operation, key, label, [host.clone()].into(), work).await? {
         Some(id) if earlier.is_some_and(|task| task.id == id) => Ok(state(cluster, host, &id)),
@@ -181,7 +183,7 @@ async fn poll_at(
 ///
 /// Each run costs two store writes. So it does nothing until a quarter of the step's age, or 30 seconds, has passed since the last.
 pub async fn repeat(cluster: &Cluster, operation: &Operation) -> ApiResult<()> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let Some(record) = cache.record(&records::operation_key(operation.id())) else {
         return Ok(());
     };
@@ -220,7 +222,7 @@ pub async fn call(
     }
 
     let prefix = format!("{TASKS_PREFIX}calls/{subject}/");
-    if cluster.cache().records(&prefix).count() >= CALLS_MAX {
+    if cluster.unguarded_snapshot().records(&prefix).count() >= CALLS_MAX {
         let detail = format!("too many requests about {subject} are waiting for a host; try again");
         return Err(ApiError(
             Problem::new(Code::Overloaded, detail).with_retry_after(1),
@@ -266,7 +268,7 @@ pub async fn start_preflight(
     check: PreflightCheck,
 ) -> ApiResult<Task> {
     let key = preflight_key(host.as_str());
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let record = cache.record(&key);
     let revision = record.map_or(Revision(0), |record| record.entry.revision);
     let is_busy = record

@@ -4,11 +4,10 @@
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, Kind as _};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::approval::Requirement;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::visibility::Visibility;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::approval::Requirement;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
 use dujiang_standards::{
     DEPENDENCY_KINDS, Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec,
     TenantStandardSpec, WaiverSpec, WaiverStatus,
@@ -26,7 +25,11 @@ const WAIVER_DURATION_MAX: SignedDuration = SignedDuration::from_hours(366 * 24)
 pub(crate) struct StandardsAdmission;
 
 impl AdmissionStep for StandardsAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         // A rollout checks its release before it changes anything, and must be able to roll back.
         let Some(new) = request
             .new
@@ -38,11 +41,11 @@ impl AdmissionStep for StandardsAdmission {
 
         match &*new.kind {
             StandardSpec::KIND | TenantStandardSpec::KIND => {
-                admit_standard(app, request, &new).await
+                admit_standard(context, request, &new).await
             }
-            WaiverSpec::KIND => admit_waiver(request, new, app.now()),
+            WaiverSpec::KIND => admit_waiver(request, new, context.now()),
             kind if RESOURCE_KINDS.iter().any(|(known, _)| *known == kind) => {
-                admit_resource(app, request, new).await
+                admit_resource(context, request, new).await
             }
             _ => Ok(()),
         }
@@ -51,7 +54,7 @@ impl AdmissionStep for StandardsAdmission {
 
 /// An existing violation is reported, but blocks only new code. The resource can thus still be scaled, repaired and deleted.
 async fn admit_resource(
-    app: &App,
+    context: &AdmissionContext<'_>,
     request: &mut AdmissionRequest<'_>,
     new: Document,
 ) -> ApiResult<()> {
@@ -75,14 +78,16 @@ async fn admit_resource(
         .clone()
         .filter(|old| template(old) == template(&new));
 
+    // Advisories and the names of teams are read unguarded. The standards, the waivers and the zone are guarded.
+    let cluster = context.unguarded();
     let scope = new.inner_scope();
-    let evaluator = Evaluator::new(app, &scope);
-    let mut rulebook = rulebook(app, &scope).await?;
+    let evaluator = Evaluator::new(cluster, &scope);
+    let mut rulebook = rulebook(&context.reader, &scope)?;
     rulebook
         .tenant_standards
         .retain(|_, standard| has_subjects(&new.kind, &standard.scope));
 
-    let input = input_of_resource(app, new, request.old.clone()).await?;
+    let input = input_of_resource(cluster, new, request.old.clone()).await?;
     let findings = evaluator
         .check_resource(rulebook.clone(), input)
         .await?
@@ -93,7 +98,7 @@ async fn admit_resource(
         .collect();
 
     if let Some(old) = old.filter(|_| !blocking.is_empty()) {
-        let input = input_of_resource(app, old, None).await?;
+        let input = input_of_resource(cluster, old, None).await?;
         let before = evaluator.check_resource(rulebook, input).await?.findings;
         // An exhausted budget fails both checks alike, which says nothing about the old version.
         let is_exhausted = evaluator.budget.is_exhausted();
@@ -116,7 +121,7 @@ async fn admit_resource(
 
 /// Runs the examples, and tells the author what the rule finds today.
 async fn admit_standard(
-    app: &App,
+    context: &AdmissionContext<'_>,
     request: &mut AdmissionRequest<'_>,
     new: &Document,
 ) -> ApiResult<()> {
@@ -139,7 +144,9 @@ async fn admit_standard(
         return Ok(());
     }
 
-    let evaluator = Evaluator::new(app, new.scope());
+    // What the rule finds among the stored resources only yields warnings.
+    let cluster = context.unguarded();
+    let evaluator = Evaluator::new(cluster, new.scope());
     let examples = Job::Examples {
         path: name.clone(),
         standard: Box::new(spec.clone()),
@@ -159,10 +166,10 @@ async fn admit_standard(
     }
 
     let visibility = Visibility::All.within(new.scope())?;
-    let inputs = stored_inputs(app, &visibility, Some(&spec.scope)).await?;
+    let inputs = stored_inputs(cluster, &visibility, Some(&spec.scope)).await?;
     let only = [(name.clone(), spec)].into();
-    let waivers = app
-        .cache()
+    let waivers = cluster
+        .unguarded_snapshot()
         .list::<WaiverSpec>()
         .filter(|waiver| waiver.spec.standard == name)
         .map(|waiver| (waiver.path(), waiver.spec.clone()))

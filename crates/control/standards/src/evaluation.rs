@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::{Document, Kind, Object};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_cache::{Record, Transaction};
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::{Reader, Record, Transaction};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_standards::{
     Content, Finding, Input, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
@@ -17,7 +17,7 @@ use dujiang_types::{AppId, Code, Scope, ScopeLevel};
 use futures_util::future::BoxFuture;
 
 /// Lists the built-in standards that have been published once, so that a deleted one stays deleted.
-pub(crate) const SEEDED_KEY: &str = dujiang_cache::SEEDED_STANDARDS_KEY;
+pub(crate) const SEEDED_KEY: &str = dujiang_control_core::cache::SEEDED_STANDARDS_KEY;
 /// The team of whatever has no owner and no tenant.
 const PLATFORM_TEAM: &str = "platform";
 const QUOTED_FINDINGS_MAX: usize = 5;
@@ -27,8 +27,7 @@ pub type RunningReleases = fn(&Cluster, Visibility) -> BoxFuture<'_, ApiResult<V
 
 /// The standards and waivers that can apply in the tenant of `scope`, without their examples. Until the built-in
 /// standards are stored, they apply as shipped.
-pub async fn rulebook(cluster: &Cluster, scope: &Scope) -> ApiResult<Rulebook> {
-    let reader = cluster.cache.read().await?;
+pub fn rulebook(reader: &Reader, scope: &Scope) -> ApiResult<Rulebook> {
     let mut rulebook = Rulebook::default();
     for record in reader.records(&StandardSpec::key("")) {
         let standard = readable::<StandardSpec>(record)?;
@@ -109,7 +108,7 @@ fn declared_team(cluster: &Cluster, document: &Document) -> Option<String> {
     let application: AppId = application.parse().ok()?;
 
     cluster
-        .cache()
+        .unguarded_snapshot()
         .applications
         .get(&application)?
         .spec
@@ -118,8 +117,8 @@ fn declared_team(cluster: &Cluster, document: &Document) -> Option<String> {
 }
 
 /// The team and the zone of something in `scope`.
-pub async fn team_and_zone(
-    cluster: &Cluster,
+pub fn team_and_zone(
+    reader: &Reader,
     scope: &Scope,
     owner: Option<String>,
 ) -> ApiResult<(String, String)> {
@@ -129,12 +128,7 @@ pub async fn team_and_zone(
         None => scope.truncate(ScopeLevel::Project).to_string(),
     };
     let environment = match scope.level() {
-        ScopeLevel::Environment => {
-            cluster
-                .resources
-                .get::<EnvironmentSpec>(&scope.id())
-                .await?
-        }
+        ScopeLevel::Environment => reader.find::<EnvironmentSpec>(&scope.id())?,
         _ => None,
     };
 
@@ -155,7 +149,7 @@ pub async fn input_of_resource(
 ) -> ApiResult<Input> {
     let scope = document.inner_scope();
     let owner = declared_team(cluster, &document);
-    let (team, zone) = team_and_zone(cluster, &scope, owner).await?;
+    let (team, zone) = team_and_zone(&cluster.cache.read().await?, &scope, owner)?;
     let zone = document.spec["zone"]
         .as_str()
         .filter(|_| document.kind == EnvironmentSpec::KIND)

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::request;
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, request};
 use dujiang_service::lock;
 use dujiang_service::shares::{Capacity, Shares};
 use dujiang_standards::{
@@ -169,7 +168,7 @@ impl<'a> Evaluator<'a> {
                 .iter()
                 .any(|input| matches!(input.content, Content::Files { .. }));
 
-        let cache = self.cluster.cache();
+        let cache = self.cluster.unguarded_snapshot();
         let mut sets = Vec::new();
         if needs_advisories {
             sets.extend(cache.list::<AdvisorySetSpec>().map(|set| &set.spec));

@@ -10,9 +10,10 @@ mod scan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
 use dujiang_standards::scorecard::Score;
+
 pub use evaluation::{
     RunningReleases, input_of_resource, reject_blocking, rulebook, team_and_zone,
 };

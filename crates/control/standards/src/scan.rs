@@ -7,14 +7,11 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_apiserver::{App, admission};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::codec;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
-use dujiang_service::routes;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, admission, codec};
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
@@ -66,10 +63,10 @@ async fn scan_tenant(cluster: &Cluster, tenant: Scope, inputs: Vec<Input>) -> Ap
         budget: Budget::new(TENANT_CPU_MAX),
     };
     let mut report = evaluator
-        .check(rulebook(cluster, &tenant).await?, inputs)
+        .check(rulebook(&cluster.cache.read().await?, &tenant)?, inputs)
         .await?;
 
-    let (team, _) = team_and_zone(cluster, &tenant, None).await?;
+    let (team, _) = team_and_zone(&cluster.cache.read().await?, &tenant, None)?;
     for finding in report
         .findings
         .iter_mut()
@@ -83,16 +80,19 @@ async fn scan_tenant(cluster: &Cluster, tenant: Scope, inputs: Vec<Input>) -> Ap
 /// Checks everything that the caller can see against the standards, and returns each team's scorecard.
 #[utoipa::path(get, path = "/v1/compliance", tag = "standards", responses((status = 200, body = BTreeMap<String, Scorecard>)))]
 async fn get_scorecards(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Extension(visibility): Extension<Visibility>,
 ) -> ApiResult<Json<BTreeMap<String, Scorecard>>> {
-    let _turn = app.extension::<Arc<Queues>>().scan_turn(&visibility).await;
+    let _turn = cluster
+        .extension::<Arc<Queues>>()
+        .scan_turn(&visibility)
+        .await;
     let mut teams = tokio::select! {
-        teams = scan(&app, &visibility) => teams?,
+        teams = scan(&cluster, &visibility) => teams?,
         error = request_ended() => return Err(error),
     };
 
-    for entry in app.store().list(TREND_PREFIX).await?.entries {
+    for entry in cluster.store().list(TREND_PREFIX).await?.entries {
         let scores: BTreeMap<String, Score> = codec::decode(&entry)?.value;
         // A team outside the caller's scopes may also own resources that the caller cannot see.
         for (team, scorecard) in teams
@@ -135,7 +135,7 @@ impl Controller for Scanner {
             seed(cluster).await?;
             return Ok(Action::Done);
         }
-        if cluster.cache().applications.is_empty() {
+        if cluster.unguarded_snapshot().applications.is_empty() {
             return Ok(Action::Done);
         }
 

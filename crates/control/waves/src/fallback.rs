@@ -5,9 +5,9 @@
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, Target, export};
 use dujiang_types::import::ImportState;
@@ -133,7 +133,7 @@ impl Workflow for FallbackWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
         let spec = require_wave(
-            &ctx.app,
+            &ctx.cluster,
             &params.wave,
             (&params.uid, params.generation),
             &[WavePhase::Migrated],
@@ -142,7 +142,7 @@ impl Workflow for FallbackWorkflow {
         .spec;
         require_no_other(ctx)?;
         require_no_restore(ctx, &spec.application)?;
-        Session::open(&ctx.app, &spec, &params.wave).await?;
+        Session::open(&ctx.cluster, &spec, &params.wave).await?;
 
         if spec.mapping.fallback.is_none() {
             return Err(rejected(
@@ -163,24 +163,24 @@ impl Workflow for FallbackWorkflow {
         step: FallbackStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app.clone();
+        let cluster = &ctx.cluster.clone();
         if step == FallbackStep::Start {
             let mut wave = require_wave(
-                app,
+                cluster,
                 &params.wave,
                 (&params.uid, params.generation),
                 &[WavePhase::Migrated],
             )
             .await?;
             require_no_restore(ctx, &wave.spec.application)?;
-            require_consistent(app, &wave).await?;
+            require_consistent(cluster, &wave).await?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }
 
-        let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let wave = cluster.require::<WaveSpec>(&params.wave).await?;
         let application = &wave.spec.application;
-        let session = Session::open(app, &wave.spec, &wave.status.import).await?;
+        let session = Session::open(cluster, &wave.spec, &wave.status.import).await?;
         if matches!(
             step,
             FallbackStep::Drain
@@ -220,7 +220,7 @@ impl Workflow for FallbackWorkflow {
             }
             FallbackStep::Export => {
                 let job = |progress, _| send_export(session, progress);
-                return run_job(app, operation, "exported", job).await;
+                return run_job(cluster, operation, "exported", job).await;
             }
             FallbackStep::Reconcile => {
                 let name = format!(
@@ -228,7 +228,7 @@ impl Workflow for FallbackWorkflow {
                     wave.status.import, operation.metadata.uid
                 );
                 let job = |progress, reporter| reconcile(session, name, progress, reporter);
-                return run_job(app, operation, "reconciled", job).await;
+                return run_job(cluster, operation, "reconciled", job).await;
             }
             FallbackStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
             FallbackStep::RecordBarrier => {
@@ -236,7 +236,7 @@ impl Workflow for FallbackWorkflow {
             }
             FallbackStep::Switch => {
                 switch(&session).await.map_err(failed)?;
-                end_pause(operation, &wave.spec.source, ctx.app.now());
+                end_pause(operation, &wave.spec.source, ctx.cluster.now());
             }
             FallbackStep::Unload => {
                 require_no_restore(ctx, application)?;
@@ -252,12 +252,12 @@ impl Workflow for FallbackWorkflow {
     }
 
     async fn undo(ctx: &mut Context, params: &FallBack, step: FallbackStep) -> ApiResult<()> {
-        let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
+        let wave = ctx.cluster.require::<WaveSpec>(&params.wave).await?;
         match step {
             FallbackStep::Start if wave.status.phase == WavePhase::FallingBack => {
                 set_phase(ctx, wave, WavePhase::Migrated)
             }
-            FallbackStep::Drain => Session::open(&ctx.app, &wave.spec, &wave.status.import)
+            FallbackStep::Drain => Session::open(&ctx.cluster, &wave.spec, &wave.status.import)
                 .await?
                 .target
                 .set_state(ImportState::Live)

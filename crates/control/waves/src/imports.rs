@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Object;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
 use dujiang_types::AppId;
 use dujiang_types::import::{ImportState, OpenImport};
 
@@ -62,8 +62,8 @@ impl Import {
 }
 
 /// Asks every unit of an application for the imports of its waves.
-pub(crate) async fn list(app: &App, application: &AppId) -> ApiResult<Vec<Import>> {
-    let client = target(app, application, IMPORT_PREFIX).await?;
+pub(crate) async fn list(cluster: &Cluster, application: &AppId) -> ApiResult<Vec<Import>> {
+    let client = target(cluster, application, IMPORT_PREFIX).await?;
     let units = client.open_imports().await.map_err(failed)?;
 
     let mut imports = BTreeMap::new();
@@ -105,8 +105,11 @@ pub(crate) fn remedy(wave: &Object<WaveSpec>) -> String {
 }
 
 /// A cutover from an outdated record could seal the system that serves, or open the other one.
-pub(crate) async fn require_consistent(app: &App, wave: &Object<WaveSpec>) -> ApiResult<()> {
-    let imports = Box::pin(list(app, &wave.spec.application)).await?;
+pub(crate) async fn require_consistent(
+    cluster: &Cluster,
+    wave: &Object<WaveSpec>,
+) -> ApiResult<()> {
+    let imports = Box::pin(list(cluster, &wave.spec.application)).await?;
     if is_consistent(wave, &imports) {
         Ok(())
     } else {

@@ -6,6 +6,7 @@
 mod fallback;
 mod imports;
 mod jobs;
+mod keys;
 mod kind;
 mod legacy;
 mod migrate;
@@ -14,22 +15,24 @@ mod recover;
 mod restores;
 mod session;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
+
 pub use imports::IMPORT_PREFIX;
 pub use kind::{FallBack, MigrateWave, RecoverWave, WavePhase, WaveProgress, WaveSpec, WaveStatus};
 
+pub use crate::keys::MigrationCredentials;
+
 /// Adds the service to an API server that has the cloud's kinds.
-pub fn register(extensions: &mut Extensions) {
+pub fn register(extensions: &mut Extensions, credentials: MigrationCredentials) {
+    extensions.state(credentials);
     extensions.kinds.register::<WaveSpec>();
     extensions.workflows.register::<migrate::MigrateWorkflow>();
     extensions
         .workflows
         .register::<fallback::FallbackWorkflow>();
     extensions.workflows.register::<recover::RecoverWorkflow>();
-    extensions.controller(Settings::new("waves"), |app| {
-        monitor::WaveMonitor(app.clone())
-    });
+    extensions.controller(Settings::new("waves"), |_| monitor::WaveMonitor);
     extensions.admission.push(Box::new(restores::KeepCutovers));
     extensions.state(jobs::Jobs::default());
 }

@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, load};
 use dujiang_types::import::ImportState;
@@ -92,7 +92,7 @@ impl Workflow for MigrateWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &MigrateWave) -> ApiResult<Admission> {
         let spec = require_wave(
-            &ctx.app,
+            &ctx.cluster,
             &params.wave,
             (&params.uid, params.generation),
             &READY,
@@ -101,7 +101,7 @@ impl Workflow for MigrateWorkflow {
         .spec;
         require_no_other(ctx)?;
         require_no_restore(ctx, &spec.application)?;
-        Session::open(&ctx.app, &spec, &params.wave).await?;
+        Session::open(&ctx.cluster, &spec, &params.wave).await?;
 
         let accepted = spec.mapping.explained.iter().map(|explanation| {
             format!(
@@ -134,21 +134,26 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app.clone();
+        let cluster = &ctx.cluster.clone();
         if step == MigrateStep::Start {
-            let mut wave =
-                require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
-            require_consistent(app, &wave).await?;
+            let mut wave = require_wave(
+                cluster,
+                &params.wave,
+                (&params.uid, params.generation),
+                &READY,
+            )
+            .await?;
+            require_consistent(cluster, &wave).await?;
             wave.status.import = import_name(&wave.spec.selector, &operation.metadata.uid);
             require_no_restore(ctx, &wave.spec.application)?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }
 
-        let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let wave = cluster.require::<WaveSpec>(&params.wave).await?;
         let application = &wave.spec.application;
         let import = import_name(&wave.spec.selector, &operation.metadata.uid);
-        let session = Session::open(app, &wave.spec, &import).await?;
+        let session = Session::open(cluster, &wave.spec, &import).await?;
         if matches!(
             step,
             MigrateStep::Hold
@@ -182,7 +187,7 @@ impl Workflow for MigrateWorkflow {
                 operation.status.log(
                     "held",
                     "the legacy system has sealed the wave",
-                    ctx.app.now(),
+                    ctx.cluster.now(),
                 );
             }
             MigrateStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
@@ -195,7 +200,7 @@ impl Workflow for MigrateWorkflow {
                     .set_state(ImportState::Live)
                     .await
                     .map_err(failed)?;
-                end_pause(operation, wave.spec.application.as_str(), ctx.app.now());
+                end_pause(operation, wave.spec.application.as_str(), ctx.cluster.now());
             }
             MigrateStep::ArchiveSwitch => {
                 require_no_restore(ctx, application)?;
@@ -210,7 +215,7 @@ impl Workflow for MigrateWorkflow {
                 return release(ctx, operation, wave, WavePhase::Migrated).await;
             }
             _ => {
-                return run_job(app, operation, step.event(), |progress, reporter| {
+                return run_job(cluster, operation, step.event(), |progress, reporter| {
                     transfer(session, import, step, progress, reporter)
                 })
                 .await;
@@ -221,14 +226,16 @@ impl Workflow for MigrateWorkflow {
     }
 
     async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
-        let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
+        let wave = ctx.cluster.require::<WaveSpec>(&params.wave).await?;
         let import = import_name(&wave.spec.selector, &ctx.operation_uid);
         match step {
             MigrateStep::Start if wave.status.import == import => {
                 set_phase(ctx, wave, WavePhase::Planned)
             }
             MigrateStep::Preload => {
-                let target = Session::open(&ctx.app, &wave.spec, &import).await?.target;
+                let target = Session::open(&ctx.cluster, &wave.spec, &import)
+                    .await?
+                    .target;
                 target
                     .set_state(ImportState::Discarded)
                     .await
@@ -237,7 +244,7 @@ impl Workflow for MigrateWorkflow {
             }
             // Before the point of no return, no unit can make the import live.
             MigrateStep::Hold => {
-                let session = Session::open(&ctx.app, &wave.spec, &import).await?;
+                let session = Session::open(&ctx.cluster, &wave.spec, &import).await?;
                 let (legacy, target) = tokio::join!(
                     session.legacy.set_state(LegacyState::Open),
                     session.target.set_state(ImportState::Discarded)

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::Kind as _;
-use dujiang_api::Object;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec, WAVES_MATCH};
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_api::{Kind as _, Object};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::error::ApiResult;
 use dujiang_databases::set_fault;
 
 use crate::imports::{self, Import, is_consistent, remedy};
@@ -20,12 +18,12 @@ use crate::kind::{WavePhase, WaveSpec};
 const CHANGE_DELAY: Duration = Duration::from_secs(2);
 
 /// Its keys are the ids of applications. Only a restore causes a difference, and every restore changes the units.
-pub(crate) struct WaveMonitor(pub(crate) App);
+pub(crate) struct WaveMonitor;
 
 impl Controller for WaveMonitor {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.is_resync() {
-            queue.add_all(cluster.cache().applications.keys());
+            queue.add_all(cluster.unguarded_snapshot().applications.keys());
         }
         for wave in event.versions::<WaveSpec>() {
             queue.add(&wave.spec.application);
@@ -36,14 +34,16 @@ impl Controller for WaveMonitor {
 
         if let Some(operation) = event.written::<OperationSpec>()
             && operation.status.state.is_finished()
-            && let Some(wave) = cluster.cache().get::<WaveSpec>(&operation.spec.target.name)
+            && let Some(wave) = cluster
+                .unguarded_snapshot()
+                .get::<WaveSpec>(&operation.spec.target.name)
         {
             queue.add(&wave.spec.application);
         }
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let cache = cluster.cache();
+        let cache = cluster.unguarded_snapshot();
         let key = ApplicationSpec::key(id);
         let waves: Vec<&Object<WaveSpec>> = cache.referring::<WaveSpec>(&key).collect();
         let units: Vec<&Unit> = cache
@@ -77,7 +77,7 @@ impl Controller for WaveMonitor {
             return Ok(Action::Done);
         };
 
-        let imports = Box::pin(imports::list(&self.0, &first.spec.application)).await?;
+        let imports = Box::pin(imports::list(cluster, &first.spec.application)).await?;
         let mut fault = unrecorded(&waves, &imports);
         for wave in waves {
             if !is_consistent(wave, &imports) {

@@ -4,10 +4,10 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_databases::barrier;
 use dujiang_types::import::ImportState;
 use dujiang_workflow::{Progress, Step};
@@ -43,10 +43,10 @@ struct Plan {
 }
 
 impl Plan {
-    async fn observe(app: &App, spec: &WaveSpec) -> ApiResult<Self> {
-        let legacy = Session::open(app, spec, IMPORT_PREFIX).await?.legacy;
+    async fn observe(cluster: &Cluster, spec: &WaveSpec) -> ApiResult<Self> {
+        let legacy = Session::open(cluster, spec, IMPORT_PREFIX).await?.legacy;
         let seal = legacy.state().await.map_err(failed)?;
-        let mut imports = imports::list(app, &spec.application).await?;
+        let mut imports = imports::list(cluster, &spec.application).await?;
         imports.retain(|import| import.selector == spec.selector);
         if imports.is_empty() && seal == LegacyState::Sealed {
             return Err(rejected(
@@ -75,16 +75,16 @@ impl Plan {
         Ok(plan)
     }
 
-    async fn apply(&self, app: &App, spec: &WaveSpec) -> ApiResult<()> {
+    async fn apply(&self, cluster: &Cluster, spec: &WaveSpec) -> ApiResult<()> {
         let mut ended = Vec::new();
         for (name, state) in &self.ended {
-            let import = target(app, &spec.application, name).await?;
+            let import = target(cluster, &spec.application, name).await?;
             import.set_state(*state).await.map_err(failed)?;
             ended.push(import);
         }
 
         if let Some(name) = &self.live {
-            let import = target(app, &spec.application, name).await?;
+            let import = target(cluster, &spec.application, name).await?;
             import.set_state(ImportState::Live).await.map_err(failed)?;
         } else {
             self.legacy
@@ -119,7 +119,7 @@ impl Workflow for RecoverWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RecoverWave) -> ApiResult<Admission> {
         let spec = require_wave(
-            &ctx.app,
+            &ctx.cluster,
             &params.wave,
             (&params.uid, params.generation),
             &READY,
@@ -142,18 +142,24 @@ impl Workflow for RecoverWorkflow {
         step: RecoverStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app.clone();
-        let mut wave = app.require::<WaveSpec>(&params.wave).await?;
+        let cluster = &ctx.cluster.clone();
+        let mut wave = cluster.require::<WaveSpec>(&params.wave).await?;
         let application = &wave.spec.application.clone();
 
         match step {
             RecoverStep::Start => {
-                require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
+                require_wave(
+                    cluster,
+                    &params.wave,
+                    (&params.uid, params.generation),
+                    &READY,
+                )
+                .await?;
                 operation.name().clone_into(&mut wave.status.operation);
                 set_phase(ctx, wave, WavePhase::Recovering).map(|()| Progress::Done)
             }
             RecoverStep::Check => {
-                Box::pin(Plan::observe(app, &wave.spec)).await?;
+                Box::pin(Plan::observe(cluster, &wave.spec)).await?;
                 barrier::check(ctx, operation, application).await
             }
             RecoverStep::Archive => archive_reconciled(ctx, operation, &wave).await,
@@ -162,12 +168,12 @@ impl Workflow for RecoverWorkflow {
             }
             RecoverStep::Switch => {
                 require_no_restore(ctx, application)?;
-                let plan = Box::pin(Plan::observe(app, &wave.spec)).await?;
-                Box::pin(plan.apply(app, &wave.spec)).await?;
+                let plan = Box::pin(Plan::observe(cluster, &wave.spec)).await?;
+                Box::pin(plan.apply(cluster, &wave.spec)).await?;
                 set_barrier(ctx, operation, &wave).await
             }
             RecoverStep::Release => {
-                let live = Box::pin(Plan::observe(app, &wave.spec)).await?.live;
+                let live = Box::pin(Plan::observe(cluster, &wave.spec)).await?.live;
                 let phase = if live.is_some() {
                     WavePhase::Migrated
                 } else {
@@ -183,7 +189,7 @@ impl Workflow for RecoverWorkflow {
                 wave.status.import = live.unwrap_or_default();
                 let progress = release(ctx, operation, wave, phase).await?;
                 if progress == Progress::Done {
-                    operation.status.log("switched", reason, app.now());
+                    operation.status.log("switched", reason, cluster.now());
                 }
                 Ok(progress)
             }
@@ -191,7 +197,7 @@ impl Workflow for RecoverWorkflow {
     }
 
     async fn undo(ctx: &mut Context, params: &RecoverWave, step: RecoverStep) -> ApiResult<()> {
-        match ctx.app.resources.get::<WaveSpec>(&params.wave).await? {
+        match ctx.cluster.resources.get::<WaveSpec>(&params.wave).await? {
             Some(wave)
                 if step == RecoverStep::Start && wave.status.phase == WavePhase::Recovering =>
             {

@@ -7,10 +7,9 @@ use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Object};
-use dujiang_apiserver::App;
-use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Context;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Context;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_databases::barrier;
 use dujiang_types::AppId;
@@ -32,7 +31,11 @@ fn requested_restore(request: &AdmissionRequest<'_>) -> Option<RestoreApplicatio
 }
 
 impl AdmissionStep for KeepCutovers {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let Some(restore) = requested_restore(request) else {
             return Ok(());
         };
@@ -43,9 +46,8 @@ impl AdmissionStep for KeepCutovers {
             return Ok(());
         }
 
-        let reader = app.cache.read().await?;
         let application = ApplicationSpec::key(restore.application.as_str());
-        for wave in reader.referring::<WaveSpec>(&application) {
+        for wave in context.reader.referring::<WaveSpec>(&application) {
             let name = wave.name();
             if wave.status.phase.is_running() {
                 return Err(rejected(format!(
@@ -96,8 +98,8 @@ pub(crate) async fn archive_reconciled(
     require_no_restore(ctx, application)?;
 
     let is_restored = ctx
-        .app
-        .cache()
+        .cluster
+        .unguarded_snapshot()
         .referring::<UnitSpec>(&ApplicationSpec::key(application.as_str()))
         .filter_map(|unit| unit.status.activation.as_ref())
         .any(|activation| Some(activation.at) > operation.metadata.created_at);

@@ -8,12 +8,12 @@ use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Kind as _, Object};
-use dujiang_apiserver::error::{ApiError, ApiResult, chain};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::{App, issue_application_token};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
+use dujiang_control_core::operations::Context;
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Endpoints, Error, Extract, Scope, Target, reconcile};
-use dujiang_pki::{anonymous_http_client, external_http_client, read_token_file};
+use dujiang_pki::{anonymous_http_client, read_token_file};
 use dujiang_types::{AppId, Code};
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
@@ -21,6 +21,7 @@ use serde::Deserialize as _;
 use serde_json::json;
 
 use crate::jobs::{JobState, Jobs, Outcome, Reporter};
+use crate::keys::MigrationCredentials;
 use crate::kind::{WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::Legacy;
 
@@ -43,12 +44,12 @@ pub(crate) fn failed(error: Error) -> ApiError {
 
 /// Reads a wave that is as it was approved, and in one of the given phases.
 pub(crate) async fn require_wave(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
     (uid, generation): (&str, u64),
     phases: &[WavePhase],
 ) -> ApiResult<Object<WaveSpec>> {
-    let wave = app.require::<WaveSpec>(name).await?;
+    let wave = cluster.require::<WaveSpec>(name).await?;
     if wave.metadata.uid != uid || wave.metadata.generation != generation {
         return Err(rejected(format!(
             "the wave {name} has changed since the request; request it again"
@@ -120,8 +121,9 @@ pub(crate) fn end_pause(operation: &mut Operation, server: &str, now: Timestamp)
 }
 
 /// The client of a legacy system's adapter.
-fn adapter(app: &App, address: IpAddr, backend: &BackendSpec) -> ApiResult<Endpoints> {
-    let client = external_http_client(&app.trust.identity, backend.ca.as_deref())
+fn adapter(cluster: &Cluster, address: IpAddr, backend: &BackendSpec) -> ApiResult<Endpoints> {
+    let client = MigrationCredentials::of(cluster)
+        .legacy_client(backend.ca.as_deref())
         .map_err(|error| rejected(format!("spec.backend.ca: {}", chain(&error))))?
         .https_only(backend.ca.is_some())
         .connect_timeout(CONNECT_TIMEOUT)
@@ -139,8 +141,8 @@ fn adapter(app: &App, address: IpAddr, backend: &BackendSpec) -> ApiResult<Endpo
 }
 
 /// The client of one import in an application. Sends nothing.
-pub(crate) async fn target(app: &App, name: &AppId, import: &str) -> ApiResult<Target> {
-    let application = app.require::<ApplicationSpec>(name.as_str()).await?;
+pub(crate) async fn target(cluster: &Cluster, name: &AppId, import: &str) -> ApiResult<Target> {
+    let application = cluster.require::<ApplicationSpec>(name.as_str()).await?;
     let access = application
         .spec
         .hooks
@@ -156,23 +158,23 @@ pub(crate) async fn target(app: &App, name: &AppId, import: &str) -> ApiResult<T
         Some(file) => read_token_file(file.as_ref()).map_err(|error| {
             rejected(format!("spec.hooks.import.token_file: {}", chain(&error)))
         })?,
-        None => issue_application_token(
-            app,
+        None => MigrationCredentials::of(cluster).issue_token(
+            cluster,
             &application,
             &access.token.request("dujiang-migration"),
         )?,
     };
 
-    let client = anonymous_http_client(app.trust.ca().certificate())
+    let client = anonymous_http_client(&cluster.public_keys().ca_certificate())
         .map_err(ApiError::internal)?
         .https_only(false)
         .connect_timeout(CONNECT_TIMEOUT);
-    let cache = app.cache();
-    let mut hosts = app.hosts_nearest_first();
+    let cache = cluster.unguarded_snapshot();
+    let mut hosts = cluster.hosts_nearest_first();
     hosts.sort_by_key(|host| {
         host.name()
             .parse()
-            .is_ok_and(|name| !app.is_reporting(&name))
+            .is_ok_and(|name| !cluster.is_reporting(&name))
     });
 
     let gateways = hosts.iter().filter_map(|host| {
@@ -207,11 +209,14 @@ pub(crate) struct Session {
 
 impl Session {
     /// Sends nothing. Fails with the remedy if either side is not configured.
-    pub(crate) async fn open(app: &App, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
+    pub(crate) async fn open(cluster: &Cluster, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
         let name = &spec.application;
-        let target = target(app, name, import).await?;
+        let target = target(cluster, name, import).await?;
 
-        let source = app.require::<ExternalSystemSpec>(&spec.source).await?.spec;
+        let source = cluster
+            .require::<ExternalSystemSpec>(&spec.source)
+            .await?
+            .spec;
         let backend = source
             .backend
             .filter(|backend| backend.legacy_of.as_ref() == Some(name));
@@ -222,7 +227,7 @@ impl Session {
             ))
         })?;
 
-        let adapter = adapter(app, source.address.into(), &backend)?;
+        let adapter = adapter(cluster, source.address.into(), &backend)?;
         Ok(Self {
             spec: spec.clone(),
             legacy: Legacy {
@@ -314,7 +319,7 @@ impl Session {
 
 /// Runs the current step as a job, and records its progress or its outcome.
 pub(crate) async fn run_job<F>(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     event: &str,
     start: impl FnOnce(WaveProgress, Reporter) -> F,
@@ -330,7 +335,7 @@ where
         summary,
         verdicts,
         is_failure,
-    } = match app
+    } = match cluster
         .extension::<Jobs>()
         .poll(key, |reporter| start(progress.clone(), reporter))
         .await
@@ -350,7 +355,7 @@ where
         activity: String::new(),
         ..progress
     }));
-    status.log(event, &summary, app.now());
+    status.log(event, &summary, cluster.now());
     if let Some(event) = status.events.last_mut() {
         event.rules = verdicts;
     }

@@ -7,12 +7,12 @@ use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dujiang_access::member;
+use dujiang_control_core::accounts::users::{self, User};
 use dujiang_store::{Result, Store};
 use dujiang_types::Secret;
 use ring::hmac;
 
 use super::sessions::{cookie_of, set_cookie};
-use super::users::{self, User};
 
 const COOKIE: &str = "dujiang_browser";
 /// Lifetime of a device cookie: 90 days.

@@ -2,7 +2,7 @@
 //! every login changes them.
 
 use dujiang_access::totp::{SECRET_BYTES, Secret};
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::codec::{self, Stored};
 use dujiang_store::{Result, Store, Txn};
 use dujiang_types::Revision;
 use jiff::Timestamp;

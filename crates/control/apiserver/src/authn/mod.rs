@@ -1,11 +1,10 @@
 //! Credentials of users: passwords, second factors, sessions, API tokens and OIDC.
 
+pub(crate) mod credentials;
 pub(crate) mod devices;
 pub(crate) mod factors;
 mod id_token;
 pub(crate) mod limits;
 pub(crate) mod oidc;
 pub(crate) mod passwords;
-pub(crate) mod persons;
 pub(crate) mod sessions;
-pub(crate) mod users;

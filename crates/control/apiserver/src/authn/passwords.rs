@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use argon2::Argon2;
-use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _, phc::PasswordHash};
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::Code;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::error::{ApiError, ApiResult};
 
 /// Concurrent hashes. Each needs 19 MiB and about 20 ms of CPU time.
 const CONCURRENCY: usize = 2;

@@ -11,7 +11,9 @@ use axum::http::{HeaderMap, header};
 use cookie::{Cookie, SameSite};
 use data_encoding::HEXLOWER;
 use dujiang_access::Grant;
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::accounts::users::{self, User};
+use dujiang_control_core::codec::{self, Stored};
 use dujiang_store::{Entry, Result, Store, Txn};
 use dujiang_types::Revision;
 use jiff::{SignedDuration, Timestamp};
@@ -19,11 +21,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-use super::persons;
-use super::users::{self, User};
-
 /// Key prefix. A restore drops these records, because revoked tokens would work again.
-pub(crate) const PREFIX: &str = "sessions/";
+pub(crate) const PREFIX: &str = dujiang_control_core::accounts::SESSIONS_PREFIX;
 /// Prefix of API tokens, which separates them from cookies and helps secret scanners.
 const API_TOKEN_PREFIX: &str = "djt_";
 /// Maximum number of expired tokens deleted when one is issued.
@@ -369,7 +368,7 @@ pub(crate) async fn find(
 
         if let Err(error) = store.transact(txn).await {
             tracing::warn!(
-                error = crate::error::chain(&error),
+                error = dujiang_control_core::error::chain(&error),
                 "cannot record session activity"
             );
         }

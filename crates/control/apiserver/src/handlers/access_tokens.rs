@@ -7,17 +7,18 @@ use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::api::{AccessToken, AccessTokenList, AccessTokenRequest, AccessTokenResponse};
-use dujiang_cache::transaction;
+use dujiang_control_core::accounts::users::User;
+use dujiang_control_core::approval::works_alone;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::Txn;
 use dujiang_types::Code;
 use jiff::Timestamp;
 
-use crate::approval::works_alone;
+use crate::authn::credentials::active_session;
 use crate::authn::sessions::{self, Token};
-use crate::authn::users::User;
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
 use crate::operations::{self, IssueToken};
 use crate::state::App;
 use crate::user_changes::require_user;
@@ -61,9 +62,7 @@ pub(super) async fn create(
     }): Json<AccessTokenRequest>,
 ) -> ApiResult<Response> {
     let user = require_user(&app, &name).await?.value;
-    let is_own = caller
-        .session
-        .as_ref()
+    let is_own = active_session(&caller)
         .is_some_and(|active| active.name == name && active.session.scope.is_none());
     if !(is_own || user.service && !caller.is_service_account()) {
         let reason = "a token can only be created by its own user in a login session, or by an administrator for a service account";

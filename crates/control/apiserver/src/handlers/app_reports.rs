@@ -15,16 +15,17 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
+use dujiang_control_core::application_tokens;
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
+use dujiang_control_core::proxy::CONNECT_TIMEOUT;
+use dujiang_control_core::shares::Activity;
 use dujiang_pki::{anonymous_http_client, read_token_file};
 use dujiang_service::lock;
 use dujiang_types::app_report::{AppReport, ReportsSpec};
 use dujiang_types::{Code, Problem};
 use reqwest::Url;
 
-use super::app_tokens;
-use crate::error::{ApiError, ApiResult, chain};
-use crate::shares::Activity;
-use crate::state::{App, CONNECT_TIMEOUT};
+use crate::state::App;
 
 /// Longer than a gateway's own timeout, whose error is more specific.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -135,7 +136,12 @@ pub(super) async fn get(
 /// The access token for reports. It is never returned to the caller.
 async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> ApiResult<String> {
     let Some(auth) = &application.spec.auth else {
-        return app_tokens::issue(app, application, &reports.token.request("dujiang-reports"));
+        return application_tokens::issue(
+            app,
+            &app.trust.keys,
+            application,
+            &reports.token.request("dujiang-reports"),
+        );
     };
 
     let name = application.id();
@@ -224,7 +230,7 @@ async fn fetch(
         .build()
         .map_err(ApiError::internal)?;
     let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
 
     for host in app.hosts_nearest_first() {
         let Some(dc) = cache.datacenters.get(&host.spec.dc) else {

@@ -4,13 +4,13 @@ use axum::extract::{Extension, Query, State};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
 use dujiang_api::archive::Period;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::audit_history::Search;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
-use crate::visibility::Visibility;
 
 /// Maximum page size.
 const PAGE_MAX: usize = 1_000;

@@ -3,13 +3,13 @@
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
 use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest};
+use dujiang_control_core::body::Json;
+use dujiang_control_core::database_certificates::revoked_serial_numbers;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_pki::{ApplicationKeys, KeyName, Peer, Role, SpiffeId, credential_name};
 use dujiang_types::versioned_secret::HostKeys;
 use dujiang_types::{AppId, Code, HostId};
 
-use crate::body::Json;
-use crate::database_certificates::revoked_serial_numbers;
-use crate::error::{ApiError, ApiResult};
 use crate::host_keys;
 use crate::revocation::removed_hosts;
 use crate::state::App;
@@ -83,7 +83,9 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
         return Vec::new();
     }
 
-    let names = app.cache().dns_names(name.role() == Role::DmzGateway);
+    let names = app
+        .unguarded_snapshot()
+        .dns_names(name.role() == Role::DmzGateway);
     names.into_iter().collect()
 }
 
@@ -94,7 +96,7 @@ pub(super) async fn keyring(
     Extension(peer): Extension<Peer>,
 ) -> ApiResult<axum::Json<HostKeys>> {
     let (host, _) = host_of(&app, &peer)?;
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
     let local = cache
         .units
         .iter()
@@ -147,7 +149,7 @@ fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
         .name
         .host()
         .ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no host"))?;
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
     let host = cache
         .hosts
         .get(name)
@@ -172,7 +174,7 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
 
     // A stolen agent certificate thus cannot prolong itself.
     let has_host_key = name.host().is_some_and(|id| {
-        app.cache()
+        app.unguarded_snapshot()
             .hosts
             .get(id)
             .is_some_and(|host| host.status.host_key.is_some())
@@ -190,7 +192,7 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
         | Role::Postgres
         | Role::Store => Ok(name.clone()),
         Role::Application => {
-            let cache = app.cache();
+            let cache = app.unguarded_snapshot();
             let application = name.subject().and_then(|name| AppId::new(name).ok());
             match application.and_then(|name| cache.applications.get(&name)) {
                 Some(application) if name.host().is_some_and(|host| application.runs_on(host)) => {

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use dujiang_api::controller::ControllerView;
-use dujiang_cluster::controller::Statistics;
+use dujiang_control_core::controller::Statistics;
 
 use crate::state::App;
 

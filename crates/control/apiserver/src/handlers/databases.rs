@@ -11,17 +11,16 @@ use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsReque
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{database_certificates, proxy};
 use dujiang_pki::{READ_ONLY_DATABASE_ROLE, SpiffeId};
 use dujiang_types::Code;
 use dujiang_types::loss::{LossManifest, UnitLosses};
 use futures_util::future::join_all;
 
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::database_certificates;
-use crate::deletion::require_live;
-use crate::error::{ApiError, ApiResult};
-use crate::proxy;
 use crate::state::App;
 
 /// Covers the longest drill and its verification.
@@ -40,7 +39,7 @@ pub(super) async fn credentials(
     require_live(&app.require::<ApplicationSpec>(&name).await?.metadata)?;
     let ca = app.trust.ca();
     let keyring = app.trust.keys.current().keyring();
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
 
     let units = cache
         .units
@@ -64,9 +63,15 @@ pub(super) async fn credentials(
     }
 
     let reader = SpiffeId::read_only(ca.platform());
-    let certificate =
-        database_certificates::issue(&app, &caller, &body.request, &reader, CREDENTIALS_LIFETIME)
-            .await?;
+    let certificate = database_certificates::issue(
+        &app,
+        &ca,
+        &caller,
+        &body.request,
+        &reader,
+        CREDENTIALS_LIFETIME,
+    )
+    .await?;
     Ok(axum::Json(DatabaseCredentials {
         certificate,
         ca_certificate: ca.certificate().to_owned(),
@@ -82,7 +87,7 @@ pub(super) async fn losses(
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<UnitLosses>> {
     app.require::<UnitSpec>(&name).await?;
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
     let path = format!("/v1/units/{name}/losses");
     let read = async |host: &HostSpec| {
         let response = proxy::from_agent(&app, host, &path).await?;

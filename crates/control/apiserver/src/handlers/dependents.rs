@@ -6,9 +6,9 @@ use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::deletion::Dependents;
 use dujiang_api::unit::UnitSpec;
+use dujiang_control_core::deletion::DependencyGraph;
+use dujiang_control_core::error::{ApiError, ApiResult};
 
-use crate::deletion::DependencyGraph;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// Lists what would be deleted with a resource, and what prevents its deletion. It takes the permission to delete it.

@@ -6,10 +6,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 use dujiang_api::diagnosis::HostDiagnosis;
 use dujiang_api::host::HostSpec;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::proxy::{self, AgentError};
 use dujiang_types::Code;
 
-use crate::error::{ApiError, ApiResult};
-use crate::proxy::{self, AgentError};
 use crate::state::App;
 
 /// Has the host's agent examine its clock, disk, programs, certificates and connections to other hosts.
@@ -20,7 +20,7 @@ pub(super) async fn diagnose_host(
     Path(name): Path<String>,
 ) -> ApiResult<Json<HostDiagnosis>> {
     let host = app
-        .cache()
+        .unguarded_snapshot()
         .get::<HostSpec>(&name)
         .map(|host| host.spec.clone());
     let host = host.ok_or_else(|| ApiError::not_found("Host", &name))?;

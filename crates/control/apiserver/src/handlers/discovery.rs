@@ -7,15 +7,15 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_access::{Action, Grant, Policies};
 use dujiang_api::discovery::Discovery;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::scopes::RequestScope;
+use dujiang_control_core::{authz, policies};
 use dujiang_service::lock;
 use serde::Serialize;
 use tokio::sync::OnceCell;
 use utoipa::ToSchema;
 
-use crate::authz;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
-use crate::scopes::RequestScope;
 use crate::state::App;
 
 /// Cached documents, of about 20 KiB each.
@@ -82,7 +82,7 @@ pub(super) async fn permissions(
     let scope = scope.unwrap_or_default();
     caller.grants.retain(|grant| grant.covers(&scope));
 
-    let policies = app.policies.get();
+    let policies = policies::current(&app);
     let kinds = cached(app, caller.clone()).await?.allowed_actions;
     let actions =
         tokio::task::spawn_blocking(move || policies.allowed_actions(&caller.name, &caller.grants))
@@ -96,8 +96,8 @@ pub(super) async fn permissions(
 }
 
 async fn cached(app: App, caller: Caller) -> ApiResult<Discovery> {
-    let has_custom_policies = app.cache().settings().policies.is_some();
-    let policies = app.policies.get();
+    let has_custom_policies = app.unguarded_snapshot().settings().policies.is_some();
+    let policies = policies::current(&app);
     let name = has_custom_policies.then(|| caller.name.clone());
     let entry = app
         .extension::<DiscoveryCache>()

@@ -11,20 +11,20 @@ use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenRes
 use dujiang_api::operation::Join;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
 use dujiang_api::{AuthzAttributes, Kind as _};
-use dujiang_cache::transaction;
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::approval::works_alone;
+use dujiang_control_core::authz::UnauthorizedBody;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::{Caller, Operator};
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_pki::{Peer, Role, SpiffeId};
 use dujiang_store::Txn;
 use dujiang_types::{Code, Revision};
 use jiff::Timestamp;
 use uuid::Uuid;
 
-use crate::approval::works_alone;
-use crate::authn::persons;
-use crate::authz::UnauthorizedBody;
-use crate::body::Json;
-use crate::caller::{Caller, Operator};
-use crate::error::{ApiError, ApiResult};
 use crate::join_tokens::{self, Usage};
 use crate::state::App;
 use crate::{host_keys, operations};
@@ -138,7 +138,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
 
 /// URLs of this server and of the other control hosts, except the joining one.
 fn servers(app: &App, joining: &HostSpec) -> Vec<String> {
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
     let others = cache
         .control_hosts()
         .filter(|host| app.store().is_shared() && *host != joining);
@@ -265,7 +265,7 @@ pub(super) async fn join(
     }
 
     tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
-    let cache = app.cache();
+    let cache = app.unguarded_snapshot();
     Ok(axum::Json(JoinReply {
         certificate: Certificate {
             certificate,

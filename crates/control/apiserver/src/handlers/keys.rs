@@ -2,13 +2,13 @@
 
 use axum::extract::{Extension, State};
 use dujiang_api::protocol::{AgentRenewal, Certificate, RenewalRequest};
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::OperatorCertificate;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_pki::{CertificateAuthority, Peer, Role, SpiffeId};
 use dujiang_types::Code;
 use dujiang_types::keys::KeyList;
 
-use crate::body::Json;
-use crate::caller::OperatorCertificate;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 use crate::{host_keys, keys};
 

@@ -8,12 +8,12 @@ use axum::response::Response;
 use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_access::member;
 use dujiang_api::operation::OperationResponse;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
 use serde::Deserialize;
 
 use super::users;
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::error::ApiResult;
 use crate::state::App;
 
 #[derive(Deserialize)]

@@ -10,13 +10,13 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Durability;
-use dujiang_cluster::controller::Statistics;
+use dujiang_control_core::controller::Statistics;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use crate::error::{ApiError, ApiResult};
 use crate::flow_control::FlowControl;
 use crate::state::App;
 
@@ -30,7 +30,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     registry.register(
         "shed_requests",
         "Requests refused because their tenant exceeded its share",
-        app.extension::<FlowControl>().refusals.clone(),
+        app.extension::<FlowControl>().refusals.0.clone(),
     );
     registry.register(
         "transaction_conflicts",
@@ -69,7 +69,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     gauge(
         "applications",
         "Number of applications",
-        app.cache().applications.len() as u64,
+        app.unguarded_snapshot().applications.len() as u64,
     );
     gauge("units", "Number of units", status.units.len() as u64);
     gauge(
@@ -154,7 +154,7 @@ fn key_gauges(registry: &mut Registry, app: &App) {
 
 fn operation_gauges(registry: &mut Registry, app: &App) {
     let counts = Gauges::<u64>::default();
-    for operation in app.cache().list::<OperationSpec>() {
+    for operation in app.unguarded_snapshot().list::<OperationSpec>() {
         let state = operation.status.state.as_str().to_owned();
         counts
             .get_or_create(&vec![

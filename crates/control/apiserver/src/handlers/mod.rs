@@ -24,22 +24,22 @@ mod sessions;
 mod status;
 mod store;
 mod telemetry;
-mod telemetry_filter;
+
 mod users;
 mod watch;
 
 pub(crate) use app_reports::ReportCache;
-pub use app_tokens::issue as issue_application_token;
+
 pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
-use dujiang_service::routes;
-pub(crate) use routing::RoutingEvents;
-pub use telemetry_filter::restrict_query;
+use dujiang_control_core::router::Routes;
 
 use crate::openapi;
-use crate::router::Routes;
+use crate::state::App;
 
-pub(crate) fn routes() -> Routes {
+pub(crate) use routing::RoutingEvents;
+
+pub(crate) fn routes() -> Routes<App> {
     let mut all = Routes::default();
     all.add(Action::HealthRead, routes!(status::healthz));
     all.add(Action::HealthRead, routes!(status::readyz));

@@ -7,7 +7,10 @@ use dujiang_access::Action;
 use dujiang_access::api::Session;
 use dujiang_access::audit::AuthMethod;
 use dujiang_api::config::OidcConfig;
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::accounts::users::{self, User};
+use dujiang_control_core::body::Json;
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_service::http::ClientAddr;
 use dujiang_store::Txn;
 use dujiang_types::Code;
@@ -16,12 +19,8 @@ use jiff::Timestamp;
 use uuid::Uuid;
 
 use super::sessions::{Attempt, login_response};
-use crate::authn::devices;
 use crate::authn::oidc::{Error, OidcCallback, OidcIdentity, OidcRedirect};
-use crate::authn::sessions;
-use crate::authn::users::{self, User};
-use crate::body::Json;
-use crate::error::{ApiError, ApiResult, chain};
+use crate::authn::{devices, sessions};
 use crate::state::App;
 
 /// Starts an OIDC login and returns the authorization URL.
@@ -91,7 +90,7 @@ pub(super) async fn complete(
 }
 
 fn load_config(app: &App) -> ApiResult<OidcConfig> {
-    let config = app.cache().settings().oidc.clone();
+    let config = app.unguarded_snapshot().settings().oidc.clone();
     config.ok_or_else(|| {
         ApiError::new(
             Code::NotFound,

@@ -3,11 +3,11 @@
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
-use dujiang_cluster::leases;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::cluster::leases;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::{DcId, HostId};
 
-use crate::body::Json;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// Maximum length of an agent's session identifier.
@@ -55,7 +55,12 @@ pub(super) async fn gateway(
 
 /// A host's name and data center. Only existing hosts may report, which bounds the observed state.
 fn known_host(app: &App, name: &str) -> ApiResult<(HostId, DcId)> {
-    let known = |host| Some((app.cache().hosts.get(&host)?.spec.dc.clone(), host));
+    let known = |host| {
+        Some((
+            app.unguarded_snapshot().hosts.get(&host)?.spec.dc.clone(),
+            host,
+        ))
+    };
     let (dc, host) = HostId::new(name)
         .ok()
         .and_then(known)

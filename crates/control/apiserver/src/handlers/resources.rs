@@ -11,22 +11,22 @@ use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Document, DynKind, Kind};
-use dujiang_cache::{Record, transaction};
-use dujiang_cluster::codec;
+use dujiang_control_core::admission::{self, AdmissionRequest};
+use dujiang_control_core::authz::UnauthorizedBody;
+use dujiang_control_core::cache::{Record, transaction};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::scopes::{self, RequestScope};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{archive, codec, deletion};
 use dujiang_types::Code;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
 
-use crate::admission::{self, AdmissionRequest};
-use crate::authz::UnauthorizedBody;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
+use crate::operations;
 use crate::precondition::{Precondition, WriteQuery, resource_response};
-use crate::scopes::{self, RequestScope};
 use crate::state::App;
-use crate::visibility::Visibility;
-use crate::{archive, deletion, operations};
 
 /// Maximum page size, which keeps a page below a few MiB.
 const PAGE_MAX: usize = 500;
@@ -145,7 +145,7 @@ async fn list_period(
     let collection = archive::collection_of(app, plural)
         .ok_or_else(|| ApiError::invalid(format!("period: {plural} are not archived")))?;
     let selector = parse_selector(query.selector.as_deref())?;
-    let revision = app.cache().revision;
+    let revision = app.unguarded_snapshot().revision;
 
     let mut items = Vec::new();
     for entry in archive::search(app, collection, period, visibility).await? {

@@ -8,6 +8,9 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;
 use bytes::Bytes;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::stream::{Closed, encode, respond};
 use dujiang_routing::RoutingTable;
 use dujiang_service::http::Disconnect;
 use dujiang_service::lock;
@@ -16,10 +19,7 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::IntoParams;
 
-use crate::caller::Caller;
-use crate::error::ApiResult;
 use crate::state::App;
-use crate::stream::{Closed, encode, respond};
 
 /// Each gateway acknowledges each table. Spacing the events limits all gateways together to 1,000 per second.
 const SPACING_PER_GATEWAY: Duration = Duration::from_millis(1);

@@ -6,16 +6,16 @@ use axum::Json;
 use axum::extract::{Extension, Query, State};
 use dujiang_api::Document;
 use dujiang_api::resource::ResourceList;
-use dujiang_cache::Record;
-use dujiang_cluster::codec;
+use dujiang_control_core::cache::Record;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::codec;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::scopes::RequestScope;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::resources::page_size;
 use super::watch::authorized_kinds;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
-use crate::scopes::RequestScope;
 use crate::state::App;
 
 /// Bounds the work per resource.

@@ -6,16 +6,17 @@ use dujiang_access::Action;
 use dujiang_access::api::{RecoveryCodes, TotpSetup};
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::totp::Secret;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::Code;
 use jiff::Timestamp;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::sessions::{Attempt, no_session, require_login};
+use crate::authn::credentials::active_session;
 use crate::authn::factors;
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// Body of `POST /v1/session/second-factor`.
@@ -41,7 +42,7 @@ pub(super) async fn generate(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<axum::Json<TotpSetup>> {
-    caller.session.as_ref().ok_or_else(no_session)?;
+    active_session(&caller).ok_or_else(no_session)?;
     let secret = factors::new_secret();
     let uri = secret.uri(app.trust.ca().platform().as_str(), &caller.name);
     Ok(axum::Json(TotpSetup {

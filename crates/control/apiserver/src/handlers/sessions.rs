@@ -10,10 +10,14 @@ use axum::response::{IntoResponse, Response};
 use dujiang_access::api::Session;
 use dujiang_access::audit::{AuditEvent, AuthMethod, DONE};
 use dujiang_access::lockout::LoginFailures;
-use dujiang_access::member;
 use dujiang_access::quota::Urgency;
-use dujiang_access::{Action, Grant, password};
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_access::{Action, Grant, member, password};
+use dujiang_control_core::accounts::users::{self, User};
+use dujiang_control_core::body::Json;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::policies;
 use dujiang_service::http::ClientAddr;
 use dujiang_store::{Txn, TxnOutcome};
 use dujiang_types::Code;
@@ -23,14 +27,11 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use crate::audit;
+use crate::authn::credentials::active_session;
 use crate::authn::devices;
 use crate::authn::factors::{self, CodeCheck};
 use crate::authn::passwords::HashPermit;
 use crate::authn::sessions::{self, ActiveSession};
-use crate::authn::users::{self, User};
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// How long login failures are stored after the last one.
@@ -126,7 +127,7 @@ pub(super) async fn logout(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<(StatusCode, HeaderMap)> {
-    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    let active = active_session(&caller).ok_or_else(no_session)?;
     let attempt = Attempt {
         action: Action::SessionsDelete,
         name: caller.name.clone(),
@@ -207,7 +208,7 @@ pub(super) async fn require_login<'a>(
     caller: &'a Caller,
     action: Action,
 ) -> ApiResult<&'a ActiveSession> {
-    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    let active = active_session(&caller).ok_or_else(no_session)?;
     if caller.via == AuthMethod::Session {
         return Ok(active);
     }
@@ -470,7 +471,7 @@ async fn session(
     roles: BTreeSet<Grant>,
     active: Option<&ActiveSession>,
 ) -> ApiResult<Session> {
-    let policies = app.policies.get();
+    let policies = policies::current(&app);
     let user = name.to_owned();
     let grants = roles.clone();
 

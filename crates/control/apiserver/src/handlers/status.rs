@@ -8,17 +8,17 @@ use axum::response::Response;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::Status;
-use dujiang_cluster::controller::SINGLETON;
+use dujiang_control_core::authz;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::controller::SINGLETON;
+use dujiang_control_core::error::{ApiError, ApiResult, store_unreachable};
+use dujiang_control_core::stream::{Closed, encode, respond};
+use dujiang_control_core::visibility::Visibility;
 use dujiang_service::http::Disconnect;
 use dujiang_types::Code;
 use serde::Deserialize;
 
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
-use crate::stream::{Closed, encode, respond};
-use crate::visibility::Visibility;
-use crate::{authz, status};
 
 /// Store timeout of the readiness probe.
 const READY_TIME_MAX: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ async fn visibility(app: &App, caller: &Caller) -> Visibility {
 }
 
 fn status_for(app: &App, visibility: &Visibility) -> Status {
-    visibility.filter_status(&app.cache(), status::status(app))
+    visibility.filter_status(&app.unguarded_snapshot(), status::status(app))
 }
 
 /// Streams `status` events: one immediately, then about one per second.
@@ -90,7 +90,7 @@ pub(super) async fn watch_status(
 ) -> ApiResult<Response> {
     let visibility = visibility(&app, &caller).await;
     let server = app.clone();
-    let mut snapshots = app.status_json.subscribe();
+    let mut snapshots = app.extension::<status::StatusFeed>().0.subscribe();
     app.events.trigger(status::PUBLISHER, SINGLETON);
     respond(&app, &caller, disconnect, |sender| async move {
         loop {

@@ -2,9 +2,9 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use dujiang_control_core::caller::Operator;
+use dujiang_control_core::error::ApiResult;
 
-use crate::caller::Operator;
-use crate::error::ApiResult;
 use crate::state::App;
 use crate::store_size;
 

@@ -7,6 +7,13 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use dujiang_access::query_cost;
 use dujiang_api::telemetry::LogQuery;
+use dujiang_control_core::body::read;
+use dujiang_control_core::caller::{Caller, Operator};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::proxy;
+use dujiang_control_core::shares::{Activity, hold_during};
+use dujiang_control_core::telemetry_filter::TelemetryFilter;
+use dujiang_control_core::visibility::Visibility;
 use dujiang_service::shares::Slot;
 use dujiang_types::{Code, Scope};
 use futures_util::{StreamExt as _, stream};
@@ -16,14 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::telemetry_filter::TelemetryFilter;
-use crate::body::read;
-use crate::caller::{Caller, Operator};
-use crate::error::{ApiError, ApiResult};
-use crate::proxy;
-use crate::shares::{Activity, hold_during};
 use crate::state::App;
-use crate::visibility::Visibility;
 
 /// Maximum duration of a silence: a week, plus an hour for clock skew.
 const SILENCE_MAX: SignedDuration = SignedDuration::from_hours(7 * 24 + 1);

@@ -3,22 +3,22 @@
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dujiang_access::Role;
 use dujiang_access::api::{User, UserList, UserRequest};
-use dujiang_access::member;
 use dujiang_access::person::SUPERVISOR;
+use dujiang_access::{Role, member};
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
-use dujiang_cache::transaction;
-use dujiang_cluster::codec::{self, Stored};
+use dujiang_control_core::accounts::users;
+use dujiang_control_core::approval::works_alone;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::Code;
 use jiff::Timestamp;
 
-use crate::approval::works_alone;
+use crate::authn::credentials::active_session;
 use crate::authn::factors;
-use crate::authn::users;
-use crate::body::Json;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
 use crate::operations;
 use crate::precondition::Precondition;
 use crate::state::App;
@@ -240,7 +240,7 @@ async fn apply_or_submit(
 /// an approver could otherwise create the requester of a change. The account's roles count, not those of its token.
 /// A service account does not qualify, because an administrator holds its token.
 fn is_self_service(caller: &Caller, name: &str) -> bool {
-    let Some(active) = &caller.session else {
+    let Some(active) = active_session(caller) else {
         return false;
     };
 

@@ -8,7 +8,12 @@ use axum::response::Response;
 use dujiang_api::Document;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::selector::Selector;
-use dujiang_cluster::codec;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::scopes::{self, RequestScope};
+use dujiang_control_core::stream::{Closed, Sender, respond};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{authz, codec};
 use dujiang_service::http::Disconnect;
 use dujiang_store::{Entry, Event, Watch};
 use dujiang_types::Revision;
@@ -16,13 +21,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::resources::parse_selector;
-use crate::authz;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
-use crate::scopes::{self, RequestScope};
 use crate::state::App;
-use crate::stream::{Closed, Sender, respond};
-use crate::visibility::Visibility;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

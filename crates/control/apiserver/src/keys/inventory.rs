@@ -1,19 +1,20 @@
 //! The public state of the root keys, and which of them should be rotated.
 
+use dujiang_control_core::Cluster;
+use dujiang_control_core::keys::holders;
 use dujiang_types::SignatureAlgorithm;
 use dujiang_types::keys::{KeyList, KeyName, KeyView, RotateKeys, RotationReason};
 use jiff::{SignedDuration, Timestamp};
 
-use super::distribution::holders;
-use crate::state::App;
+use super::custody::KeyCustody;
 
 /// Leaves time to update the trust stores of customers.
 const EXPIRY_NOTICE: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// How the base64 of every Ed25519 `SubjectPublicKeyInfo` starts (RFC 8410, section 10.1).
 const ED25519_MARKER: &str = "MCowBQYDK2VwAyEA";
 
-pub(crate) fn list(app: &App) -> KeyList {
-    let cache = app.cache();
+pub(crate) fn list(cluster: &Cluster) -> KeyList {
+    let cache = cluster.unguarded_snapshot();
     let rotation = cache
         .operations
         .values()
@@ -21,26 +22,32 @@ pub(crate) fn list(app: &App) -> KeyList {
 
     KeyList {
         items: KeyName::ALL
-            .map(|name| view(app, name, rotation.is_some()))
+            .map(|name| view(cluster, name, rotation.is_some()))
             .into(),
-        holders: holders(app).into_keys().collect(),
+        holders: holders(cluster).into_keys().collect(),
         rotation: rotation.map(|operation| operation.name().to_owned()),
     }
 }
 
-fn view(app: &App, name: KeyName, is_rotating: bool) -> KeyView {
-    let keys = app.trust.keys.current();
+fn view(cluster: &Cluster, name: KeyName, is_rotating: bool) -> KeyView {
+    let keys = KeyCustody::of(cluster).keys.current();
     let trusted = keys.trusted(name);
-    let authority = name.is_ca().then(|| app.trust.keys.authority(name));
+    let authority = name
+        .is_ca()
+        .then(|| KeyCustody::of(cluster).keys.authority(name));
     let expires_at = authority.and_then(|ca| Timestamp::try_from(ca.not_after()).ok());
-    let wants_ed25519 =
-        app.cache().settings().evidence.signature_algorithm == SignatureAlgorithm::Ed25519;
+    let wants_ed25519 = cluster
+        .unguarded_snapshot()
+        .settings()
+        .evidence
+        .signature_algorithm
+        == SignatureAlgorithm::Ed25519;
 
     let rotation_due = if trusted.iter().any(|version| version.exposed) {
         Some(RotationReason::Exposed)
     } else if trusted.len() > 1 && !is_rotating {
         Some(RotationReason::Unfinished)
-    } else if expires_at.is_some_and(|at| at.duration_since(app.now()) < EXPIRY_NOTICE) {
+    } else if expires_at.is_some_and(|at| at.duration_since(cluster.now()) < EXPIRY_NOTICE) {
         Some(RotationReason::Expiring)
     } else if name == KeyName::Evidence
         && keys.active(name).public.contains(ED25519_MARKER) != wants_ed25519

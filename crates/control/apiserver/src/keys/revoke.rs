@@ -3,15 +3,15 @@
 use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::Operation;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_store::Txn;
 use dujiang_types::Code;
 use dujiang_types::keys::RevokeHostKey;
 use dujiang_workflow::{Progress, Step};
 
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
 use crate::host_keys;
-use crate::operations::{Admission, Context, Execution, Workflow};
 
 pub(crate) struct RevokeHostKeyWorkflow;
 
@@ -28,7 +28,7 @@ impl Workflow for RevokeHostKeyWorkflow {
         _: &Caller,
         RevokeHostKey { host }: &RevokeHostKey,
     ) -> ApiResult<Admission> {
-        let stored = ctx.app.require::<HostSpec>(host.as_str()).await?;
+        let stored = ctx.cluster.require::<HostSpec>(host.as_str()).await?;
         if stored.status.host_key.is_none() {
             return Err(ApiError::new(
                 Code::Rejected,
@@ -37,7 +37,7 @@ impl Workflow for RevokeHostKeyWorkflow {
         }
 
         // It certifies itself, and may be the leader that generates the next root keys.
-        if stored.spec.control && ctx.app.is_reporting(host) {
+        if stored.spec.control && ctx.cluster.is_reporting(host) {
             let detail =
                 format!("{host} is a running control host; stop it or disconnect it first");
             return Err(ApiError::new(Code::Rejected, detail));
@@ -52,7 +52,10 @@ impl Workflow for RevokeHostKeyWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let host = ctx.app.require::<HostSpec>(params.host.as_str()).await?;
+        let host = ctx
+            .cluster
+            .require::<HostSpec>(params.host.as_str())
+            .await?;
         ctx.txn = host_keys::revoke(Txn::new(), &host)?;
         Ok(Progress::Done)
     }

@@ -8,19 +8,22 @@ use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::upgrade;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
+use dujiang_control_core::keys::{
+    KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts,
+};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_pki::{KeyMaterial, RootKeys, seal};
 use dujiang_types::Code;
 use dujiang_types::keys::{KeyName, RotateKeys};
 use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
-use super::consumer::{KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts};
+use super::custody::KeyCustody;
 use super::distribution::{KeyChange, synchronize};
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult, chain};
 use crate::host_keys;
-use crate::operations::{Admission, Context, Execution, Workflow};
-use crate::state::App;
 
 /// A stage may take a full backup of every unit.
 const STAGE_TIMEOUT_S: u64 = 48 * 60 * 60;
@@ -84,9 +87,9 @@ impl Workflow for RotateKeysWorkflow {
             let detail = format!("{} is in progress; wait for it to finish", other.name());
             return Err(ApiError::new(Code::Rejected, detail));
         }
-        check_hosts(&ctx.app, params).await?;
+        check_hosts(&ctx.cluster, params).await?;
 
-        let keys = KeyChange::begin(&ctx.app).await?.keys;
+        let keys = KeyChange::begin(&ctx.cluster).await?.keys;
         if keys.active(KeyName::Recovery).exposed && params.recovery_key.is_none() {
             let detail = "a former control host may have the first recovery key, and would find the new keys in the next \
                           store backup; run `dujiang keys rotate --all --recovery-key-out FILE`";
@@ -113,7 +116,7 @@ impl Workflow for RotateKeysWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         // An unreadable host or unit would neither get the new keys nor be waited for.
-        if ctx.app.cache().is_incomplete() {
+        if ctx.cluster.unguarded_snapshot().is_incomplete() {
             log_waiting(
                 ctx,
                 operation,
@@ -122,7 +125,7 @@ impl Workflow for RotateKeysWorkflow {
             return Ok(Progress::Waiting);
         }
 
-        let now = ctx.app.now();
+        let now = ctx.cluster.now();
         match step {
             RotationStep::Generate => {
                 // The superseded rotation may have left its overlap just before it noticed this one.
@@ -207,19 +210,19 @@ fn has_rival(ctx: &Context, operation: &Operation) -> bool {
 }
 
 /// A silent host may still serve, and would be cut off. Only the operator knows that it is off.
-async fn check_hosts(app: &App, params: &RotateKeys) -> ApiResult<()> {
+async fn check_hosts(cluster: &Cluster, params: &RotateKeys) -> ApiResult<()> {
     for id in &params.without {
-        app.require::<HostSpec>(id.as_str()).await?;
+        cluster.require::<HostSpec>(id.as_str()).await?;
     }
 
-    let cache = app.cache();
-    let mut absent = participants(app, params);
+    let cache = cluster.unguarded_snapshot();
+    let mut absent = participants(cluster, params);
     absent.retain(|id| {
         let is_revoked = cache
             .hosts
             .get(id)
-            .is_some_and(|host| host_keys::check_not_revoked(app, host).is_err());
-        is_revoked || !app.is_reporting(id)
+            .is_some_and(|host| host_keys::check_not_revoked(cluster, host).is_err());
+        is_revoked || !cluster.is_reporting(id)
     });
     if absent.is_empty() {
         return Ok(());
@@ -233,29 +236,33 @@ async fn check_hosts(app: &App, params: &RotateKeys) -> ApiResult<()> {
 }
 
 async fn generate(ctx: &mut Context, params: &RotateKeys) -> ApiResult<()> {
-    let app = &ctx.app;
-    let mut change = KeyChange::begin(app).await?;
+    let cluster = &ctx.cluster;
+    let mut change = KeyChange::begin(cluster).await?;
     for name in &params.keys {
-        let material = next_version(app, params, *name).await?;
-        change.keys.add(*name, material, app.now());
+        let material = next_version(cluster, params, *name).await?;
+        change.keys.add(*name, material, cluster.now());
     }
 
-    ctx.txn = change.txn(app)?;
+    ctx.txn = change.txn(cluster)?;
     Ok(())
 }
 
-async fn next_version(app: &App, params: &RotateKeys, name: KeyName) -> ApiResult<KeyMaterial> {
+async fn next_version(
+    cluster: &Cluster,
+    params: &RotateKeys,
+    name: KeyName,
+) -> ApiResult<KeyMaterial> {
     if name == KeyName::Recovery
         && let Some(recipient) = &params.recovery_key
     {
         return Ok(KeyMaterial::of_recipient(recipient.clone()));
     }
 
-    for consumer in &app.extension::<KeyConsumers>().0 {
+    for consumer in &cluster.extension::<KeyConsumers>().0 {
         if consumer.key() == name
-            && let Some(material) = consumer.generate(app)?
+            && let Some(material) = consumer.generate(cluster)?
         {
-            if app.trust.keys.current().active(name).in_hsm && !material.in_hsm {
+            if KeyCustody::of(cluster).keys.current().active(name).in_hsm && !material.in_hsm {
                 let detail = format!(
                     "{name} is in an HSM, which cannot hold a key of the configured algorithm"
                 );
@@ -265,7 +272,7 @@ async fn next_version(app: &App, params: &RotateKeys, name: KeyName) -> ApiResul
         }
     }
 
-    let keys = app.trust.keys.clone();
+    let keys = KeyCustody::of(cluster).keys.clone();
     let generated = tokio::task::spawn_blocking(move || keys.generate(name)).await;
     generated.map_err(ApiError::internal)?.map_err(|error| {
         ApiError::new(
@@ -281,17 +288,17 @@ async fn change(
     params: &RotateKeys,
     transition: fn(&mut RootKeys, KeyName),
 ) -> ApiResult<RootKeys> {
-    let mut change = KeyChange::begin(&ctx.app).await?;
+    let mut change = KeyChange::begin(&ctx.cluster).await?;
     for name in &params.keys {
         transition(&mut change.keys, *name);
     }
 
-    ctx.txn = change.txn(&ctx.app)?;
+    ctx.txn = change.txn(&ctx.cluster)?;
     Ok(change.keys)
 }
 
 fn overlap(ctx: &mut Context, params: &RotateKeys, operation: &mut Operation) -> Progress {
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     if has_rival(ctx, operation) {
         operation
             .status
@@ -318,19 +325,19 @@ async fn converge(
     stage: Stage,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let app = ctx.app.clone();
-    app.cache.current().await?;
-    synchronize(&app).await?;
+    let cluster = ctx.cluster.clone();
+    cluster.cache.current().await?;
+    synchronize(&cluster).await?;
 
     let pending = pending(ctx, params, stage).await?;
     if pending.is_empty() {
         return Ok(Progress::Done);
     }
 
-    let mut silent = participants(&app, params);
+    let mut silent = participants(&cluster, params);
     silent.retain(|id| {
-        let reported_at = app.observed().agents.get(id).map(|seen| seen.at);
-        reported_at.map_or(app.now_ms(), |at| app.age_ms(at)) > SILENCE_MAX_MS
+        let reported_at = cluster.observed().agents.get(id).map(|seen| seen.at);
+        reported_at.map_or(cluster.now_ms(), |at| cluster.age_ms(at)) > SILENCE_MAX_MS
     });
     if !silent.is_empty() {
         let reason = format!(
@@ -340,7 +347,7 @@ async fn converge(
         if stage == Stage::Trust {
             return Err(ApiError::new(Code::Rejected, reason));
         }
-        operation.status.fail("failed", reason, app.now());
+        operation.status.fail("failed", reason, cluster.now());
         return Ok(Progress::Waiting);
     }
 
@@ -351,8 +358,8 @@ async fn converge(
 
 /// Describes everything that has not reached the stage.
 async fn pending(ctx: &mut Context, params: &RotateKeys, stage: Stage) -> ApiResult<Vec<String>> {
-    let app = ctx.app.clone();
-    let control_hosts = pending_control_hosts(&app, params);
+    let cluster = ctx.cluster.clone();
+    let control_hosts = pending_control_hosts(&cluster, params);
     if !control_hosts.is_empty() {
         return Ok(vec![format!("the root keys on {}", join(control_hosts))]);
     }
@@ -361,9 +368,9 @@ async fn pending(ctx: &mut Context, params: &RotateKeys, stage: Stage) -> ApiRes
     for name in &params.keys {
         let mut of_key = Vec::new();
         if name.is_ca() {
-            of_key = pending_hosts(&app, *name, params);
+            of_key = pending_hosts(&cluster, *name, params);
         }
-        for consumer in &app.extension::<KeyConsumers>().0 {
+        for consumer in &cluster.extension::<KeyConsumers>().0 {
             if consumer.key() == *name {
                 of_key.extend(consumer.converge(ctx, stage, params).await?);
             }
@@ -382,7 +389,7 @@ async fn pending(ctx: &mut Context, params: &RotateKeys, stage: Stage) -> ApiRes
 }
 
 fn log_waiting(ctx: &Context, operation: &mut Operation, pending: &[String]) {
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     let reason = format!("waiting for {}", pending.join("; "));
     let status = &mut operation.status;
     let last = status

@@ -4,20 +4,20 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::admission::{self, AdmissionRequest};
+use dujiang_control_core::approval::APPROVAL_TTL;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::deletion::DependencyGraph;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, Workflows};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
 use super::certify_operator::CertifyOperatorWorkflow;
 use super::issue_token::IssueTokenWorkflow;
 use super::submission::{Submitted, check_shown, outdated, show_changes, submit};
-use super::workflow::{Admission, Context, Execution, Workflow, Workflows};
-use crate::admission::{self, AdmissionRequest};
-use crate::approval::APPROVAL_TTL;
 use crate::authn::passwords;
-use crate::caller::Caller;
-use crate::deletion::DependencyGraph;
-use crate::error::ApiResult;
-use crate::state::App;
 use crate::{join_tokens, user_changes};
 
 pub(crate) fn built_in() -> Workflows {
@@ -43,7 +43,7 @@ impl Workflow for ChangeUserWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ChangeUser) -> ApiResult<Admission> {
-        let plan = user_changes::plan(&ctx.app, &params.user, &params.change, None).await?;
+        let plan = user_changes::plan(&ctx.cluster, &params.user, &params.change, None).await?;
         ctx.password_share = plan.password.map(|_| passwords::random());
         Ok(Admission::new(plan.summary).approval(APPROVAL_TTL))
     }
@@ -55,7 +55,7 @@ impl Workflow for ChangeUserWorkflow {
         _: &mut Operation,
     ) -> ApiResult<Progress> {
         let plan = user_changes::plan(
-            &ctx.app,
+            &ctx.cluster,
             &params.user,
             &params.change,
             ctx.password_share.as_deref(),
@@ -69,13 +69,16 @@ impl Workflow for ChangeUserWorkflow {
 }
 
 /// Turns an admitted write into an operation that awaits approval.
-pub(crate) async fn defer_write(app: &App, request: &AdmissionRequest<'_>) -> ApiResult<Submitted> {
+pub(crate) async fn defer_write(
+    cluster: &Cluster,
+    request: &AdmissionRequest<'_>,
+) -> ApiResult<Submitted> {
     let kind = request.kind.info.plural.clone();
     let object = request.name.to_owned();
     let mut submitted = if let Some(document) = request.storable_input() {
         let base = request.base();
         submit(
-            app,
+            cluster,
             request.caller,
             &Apply {
                 kind,
@@ -87,11 +90,11 @@ pub(crate) async fn defer_write(app: &App, request: &AdmissionRequest<'_>) -> Ap
         .await?
     } else {
         let uid = request.old.as_ref().map(|old| old.metadata.uid.clone());
-        submit(app, request.caller, &Delete { kind, object, uid }).await?
+        submit(cluster, request.caller, &Delete { kind, object, uid }).await?
     };
 
     let mut changes = request.diff();
-    changes.extend(request.deleted_parts(app));
+    changes.extend(request.deleted_parts(cluster));
     show_changes(&mut submitted.response.operation, changes)?;
 
     Ok(submitted)
@@ -99,7 +102,7 @@ pub(crate) async fn defer_write(app: &App, request: &AdmissionRequest<'_>) -> Ap
 
 /// Admits an approved put, or a deletion without `apply`, again and returns its transaction.
 async fn readmit(
-    app: &App,
+    cluster: &Cluster,
     operation: &Operation,
     plural: &str,
     name: &str,
@@ -107,7 +110,8 @@ async fn readmit(
 ) -> ApiResult<Txn> {
     let caller = Caller::requester(&operation.spec.requested_by);
     let input = apply.map(|apply| &apply.document);
-    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
+    let mut request =
+        AdmissionRequest::load(cluster, &caller, cluster.kind(plural)?, name, input).await?;
     let uid = operation
         .spec
         .parse::<Delete>()
@@ -125,11 +129,11 @@ async fn readmit(
         .approval
         .as_ref()
         .and_then(|approval| approval.by.clone());
-    admission::admit(app, &mut request).await?;
+    admission::admit(cluster, &mut request).await?;
 
     let changes = match apply {
         Some(_) => request.diff(),
-        None => request.deleted_parts(app),
+        None => request.deleted_parts(cluster),
     };
     check_shown(operation, &changes)?;
 
@@ -166,7 +170,7 @@ impl Workflow for ApplyWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         ctx.txn = readmit(
-            &ctx.app,
+            &ctx.cluster,
             operation,
             &params.kind,
             &params.object,
@@ -190,7 +194,7 @@ impl Workflow for DeleteWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Delete) -> ApiResult<Admission> {
         let key = format!("{}/{}", params.kind, params.object);
-        let graph = DependencyGraph::new(&ctx.app);
+        let graph = DependencyGraph::new(&ctx.cluster);
         let parts = graph
             .get(&key)
             .map(|target| graph.describe(&graph.impact(target).parts, target))
@@ -210,7 +214,7 @@ impl Workflow for DeleteWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        ctx.txn = readmit(&ctx.app, operation, &params.kind, &params.object, None).await?;
+        ctx.txn = readmit(&ctx.cluster, operation, &params.kind, &params.object, None).await?;
         Ok(Progress::Done)
     }
 }
@@ -240,7 +244,7 @@ impl Workflow for JoinWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        ctx.txn = join_tokens::approve(&ctx.app, &params.token).await?;
+        ctx.txn = join_tokens::approve(&ctx.cluster, &params.token).await?;
         Ok(Progress::Done)
     }
 }

@@ -6,17 +6,28 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{CertifyOperator, Operation};
 use dujiang_api::protocol::Certificate;
-use dujiang_pki::SpiffeId;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::approval::APPROVAL_TTL;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_pki::{KeyStore, SpiffeId};
 use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use jiff::SignedDuration;
 
-use super::workflow::{Admission, Context, Execution, Workflow};
-use crate::approval::APPROVAL_TTL;
-use crate::authn::persons;
-use crate::caller::{Caller, certificate_refusal};
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
+use crate::authn::credentials::certificate_refusal;
+
+/// The capability to sign operator certificates. Only this workflow can use it.
+#[derive(Clone)]
+pub(crate) struct OperatorCa(KeyStore);
+
+impl OperatorCa {
+    pub(crate) fn new(keys: KeyStore) -> Self {
+        Self(keys)
+    }
+}
 
 pub(super) struct CertifyOperatorWorkflow;
 
@@ -48,11 +59,11 @@ impl Workflow for CertifyOperatorWorkflow {
         }
 
         // Nobody is asked to approve a request that cannot be signed.
-        sign(&ctx.app, params)?;
+        sign(&ctx.cluster, params)?;
         let lifetime = SignedDuration::from_hours(24 * i64::from(*days));
-        persons::read(&**ctx.app.store(), operator)
+        persons::read(&**ctx.cluster.store(), operator)
             .await?
-            .certificate_roles(ctx.app.now(), lifetime)
+            .certificate_roles(ctx.cluster.now(), lifetime)
             .map_err(|ended| ApiError::new(Code::Rejected, certificate_refusal(&ended)))?;
 
         let summary = format!("issue {operator} an operator certificate for {days} d");
@@ -65,7 +76,7 @@ impl Workflow for CertifyOperatorWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let certificate = sign(&ctx.app, params)?;
+        let certificate = sign(&ctx.cluster, params)?;
         operation.status.result =
             Some(serde_json::to_value(certificate).map_err(ApiError::internal)?);
 
@@ -73,7 +84,7 @@ impl Workflow for CertifyOperatorWorkflow {
     }
 }
 
-fn sign(app: &App, params: &CertifyOperator) -> ApiResult<Certificate> {
+fn sign(cluster: &Cluster, params: &CertifyOperator) -> ApiResult<Certificate> {
     let days_max = CertifyOperator::DAYS_MAX;
     if !(1..=days_max).contains(&params.days) {
         return Err(ApiError::invalid(format!(
@@ -81,7 +92,7 @@ fn sign(app: &App, params: &CertifyOperator) -> ApiResult<Certificate> {
         )));
     }
 
-    let ca = app.trust.ca();
+    let ca = cluster.extension::<OperatorCa>().0.platform_ca();
     let name = SpiffeId::operator(ca.platform(), &params.operator)
         .map_err(|error| ApiError::invalid(format!("params.operator: {error}")))?;
     let certificate = ca

@@ -5,17 +5,16 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::{persons, users};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Execution, lookup};
 use dujiang_service::lock;
 use dujiang_types::{Code, Revision};
 use dujiang_workflow::Driver as _;
 
 use super::runner::{ServerDriver, StepError};
-use super::workflow::{Execution, lookup};
-use crate::authn::{persons, users};
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// The name of the operations controller.
 pub const CONTROLLER: &str = "operations";
@@ -24,9 +23,8 @@ const WAKE_DELAY: Duration = Duration::from_millis(25);
 /// Without events, a waiting step is repeated at this interval, so that it notices its deadlines.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+#[derive(Default)]
 pub(crate) struct Runner {
-    /// Workflows act for a user, so they get the whole server.
-    app: App,
     /// The operations that the next event wakes.
     waiting: Mutex<BTreeSet<String>>,
     /// Until when a step has asked not to be repeated. A later revision, such as a cancellation, ends the delay.
@@ -40,27 +38,20 @@ impl Runner {
         .concurrency(usize::MAX)
         .backoff_max(RECHECK_INTERVAL);
 
-    pub(crate) fn new(app: &App) -> Self {
-        Self {
-            app: app.clone(),
-            waiting: Mutex::default(),
-            delayed: Mutex::default(),
-        }
-    }
-
-    fn remaining_delay(&self, operation: &Operation) -> Option<Duration> {
+    fn remaining_delay(&self, cluster: &Cluster, operation: &Operation) -> Option<Duration> {
         let (revision, until) = *lock(&self.delayed).get(operation.id())?;
-        let remaining = until.saturating_duration_since(self.app.clock.instant());
+        let remaining = until.saturating_duration_since(cluster.clock.instant());
         (revision == operation.metadata.revision && !remaining.is_zero()).then_some(remaining)
     }
 
     /// Cancels a request for approval whose requester has lost access, and returns whether it did.
-    fn cancel_if_requester_left(&self, operation: &mut Operation) -> ApiResult<bool> {
+    fn cancel_if_requester_left(cluster: &Cluster, operation: &mut Operation) -> ApiResult<bool> {
         if operation.status.state != OperationState::Awaiting {
             return Ok(false);
         }
 
-        let requester = persons::cached(&self.app.cache(), &operation.spec.requested_by)?;
+        let requester =
+            persons::cached(&cluster.unguarded_snapshot(), &operation.spec.requested_by)?;
         let Err(ended) = requester.check_request(persons::requested_at(operation)) else {
             return Ok(false);
         };
@@ -70,16 +61,16 @@ impl Runner {
             OperationState::Cancelled,
             "cancelled",
             reason,
-            self.app.now(),
+            cluster.now(),
         );
         Ok(true)
     }
 
-    async fn advance(&self, mut operation: Operation) -> ApiResult<Action> {
-        let clock = &self.app.clock;
-        let (mut driver, steps) = ServerDriver::new(&self.app, &operation.spec.kind)?;
+    async fn advance(&self, cluster: &Cluster, mut operation: Operation) -> ApiResult<Action> {
+        let clock = &cluster.clock;
+        let (mut driver, steps) = ServerDriver::new(cluster, &operation.spec.kind)?;
         if dujiang_workflow::expire(&mut operation.status, clock.now())
-            || self.cancel_if_requester_left(&mut operation)?
+            || Self::cancel_if_requester_left(cluster, &mut operation)?
         {
             let saved = driver.save(&mut operation).await;
             return saved
@@ -93,7 +84,7 @@ impl Runner {
             return Ok(Action::RequeueAfter(clock.until(approval.expires_at)));
         }
 
-        if lookup(&self.app, &operation.spec.kind)?.execution == Execution::Remote {
+        if lookup(cluster, &operation.spec.kind)?.execution == Execution::Remote {
             return Ok(match operation.status.state {
                 OperationState::Pending => Action::RequeueAfter(RECHECK_INTERVAL),
                 _ => Action::Done,
@@ -126,7 +117,7 @@ fn failure(driver: &ServerDriver, error: &StepError) -> ApiError {
 impl Controller for Runner {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         if event.affects(&[users::PREFIX.trim_end_matches('/')]) {
-            queue.add_all(cluster.cache().operations.keys());
+            queue.add_all(cluster.unguarded_snapshot().operations.keys());
         }
         queue.add_all(event.changed::<OperationSpec>());
 
@@ -137,16 +128,19 @@ impl Controller for Runner {
     }
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
-        let operation = cluster.cache().get::<OperationSpec>(id).cloned();
+        let operation = cluster
+            .unguarded_snapshot()
+            .get::<OperationSpec>(id)
+            .cloned();
         let Some(operation) = operation.filter(|operation| !operation.status.state.is_finished())
         else {
             lock(&self.delayed).remove(id);
             return Ok(Action::Done);
         };
 
-        match self.remaining_delay(&operation) {
+        match self.remaining_delay(cluster, &operation) {
             Some(remaining) => Ok(Action::RequeueAfter(remaining)),
-            None => self.advance(operation).await,
+            None => self.advance(cluster, operation).await,
         }
     }
 }

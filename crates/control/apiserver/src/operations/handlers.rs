@@ -8,22 +8,22 @@ use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, OperationStatus,
     WorkflowInfo,
 };
-use dujiang_cache::transaction;
-use dujiang_service::routes;
+use dujiang_control_core::authz::UnauthorizedBody;
+use dujiang_control_core::body::Json;
+use dujiang_control_core::cache::transaction;
+use dujiang_control_core::caller::{Caller, Operator, OperatorCertificate};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Context, Execution, Workflows, lookup};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::scopes::RequestScope;
 use dujiang_types::Code;
 use dujiang_types::headers::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
 
 use super::submission;
-use super::workflow::{Context, Execution, Workflows, decode_request, lookup};
-use crate::authz::UnauthorizedBody;
-use crate::body::Json;
-use crate::caller::{Caller, Operator, OperatorCertificate};
-use crate::error::{ApiError, ApiResult};
+use crate::operations::requests::decode_request;
 use crate::precondition::{WriteQuery, resource_response};
-use crate::router::Routes;
-use crate::scopes::RequestScope;
 use crate::state::App;
 
 const IDEMPOTENCY_KEY_LEN_MAX: usize = 200;
@@ -32,7 +32,7 @@ const EVENTS_MAX: usize = 300;
 /// Maximum size of a reported event's name and reason.
 const EVENT_BYTES_MAX: usize = 1_000;
 
-pub(crate) fn routes(routes: &mut Routes) {
+pub(crate) fn routes(routes: &mut Routes<App>) {
     routes.add_deferred(Action::OperationsCreate, routes!(create_operation));
     routes.add(Action::OperationsApprove, routes!(approve));
     routes.add(Action::OperationsReject, routes!(reject));

@@ -7,6 +7,12 @@ use std::collections::BTreeSet;
 
 use dujiang_access::{Action, Grant};
 use dujiang_api::operation::{Operation, Target};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::approval::APPROVAL_TTL;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_store::Txn;
 use dujiang_types::Code;
 use dujiang_types::validation::join;
@@ -14,13 +20,7 @@ use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 
 use super::submission::outdated;
-use super::workflow::{Admission, Context, Execution, Workflow};
-use crate::approval::APPROVAL_TTL;
-use crate::authn::persons;
 use crate::authn::sessions::{self, Creator, Scope, Token};
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 use crate::user_changes::require_user;
 
 /// Maximum number of valid tokens per user.
@@ -47,13 +47,13 @@ impl IssueToken {
     /// Returns the transaction that stores the token, and the token as it will be stored.
     pub(crate) async fn plan(
         &self,
-        app: &App,
+        cluster: &Cluster,
         created_by: &str,
         created_at: Timestamp,
     ) -> ApiResult<(Txn, Token)> {
-        let store = &**app.store();
+        let store = &**cluster.store();
         let name = &self.user;
-        let user = require_user(app, name).await?.value;
+        let user = require_user(cluster, name).await?.value;
         let tokens = sessions::tokens(store, name, &user, Timestamp::now()).await?;
         if tokens.len() >= TOKENS_MAX {
             return Err(ApiError::new(
@@ -91,7 +91,7 @@ impl Workflow for IssueTokenWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &IssueToken) -> ApiResult<Admission> {
         // A control server of the previous version does not know this workflow.
-        let cache = ctx.app.cache();
+        let cache = ctx.cluster.unguarded_snapshot();
         let version = cache.platform_version.as_ref();
         if version.is_some_and(|version| version.target.is_some()) {
             let detail = "a service account's token cannot be requested during an upgrade; finalize the upgrade first";
@@ -113,15 +113,15 @@ impl Workflow for IssueTokenWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let requested_at = persons::requested_at(operation);
-        let account = persons::read(&**app.store(), &params.user).await?;
+        let account = persons::read(&**cluster.store(), &params.user).await?;
         if account.check_request(requested_at).is_err() {
             return Err(outdated(&params.user));
         }
 
         let requester = &operation.spec.requested_by;
-        let (txn, _) = params.plan(app, requester, requested_at).await?;
+        let (txn, _) = params.plan(cluster, requester, requested_at).await?;
         ctx.txn = txn;
 
         Ok(Progress::Done)

@@ -3,13 +3,12 @@
 //! Only the target of an operation is authorized. Every other resource that it names must therefore be in the same scope,
 //! unless its workflow authorizes it, as a restore does with its `source`.
 
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::scopes::RequestScope;
 use dujiang_types::FieldError;
 use dujiang_types::scope::{name_of, sibling_id};
 use serde_json::Value;
-
-use crate::error::ApiResult;
-use crate::scopes::RequestScope;
-use crate::state::App;
 
 /// The parameters that name a resource below the platform, as JSON pointers with the plural of its kind. The first one
 /// that an operation has determines the scope. `object` precedes them all, and has the kind in `kind`.
@@ -31,14 +30,19 @@ const REFERENCES: [(&str, &str); 11] = [
 ///
 /// # Errors
 /// 400 if they name resources in different scopes, or select beyond the request's.
-pub(super) fn qualify(app: &App, requested: &RequestScope, params: &Value) -> ApiResult<Value> {
+pub(super) fn qualify(
+    cluster: &Cluster,
+    requested: &RequestScope,
+    params: &Value,
+) -> ApiResult<Value> {
     let object = ("/object", params["kind"].as_str().unwrap_or_default());
     let mut qualified = params.clone();
     let mut target: Option<String> = None;
 
     for (pointer, plural) in [object].into_iter().chain(REFERENCES) {
-        let Some((Value::String(name), kind)) =
-            qualified.pointer_mut(pointer).zip(app.kinds.get(plural))
+        let Some((Value::String(name), kind)) = qualified
+            .pointer_mut(pointer)
+            .zip(cluster.kinds.get(plural))
         else {
             continue;
         };

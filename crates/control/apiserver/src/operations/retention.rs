@@ -2,9 +2,8 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
+use dujiang_control_core::archive::{Collection, Description};
 use dujiang_store::{Entry, Result, resources};
-
-use crate::archive::{Collection, Description};
 
 pub(crate) const COLLECTION: Collection = Collection {
     name: OperationSpec::PLURAL,

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_cache::Transaction;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::Transaction;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Context, Registration, lookup};
 use dujiang_types::Code;
 use dujiang_workflow::{Driver, Progress, Step};
 use jiff::Timestamp;
 use tokio::time::timeout;
-
-use super::workflow::{Context, Registration, lookup};
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// Timeout of one attempt at a step.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,12 +36,12 @@ pub struct ServerDriver {
 
 impl ServerDriver {
     /// The driver and the steps for an operation type.
-    pub fn new(app: &App, kind: &str) -> ApiResult<(Self, Vec<Step<usize>>)> {
-        let entry = lookup(app, kind)?;
+    pub fn new(cluster: &Cluster, kind: &str) -> ApiResult<(Self, Vec<Step<usize>>)> {
+        let entry = lookup(cluster, kind)?;
         Ok((
             Self {
                 entry: entry.clone(),
-                ctx: Context::new(app),
+                ctx: Context::new(cluster),
                 transaction: Transaction::new(),
                 undoing: false,
             },
@@ -66,7 +65,7 @@ impl ServerDriver {
     }
 
     fn reset(&mut self, undoing: bool) {
-        self.ctx = Context::new(&self.ctx.app);
+        self.ctx = Context::new(&self.ctx.cluster);
         self.transaction = Transaction::new();
         self.undoing = undoing;
     }
@@ -77,7 +76,7 @@ impl Driver for ServerDriver {
     type Error = StepError;
 
     fn now(&self) -> Timestamp {
-        self.ctx.app.now()
+        self.ctx.cluster.now()
     }
 
     async fn run(

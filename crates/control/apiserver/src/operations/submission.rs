@@ -2,28 +2,24 @@
 
 use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::approval::{self, APPROVAL_TTL};
+use dujiang_control_core::authz::scope_of_target;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Context, Execution, generate_name, lookup, require_person};
 use dujiang_store::Txn;
-use dujiang_types::scope::{name_of, without_tags};
+use dujiang_types::scope::without_tags;
 use dujiang_types::{Code, Scope};
 use dujiang_workflow::Progress;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
-
-use super::workflow::{Context, Execution, lookup};
-use crate::approval::{self, APPROVAL_TTL};
-use crate::authn::persons;
-use crate::authz::scope_of_target;
-use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// Maximum number of operations awaiting approval, for the platform and for each tenant.
 const AWAITING_MAX: usize = 100;
 /// Maximum size of a request for approval. The rest of a store value is for its later events.
 const REQUEST_BYTES_MAX: usize = dujiang_store::limits::VALUE_BYTES_MAX - (64 << 10);
-/// Length of a name's `TYPE-TARGET` prefix that leaves space for the suffix in a DNS label.
-const NAME_PREFIX_MAX: usize = 46;
 
 /// An admitted operation that is not yet stored.
 pub struct Submitted {
@@ -36,18 +32,18 @@ pub struct Submitted {
 
 impl Submitted {
     /// Stores the operation. An inline workflow that needs no further approval takes effect in the same transaction.
-    pub async fn commit(self, app: &App) -> ApiResult<OperationResponse> {
+    pub async fn commit(self, cluster: &Cluster) -> ApiResult<OperationResponse> {
         let Self {
             txn,
             response: OperationResponse { mut operation, .. },
             mut ctx,
         } = self;
-        let entry = lookup(app, &operation.spec.kind)?;
+        let entry = lookup(cluster, &operation.spec.kind)?;
 
         if operation.status.state == OperationState::Awaiting {
             if let Some(share) = &ctx.password_share {
                 // A leased key is never backed up, and the audit log redacts fields named "secret".
-                let lease = app
+                let lease = cluster
                     .store()
                     .grant(dujiang_store::limits::LEASE_TTL_MAX)
                     .await?;
@@ -58,9 +54,9 @@ impl Submitted {
                 );
             }
         } else if entry.execution == Execution::Inline {
-            dujiang_workflow::advance(&entry.steps, &mut operation.status, app.now());
+            dujiang_workflow::advance(&entry.steps, &mut operation.status, cluster.now());
             if entry.workflow.run(&mut ctx, 0, &mut operation).await? == Progress::Done {
-                dujiang_workflow::advance(&entry.steps, &mut operation.status, app.now());
+                dujiang_workflow::advance(&entry.steps, &mut operation.status, cluster.now());
             }
         }
 
@@ -75,24 +71,33 @@ impl Submitted {
 }
 
 /// Admits an operation for a caller who is already authorized. It must be committed in the same transaction.
-pub async fn submit<P: Params>(app: &App, caller: &Caller, params: &P) -> ApiResult<Submitted> {
-    admit(app, caller, OperationSpec::new(params).by(&caller.name)).await
+pub async fn submit<P: Params>(
+    cluster: &Cluster,
+    caller: &Caller,
+    params: &P,
+) -> ApiResult<Submitted> {
+    admit(cluster, caller, OperationSpec::new(params).by(&caller.name)).await
 }
 
 /// Validates a request against its workflow, the unfinished operations and the admission chain.
-pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> ApiResult<Submitted> {
-    let mut ctx = Context::new(app);
-    let now = app.now();
+pub(super) async fn admit(
+    cluster: &Cluster,
+    caller: &Caller,
+    spec: OperationSpec,
+) -> ApiResult<Submitted> {
+    let mut ctx = Context::new(cluster);
+    let now = cluster.now();
 
-    let admission = lookup(app, &spec.kind)?
+    let admission = lookup(cluster, &spec.kind)?
         .workflow
         .admit(&mut ctx, caller, &spec.params)
         .await?;
-    let scope = scope_of_target(app, &spec.target).await?;
-    let is_protected = approval::is_protected(app, &spec.target.kind, &spec.target.name).await?;
+    let scope = scope_of_target(cluster, &spec.target).await?;
+    let is_protected =
+        approval::is_protected(cluster, &spec.target.kind, &spec.target.name).await?;
     let needs_approval = admission
         .requirement
-        .applies(app, caller, is_protected)
+        .applies(cluster, caller, is_protected)
         .await?;
     let approval_ttl = needs_approval.then_some(admission.approval_ttl.unwrap_or(APPROVAL_TTL));
     if needs_approval {
@@ -102,7 +107,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
 
     let epoch = spec
         .unit()
-        .and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
+        .and_then(|unit| Some(cluster.unguarded_snapshot().units.get(&unit)?.status.epoch));
     let name = generate_name(&spec.kind, &spec.target.name);
     let mut operation =
         dujiang_workflow::request(&name, spec, &admission.summary, approval_ttl, now);
@@ -121,7 +126,8 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
     show_changes(&mut operation, admission.changes)?;
 
     operation.metadata.scope = scope;
-    crate::admission::admit_created(app, caller, operation.to_document()).await?;
+    dujiang_control_core::admission::admit_created(cluster, caller, operation.to_document())
+        .await?;
     Ok(Submitted {
         txn: Txn::new(),
         response: OperationResponse {
@@ -134,28 +140,28 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
 
 /// Approves an operation after validating it again, because its preconditions may have changed while it waited.
 pub(super) async fn approve(
-    app: &App,
+    cluster: &Cluster,
     caller: &Caller,
     mut operation: Operation,
 ) -> ApiResult<OperationResponse> {
     require_person(caller)?;
-    dujiang_workflow::approve(&mut operation, &caller.name, app.now())?;
-    if let Some(ended) = persons::ended_request(&**app.store(), &operation).await? {
+    dujiang_workflow::approve(&mut operation, &caller.name, cluster.now())?;
+    if let Some(ended) = persons::ended_request(&**cluster.store(), &operation).await? {
         let name = operation.name();
         let detail = format!("{name} ended with its requester's access: {ended}; request it again");
         return Err(ApiError::new(Code::Rejected, detail));
     }
 
-    let mut ctx = Context::new(app);
+    let mut ctx = Context::new(cluster);
     ctx.is_approval = true;
-    let admission = lookup(app, &operation.spec.kind)?
+    let admission = lookup(cluster, &operation.spec.kind)?
         .workflow
         .admit(&mut ctx, caller, &operation.spec.params)
         .await?;
     check_shown(&operation, &admission.changes)?;
 
     let key = share_key(&operation);
-    let share = app
+    let share = cluster
         .store()
         .get(&key)
         .await?
@@ -171,7 +177,7 @@ pub(super) async fn approve(
         response,
         ctx,
     }
-    .commit(app)
+    .commit(cluster)
     .await?;
 
     let operation = response.operation.name();
@@ -225,53 +231,6 @@ pub(super) fn outdated(subject: &str) -> ApiError {
     ApiError::new(Code::Rejected, detail)
 }
 
-/// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
-///
-/// It has the parent's scope. A parent that spans scopes must set that of the child's target.
-pub fn child_operation(
-    parent: &Operation,
-    spec: OperationSpec,
-    summary: &str,
-    now: Timestamp,
-) -> Operation {
-    admitted(
-        spec.by(&parent.spec.requested_by),
-        &format!("{summary}, as part of {}", parent.name()),
-        parent.scope(),
-        now,
-    )
-}
-
-/// An operation that a controller starts. `scope` is that of its target.
-pub fn controller_operation(
-    spec: OperationSpec,
-    summary: &str,
-    scope: &Scope,
-    now: Timestamp,
-) -> Operation {
-    admitted(spec.by("controller"), summary, scope, now)
-}
-
-fn admitted(spec: OperationSpec, summary: &str, scope: &Scope, now: Timestamp) -> Operation {
-    let name = generate_name(&spec.kind, &spec.target.name);
-    let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
-    operation.metadata.scope = scope.clone();
-    operation.metadata.uid = Uuid::new_v4().to_string();
-    operation.metadata.created_at = Some(now);
-    operation
-}
-
-/// Denies service accounts, whose token's creator could otherwise act as both requester and approver.
-pub fn require_person(caller: &Caller) -> ApiResult<()> {
-    if caller.is_service_account() {
-        return Err(ApiError::new(
-            Code::Forbidden,
-            "a service account cannot take part in four-eyes approval; sign in as a user",
-        ));
-    }
-    Ok(())
-}
-
 /// The key of the requester's password share.
 pub(super) fn share_key(operation: &Operation) -> String {
     format!("password-shares/{}", operation.name())
@@ -303,34 +262,4 @@ fn check_approval_queue(ctx: &Context, spec: &OperationSpec, scope: &Scope) -> A
     };
 
     Err(ApiError::new(Code::Rejected, detail))
-}
-
-/// `TYPE-TARGET-SUFFIX`. The suffix is a millisecond timestamp and 16 random bits, so names sort by time.
-fn generate_name(kind: &str, target: &str) -> String {
-    let id = Uuid::now_v7().simple().to_string();
-    let prefix: String = format!("{kind}-{}", name_of(target))
-        .replace(dujiang_access::member::SEPARATOR, "-")
-        .chars()
-        .take(NAME_PREFIX_MAX)
-        .collect();
-    format!("{prefix}-{}{}", &id[..12], &id[28..])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn generates_valid_unique_names() {
-        for unit in [
-            "u".to_owned(),
-            "u".repeat(63),
-            format!("{}-{}", "u".repeat(39), "x".repeat(20)),
-        ] {
-            let first = generate_name("delete", &unit);
-            let second = generate_name("delete", &unit);
-            assert_ne!(first, second);
-            dujiang_types::OperationId::new(first).unwrap();
-        }
-    }
 }

@@ -8,15 +8,14 @@ use dujiang_access::{Action, Grant, Policies};
 use dujiang_api::Kind as _;
 use dujiang_api::config::{Settings, SettingsSpec};
 use dujiang_api::operation::OperationSpec;
-use dujiang_cache::USERS_PREFIX;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::approval::Requirement;
+use dujiang_control_core::authz::ZONE_LABEL;
+use dujiang_control_core::cache::USERS_PREFIX;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_types::FieldError;
-
-use crate::admission::{AdmissionRequest, AdmissionStep};
-use crate::approval::Requirement;
-use crate::authn::persons;
-use crate::authz::ZONE_LABEL;
-use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// Stand for two operators whom no policy names.
 const UNNAMED_OPERATORS: [&str; 2] = ["any operator", "another operator"];
@@ -25,7 +24,11 @@ const UNNAMED_OPERATORS: [&str; 2] = ["any operator", "another operator"];
 pub(crate) struct SettingsAdmission;
 
 impl AdmissionStep for SettingsAdmission {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
         let Some(new) = request
             .new
             .as_ref()
@@ -35,7 +38,8 @@ impl AdmissionStep for SettingsAdmission {
         };
 
         let new: Settings = new.typed().map_err(ApiError::internal)?;
-        check_policies(app, &request.caller.name, &new).map_err(|error| vec![error])?;
+        check_policies(context.unguarded(), &request.caller.name, &new)
+            .map_err(|error| vec![error])?;
 
         let Some(old) = &request.old else {
             return Ok(());
@@ -45,7 +49,9 @@ impl AdmissionStep for SettingsAdmission {
             request.require(Requirement::UnlessAlone);
         }
 
-        request.warnings.extend(warnings(app, &old.spec, &new.spec));
+        request
+            .warnings
+            .extend(warnings(context.unguarded(), &old.spec, &new.spec));
         Ok(())
     }
 }
@@ -57,7 +63,7 @@ fn could_bypass_approval(old: &SettingsSpec, new: &SettingsSpec) -> bool {
         || (old.approve_moves && !new.approve_moves)
 }
 
-fn warnings(app: &App, old: &SettingsSpec, new: &SettingsSpec) -> Vec<String> {
+fn warnings(cluster: &Cluster, old: &SettingsSpec, new: &SettingsSpec) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.evidence.signature_algorithm != new.evidence.signature_algorithm {
         warnings.push(
@@ -65,7 +71,7 @@ fn warnings(app: &App, old: &SettingsSpec, new: &SettingsSpec) -> Vec<String> {
         );
     }
 
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let without_issuer = cache
         .applications
         .values()
@@ -81,7 +87,11 @@ fn warnings(app: &App, old: &SettingsSpec, new: &SettingsSpec) -> Vec<String> {
 }
 
 /// Fails unless the policies compile, and let one operator change the settings and another approve that.
-fn check_policies(app: &App, requester: &str, settings: &Settings) -> Result<(), FieldError> {
+fn check_policies(
+    cluster: &Cluster,
+    requester: &str,
+    settings: &Settings,
+) -> Result<(), FieldError> {
     const FIELD: &str = "spec.policies";
 
     let Some(text) = &settings.spec.policies else {
@@ -91,11 +101,11 @@ fn check_policies(app: &App, requester: &str, settings: &Settings) -> Result<(),
         Policies::with_custom(text).map_err(|error| FieldError::new(FIELD, error.to_string()))?;
 
     // Break-glass certificates have the same roles, so only the operators whom the text names can differ from them.
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let roles_of = |name: &str| {
         let person = persons::cached(&cache, name).ok()?;
         person
-            .certificate_roles(app.now(), BREAK_GLASS_LIFETIME)
+            .certificate_roles(cluster.now(), BREAK_GLASS_LIFETIME)
             .ok()
     };
     let operators: BTreeMap<&str, BTreeSet<Grant>> = cache

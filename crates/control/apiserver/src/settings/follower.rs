@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use axum::Router;
 use dujiang_api::config::{AppliedSettings, ConsoleSettings, OidcConfig, Settings, SettingsSpec};
-use dujiang_cache::ResourceCache;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_pki::ServerCertificate;
 use dujiang_store::{Store, Txn};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::console_listener;
-use crate::error::{ApiError, ApiResult, Error, chain};
+use crate::error::Error;
 use crate::state::App;
 
 /// Interval at which missing files and occupied ports are tried again.
@@ -71,7 +72,7 @@ impl Follower {
         let mut snapshots = self.app.cache.watch();
 
         loop {
-            let cache = self.app.cache();
+            let cache = self.app.unguarded_snapshot();
             let seen = revision(&cache);
             if let Err(error) = self.reconcile(cache).await {
                 tracing::warn!(?error, "cannot report the state of the settings");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_apiserver::archive::repository_of;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::archive::repository_of;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::{self, Disk, DiskBackup};
 use dujiang_iaas::flow::environment_uid;
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::context::{Context, Outcome, Progress, find_owned};
 use crate::backup_objects::{self, BackupObjects, Manifest};
 use crate::export::Export;
-use crate::incus::{self, Engines, Error};
+use crate::incus::{self, Error};
 
 /// After this time, Incus deletes an export that the controller could not.
 const EXPORT_LIFETIME: Duration = Duration::from_secs(48 * 3600);
@@ -24,7 +24,7 @@ const EXPANSION_MAX: u64 = 2;
 /// Creates the record of a disk's next scheduled backup, if one is due.
 pub(super) async fn schedule(ctx: &Context, disk: Disk<'_>) -> ApiResult<()> {
     let now = ctx.cluster.now();
-    let keys = ctx.cluster.extension::<Engines>().keys.current();
+    let keys = ctx.cluster.public_keys();
     if disk.is_due(
         &ctx.inventory,
         keys.active(KeyName::PlatformSecret).number,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dujiang_api::{ConditionStatus, Kind, Object};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::kinds::{PoolSpec, ProvisionState, ProvisionStatus, set_ready};
 use dujiang_iaas::{Allocation, Inventory};
 use dujiang_store::Txn;

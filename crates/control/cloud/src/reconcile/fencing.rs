@@ -116,7 +116,7 @@ pub(super) async fn require_no_forgotten_copy(
 ) -> incus::Result<()> {
     let restored_at = ctx
         .cluster
-        .cache()
+        .unguarded_snapshot()
         .restored
         .as_ref()
         .map(|restored| restored.at);

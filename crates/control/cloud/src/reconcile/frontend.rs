@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use dujiang_api::Object;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::kinds::{
     FloatingAddressSpec, LoadBalancerSpec, ProvisionState, ProvisionStatus, is_ready,
@@ -119,7 +119,7 @@ fn waiting_for_network() -> Progress {
 fn may_be_open_in_sandbox(ctx: &Context, address: Ipv4Addr) -> bool {
     let is_open =
         |egress: &BTreeSet<EgressRule>| egress.iter().any(|rule| rule.network.contains(&address));
-    let cache = ctx.cluster.cache();
+    let cache = ctx.cluster.unguarded_snapshot();
     if cache
         .applications
         .values()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::Object;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{
     MachineSpec, MachineType, PoolMemberState, Power, ProvisionState, ProvisionStatus, network_of,

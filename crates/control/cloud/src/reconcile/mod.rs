@@ -19,9 +19,10 @@ mod storage;
 
 use std::sync::Arc;
 
+use self::context::Context;
 use dujiang_api::{Kind, Object};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_cluster::Cluster;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::acl::Acl;
 use dujiang_iaas::backups::{Disk, is_in_use, is_obsolete};
@@ -35,7 +36,6 @@ use dujiang_iaas::kinds::{
 use dujiang_types::Scope;
 
 pub(crate) use self::chassis::has_live_gateway;
-use self::context::Context;
 pub(crate) use self::context::Outcome;
 pub(crate) use self::evacuation::has_volumes_to_move;
 pub(crate) use self::storage::{snapshot_name, source_path};

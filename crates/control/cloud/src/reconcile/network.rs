@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::{ConditionStatus, Object};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::flow;
 use dujiang_iaas::frontend::Frontend;
 use dujiang_iaas::inventory::within;

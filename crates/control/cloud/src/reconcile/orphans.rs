@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use dujiang_api::Object;
-use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{Orphan, PoolSpec, is_ready};
 use dujiang_types::Code;

@@ -1,7 +1,7 @@
 //! Observes a pool's members and capacity, and removes deleted images from the engines.
 
 use dujiang_api::{ConditionStatus, Object};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::kinds::{ImageSpec, PoolMemberState, PoolSpec, PoolStatus, set_ready};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Publishes the quota usage of tenants, projects and environments, and expires environments.
 
 use dujiang_api::{Kind, Object};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::kinds::{EnvironmentSpec, ScopeStatus};
 
 use super::context::{Context, Outcome};

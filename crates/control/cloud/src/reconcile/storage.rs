@@ -1,7 +1,7 @@
 //! Provisions volumes and snapshots. A machine's reconciler mounts the volumes.
 
 use dujiang_api::Object;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::backups::Disk;
 use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, SnapshotSpec, VolumeSpec};

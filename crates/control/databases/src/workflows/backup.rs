@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Phase;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::BackupDatabase;
 use dujiang_database::series::BackupSet;
@@ -35,7 +35,7 @@ impl Workflow for BackupWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &BackupDatabase) -> ApiResult<Admission> {
-        require_repository(&ctx.app, &params.database).await?;
+        require_repository(&ctx.cluster, &params.database).await?;
         Ok(Admission::harmless(format!("back up {}", params.database)))
     }
 
@@ -46,13 +46,13 @@ impl Workflow for BackupWorkflow {
         step: BackupStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let unit = require_repository(&ctx.app, &params.database).await?;
+        let unit = require_repository(&ctx.cluster, &params.database).await?;
         if step == BackupStep::RecordLineage {
             let progress = await_lineage(ctx, operation, &unit).await;
             if progress == Progress::Done {
                 let BackupSet { label, .. } = stored(operation)?;
                 let reason = format!("backup {label} and its WAL are in the repository");
-                operation.status.log("completed", reason, ctx.app.now());
+                operation.status.log("completed", reason, ctx.cluster.now());
             }
             return Ok(progress);
         }
@@ -61,14 +61,14 @@ impl Workflow for BackupWorkflow {
             return Ok(wait(
                 operation,
                 format!("{} is not serving", params.database),
-                ctx.app.now(),
+                ctx.cluster.now(),
             ));
         }
 
         let command = Command::Backup { full: params.full };
         let label = format!("epoch {}", unit.status.epoch);
         let backup: BackupSet = match agents::poll(
-            &ctx.app,
+            &ctx.cluster,
             operation,
             &label,
             (&unit, &unit.status.home),
@@ -78,10 +78,10 @@ impl Workflow for BackupWorkflow {
         {
             Ok(Poll::Done(backup)) => backup,
             Ok(Poll::Running) => return Ok(Progress::Waiting),
-            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause, ctx.app.now())),
+            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause, ctx.cluster.now())),
             Err(error) => {
                 // A cutover that has begun meanwhile explains the failure, and the next attempt sees it.
-                let cache = ctx.app.cache();
+                let cache = ctx.cluster.unguarded_snapshot();
                 let has_changed = cache
                     .units
                     .get(&params.database)

@@ -7,9 +7,9 @@ use std::time::Duration;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::Command;
 use dujiang_database::kinds::RestoreBarrier;
 use dujiang_database::report::BackupStatus;
@@ -27,10 +27,10 @@ use crate::{lineage, recorder};
 const RECORD_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Archives a unit's WAL. Returns a time after its last commit by its host's clock, if it has backups.
-async fn archive_unit(app: &App, unit: &Unit) -> ApiResult<Option<Timestamp>> {
+async fn archive_unit(cluster: &Cluster, unit: &Unit) -> ApiResult<Option<Timestamp>> {
     let name = unit.name();
-    if app
-        .cache()
+    if cluster
+        .unguarded_snapshot()
         .get::<BackupRepositorySpec>(unit.spec.repository())
         .is_none()
     {
@@ -41,7 +41,7 @@ async fn archive_unit(app: &App, unit: &Unit) -> ApiResult<Option<Timestamp>> {
     }
 
     let (status, error): (BackupStatus, Option<String>) =
-        agents::call(app, unit, &unit.status.home, Command::Archive).await?;
+        agents::call(cluster, unit, &unit.status.home, Command::Archive).await?;
     match error {
         None => Ok(status.restorable_until()),
         Some(cause) => Err(rejected(format!("{name} cannot archive its WAL: {cause}"))),
@@ -54,20 +54,20 @@ async fn archive(
     operation: &mut Operation,
     application: &AppId,
 ) -> Option<Timestamp> {
-    let app = ctx.app.clone();
-    let units = owners(&app.cache(), application);
+    let cluster = ctx.cluster.clone();
+    let units = owners(&cluster.unguarded_snapshot(), application);
     let mut calls = Vec::new();
     for unit in units.values() {
-        calls.push(Box::pin(archive_unit(&app, unit)));
+        calls.push(Box::pin(archive_unit(&cluster, unit)));
     }
 
     let outcomes: ApiResult<Vec<Option<Timestamp>>> = join_all(calls).await.into_iter().collect();
     match outcomes {
-        Ok(times) => Some(times.into_iter().flatten().fold(app.now(), Ord::max)),
+        Ok(times) => Some(times.into_iter().flatten().fold(cluster.now(), Ord::max)),
         // A failover is among the causes.
         Err(error) => {
             ctx.retry_after = Some(CALL_INTERVAL);
-            wait(operation, error.0.detail, app.now());
+            wait(operation, error.0.detail, cluster.now());
             None
         }
     }
@@ -82,7 +82,7 @@ pub async fn check(
     operation: &mut Operation,
     application: &AppId,
 ) -> ApiResult<Progress> {
-    Box::pin(recorder::check_writable(&ctx.app, application)).await?;
+    Box::pin(recorder::check_writable(&ctx.cluster, application)).await?;
 
     let archived = Box::pin(archive(ctx, operation, application)).await;
     Ok(archived.map_or(Progress::Waiting, |_| Progress::Done))
@@ -100,7 +100,7 @@ pub async fn set(
     };
 
     // An earlier leader's clock may have been ahead.
-    let cache = ctx.app.cache();
+    let cache = ctx.cluster.unguarded_snapshot();
     let known = lineage::of(&cache, application);
     let at = known
         .barrier()
@@ -120,7 +120,7 @@ pub async fn await_recorded(
     operation: &mut Operation,
     application: &AppId,
 ) -> Progress {
-    let outcome = Box::pin(recorder::is_recorded(&ctx.app, application)).await;
+    let outcome = Box::pin(recorder::is_recorded(&ctx.cluster, application)).await;
     match outcome {
         Ok(true) => Progress::Done,
         Ok(false) => {
@@ -129,7 +129,7 @@ pub async fn await_recorded(
         }
         Err(error) => {
             ctx.retry_after = Some(CALL_INTERVAL);
-            wait(operation, error.0.detail, ctx.app.now())
+            wait(operation, error.0.detail, ctx.cluster.now())
         }
     }
 }

@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::CancelSession;
 use dujiang_workflow::{Progress, Step};
@@ -31,7 +31,7 @@ impl Workflow for CancelSessionWorkflow {
             pid,
             terminate,
         } = params;
-        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
 
         let action = if *terminate {
             "terminate"
@@ -50,7 +50,7 @@ impl Workflow for CancelSessionWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let unit = ctx
-            .app
+            .cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
         let pid = params.pid;
@@ -69,7 +69,7 @@ impl Workflow for CancelSessionWorkflow {
             )));
         }
 
-        if run_job::<()>(&ctx.app, operation, (&unit, &unit.status.home), command)
+        if run_job::<()>(&ctx.cluster, operation, (&unit, &unit.status.home), command)
             .await?
             .is_none()
         {
@@ -79,7 +79,7 @@ impl Workflow for CancelSessionWorkflow {
         operation.status.log(
             "signalled",
             format!("session {pid} in {} was signalled", unit.status.home),
-            ctx.app.now(),
+            ctx.cluster.now(),
         );
 
         Ok(Progress::Done)

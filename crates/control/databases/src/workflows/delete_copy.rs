@@ -3,10 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::operation::{DeleteCopy, RestoreApplication};
 use dujiang_database::report::REPLACED_COPY_PREFIX;
 use dujiang_types::validation::join;
@@ -32,11 +31,11 @@ impl Workflow for DeleteCopyWorkflow {
         _: &Caller,
         DeleteCopy { database, copy }: &DeleteCopy,
     ) -> ApiResult<Admission> {
-        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        agents::view(&ctx.app, &unit)
+        let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
+        agents::view(&ctx.cluster, &unit)
             .find_copy(copy)
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
-        check_exclusive(&ctx.app, database, &[RestoreApplication::TYPE], None)?;
+        check_exclusive(&ctx.cluster, database, &[RestoreApplication::TYPE], None)?;
 
         // Replaced data may hold the only record of the commits that a restore discarded.
         let approval = copy
@@ -51,7 +50,7 @@ impl Workflow for DeleteCopyWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let unreachable = delete_everywhere(&ctx.app, database, copy, false).await?;
+        let unreachable = delete_everywhere(&ctx.cluster, database, copy, false).await?;
         if !unreachable.is_empty() {
             return Err(rejected(format!(
                 "{copy} may remain in {}, whose agent is unreachable",
@@ -59,14 +58,14 @@ impl Workflow for DeleteCopyWorkflow {
             )));
         }
 
-        if let Some(unit) = ctx.app.cache().units.get(database) {
+        if let Some(unit) = ctx.cluster.unguarded_snapshot().units.get(database) {
             lineage::record_deleted_copy(ctx, unit, copy)?;
         }
 
         operation.status.log(
             "deleted",
             format!("{database} has no copy {copy} any more"),
-            ctx.app.now(),
+            ctx.cluster.now(),
         );
         Ok(Progress::Done)
     }

@@ -3,12 +3,12 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::deletion::require_live;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::import::{DumpReport, DumpTask, ExportDatabase, ImportDump};
 use dujiang_hosts::tasks;
 use dujiang_types::{OperationId, UnitId};
@@ -55,9 +55,9 @@ impl Workflow for ImportDumpWorkflow {
             )));
         }
 
-        check_exclusive(&ctx.app, &params.database, DUMPS, None)?;
+        check_exclusive(&ctx.cluster, &params.database, DUMPS, None)?;
         let subject = format!("the dump with the SHA-256 {sha256}");
-        admit_import(&ctx.app, &params.database, &subject, params.replace).await
+        admit_import(&ctx.cluster, &params.database, &subject, params.replace).await
     }
 
     async fn run(
@@ -67,11 +67,11 @@ impl Workflow for ImportDumpWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         if step == LoadStep::Preflight {
-            import_target(&ctx.app, &params.database, Some(operation)).await?;
+            import_target(&ctx.cluster, &params.database, Some(operation)).await?;
             return Ok(Progress::Done);
         }
 
-        transfer(&ctx.app, operation, &params.database, Some(params)).await
+        transfer(&ctx.cluster, operation, &params.database, Some(params)).await
     }
 }
 
@@ -87,12 +87,12 @@ impl Workflow for ExportWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ExportDatabase) -> ApiResult<Admission> {
         let unit = ctx
-            .app
+            .cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
         require_live(&unit.metadata)?;
         check_exclusive(
-            &ctx.app,
+            &ctx.cluster,
             &params.database,
             &[EXCLUSIVE, DUMPS].concat(),
             None,
@@ -111,18 +111,18 @@ impl Workflow for ExportWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        transfer(&ctx.app, operation, &params.database, None).await
+        transfer(&ctx.cluster, operation, &params.database, None).await
     }
 }
 
 /// Starts or polls the task on the primary. A new primary runs it again, and so finds out whether a load has committed.
 async fn transfer(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     id: &UnitId,
     import: Option<&ImportDump>,
 ) -> ApiResult<Progress> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     let status = &unit.status;
     let Some(host) = status
         .host_in(&status.home)
@@ -131,7 +131,7 @@ async fn transfer(
         return Ok(wait(
             operation,
             format!("{} is {}", unit.name(), status.phase),
-            app.now(),
+            cluster.now(),
         ));
     };
 
@@ -142,18 +142,18 @@ async fn transfer(
         import: import.cloned(),
     });
 
-    match Box::pin(tasks::poll(app, operation, &label, host, work)).await? {
+    match Box::pin(tasks::poll(cluster, operation, &label, host, work)).await? {
         TaskState::Running(_) => Ok(Progress::Waiting),
-        TaskState::Blocked(cause) => Ok(wait(operation, cause, app.now())),
+        TaskState::Blocked(cause) => Ok(wait(operation, cause, cluster.now())),
         TaskState::Failed(cause) => {
             // There is nothing to undo, and a repetition would lack the dump.
-            operation.status.fail("failed", cause, app.now());
+            operation.status.fail("failed", cause, cluster.now());
             Ok(Progress::Done)
         }
         TaskState::Succeeded(result) => {
             let report: DumpReport =
                 serde_json::from_value(result.clone()).map_err(ApiError::internal)?;
-            log_warnings(app, operation, Some(report.warnings));
+            log_warnings(cluster, operation, Some(report.warnings));
 
             let verb = if import.is_some() { "loaded" } else { "sent" };
             let reason = format!(
@@ -161,7 +161,7 @@ async fn transfer(
                 unit.name(),
                 report.sha256
             );
-            operation.status.log("completed", reason, app.now());
+            operation.status.log("completed", reason, cluster.now());
             operation.status.result = Some(result);
             Ok(Progress::Done)
         }

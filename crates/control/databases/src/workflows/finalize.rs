@@ -3,11 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::deletion;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::FinalizeUpgrade;
 use dujiang_database::report::BackupStatus;
@@ -50,13 +49,13 @@ impl Workflow for FinalizeWorkflow {
         _: &Caller,
         params: &FinalizeUpgrade,
     ) -> ApiResult<Admission> {
-        let (owner, retired) = units(&ctx.app, params, None).await?;
+        let (owner, retired) = units(&ctx.cluster, params, None).await?;
         let summary = format!(
             "keep {}, and delete {}, which ends the possibility to switch",
             owner.name(),
             retired.name()
         );
-        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+        Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))
     }
 
     async fn run(
@@ -67,12 +66,13 @@ impl Workflow for FinalizeWorkflow {
     ) -> ApiResult<Progress> {
         if let FinalizeStep::Unpublish = step {
             let owner: UnitId = stored(operation)?;
-            return retry_on_primary(&ctx.app, operation, &owner, TransferCommand::Confirm).await;
+            return retry_on_primary(&ctx.cluster, operation, &owner, TransferCommand::Confirm)
+                .await;
         }
 
-        let (mut owner, retired) = units(&ctx.app, params, Some(operation)).await?;
+        let (mut owner, retired) = units(&ctx.cluster, params, Some(operation)).await?;
         if let FinalizeStep::Archive = step {
-            return archive(&ctx.app, operation, &retired).await;
+            return archive(&ctx.cluster, operation, &retired).await;
         }
 
         handover::unlink(&mut owner.status);
@@ -82,24 +82,28 @@ impl Workflow for FinalizeWorkflow {
             revision: retired.metadata.revision,
         });
         ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
-        deletion::reserve_name(&ctx.app, &retired.to_document(), &mut ctx.txn)?;
+        deletion::reserve_name(&ctx.cluster, &retired.to_document(), &mut ctx.txn)?;
 
         let reason = format!(
             "{} is deleted; its hosts keep its files, and its backups remain restorable among those of {}",
             retired.name(),
             owner.name()
         );
-        operation.status.log("finalized", reason, ctx.app.now());
+        operation.status.log("finalized", reason, ctx.cluster.now());
         operation.status.result = Some(json!(owner.id()));
         Ok(Progress::Done)
     }
 }
 
 /// Archives the shadow's last WAL, without which the time before the cutover could not be restored.
-async fn archive(app: &App, operation: &mut Operation, shadow: &Unit) -> ApiResult<Progress> {
+async fn archive(
+    cluster: &Cluster,
+    operation: &mut Operation,
+    shadow: &Unit,
+) -> ApiResult<Progress> {
     let name = shadow.name();
-    let view = agents::view(app, shadow);
-    let cache = app.cache();
+    let view = agents::view(cluster, shadow);
+    let cache = cluster.unguarded_snapshot();
     let known = lineage::of(&cache, &shadow.spec.application);
     let database = lineage::current(&cache, shadow);
     let served_until = database
@@ -115,12 +119,12 @@ async fn archive(app: &App, operation: &mut Operation, shadow: &Unit) -> ApiResu
     // A lost shadow must not keep its unit from being restored or migrated.
     if shadow.status.phase != Phase::Serving {
         let reason = format!("{name} has no primary, so its last commits may not be archived");
-        operation.status.log("warning", reason, app.now());
+        operation.status.log("warning", reason, cluster.now());
         return Ok(Progress::Done);
     }
 
     let outcome: Option<(BackupStatus, Option<String>)> =
-        run_job(app, operation, (shadow, &view.home), Command::Archive).await?;
+        run_job(cluster, operation, (shadow, &view.home), Command::Archive).await?;
     match outcome {
         None => Ok(Progress::Waiting),
         Some((_, None)) => Ok(Progress::Done),
@@ -132,15 +136,15 @@ async fn archive(app: &App, operation: &mut Operation, shadow: &Unit) -> ApiResu
 
 /// The unit with the slots, and the other one.
 async fn units(
-    app: &App,
+    cluster: &Cluster,
     params: &FinalizeUpgrade,
     own: Option<&Operation>,
 ) -> ApiResult<(Unit, Unit)> {
-    let owner = slot_owner(app, &params.database).await?;
-    let retired = upgrade_peer(app, &owner).await?;
+    let owner = slot_owner(cluster, &params.database).await?;
+    let retired = upgrade_peer(cluster, &owner).await?;
     for unit in [&owner, &retired] {
         check_exclusive(
-            app,
+            cluster,
             &UnitId::new(unit.id()).map_err(ApiError::internal)?,
             EXCLUSIVE,
             own,

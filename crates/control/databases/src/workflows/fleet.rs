@@ -9,11 +9,11 @@ use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::approval::{self, Requirement};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::approval::{self, Requirement};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };
@@ -62,7 +62,7 @@ impl Workflow for FleetWorkflow {
             )));
         }
 
-        let units = select(&ctx.app, params)?;
+        let units = select(&ctx.cluster, params)?;
         let count = units.len();
         let summary = match &params.job {
             FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
@@ -75,27 +75,27 @@ impl Workflow for FleetWorkflow {
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
-            FleetJob::Migrate(plan) => migrate::describe(&ctx.app, plan).await?,
+            FleetJob::Migrate(plan) => migrate::describe(&ctx.cluster, plan).await?,
         };
 
         // A fleet is no resource, so its units decide.
         let mut admission = Admission::harmless(format!("{count} units: {summary}"));
         for unit in &units {
-            if approval::is_protected(&ctx.app, UnitSpec::PLURAL, unit.as_str()).await? {
+            if approval::is_protected(&ctx.cluster, UnitSpec::PLURAL, unit.as_str()).await? {
                 admission.requirement = Requirement::UnlessAlone;
                 break;
             }
         }
 
-        Ok(admission.approval(change_approval(&ctx.app)))
+        Ok(admission.approval(change_approval(&ctx.cluster)))
     }
 
-    async fn dry_run(app: &App, params: &FleetOperation) -> ApiResult<Vec<String>> {
+    async fn dry_run(cluster: &Cluster, params: &FleetOperation) -> ApiResult<Vec<String>> {
         let mut notes = Vec::new();
-        for wave in select(app, params)?.chunks(WAVE_SIZE_MAX.into()) {
+        for wave in select(cluster, params)?.chunks(WAVE_SIZE_MAX.into()) {
             let checks: Vec<_> = wave
                 .iter()
-                .map(|unit| check(app, &params.job, unit))
+                .map(|unit| check(cluster, &params.job, unit))
                 .collect();
             notes.extend(try_join_all(checks).await?.concat());
         }
@@ -114,13 +114,13 @@ impl Workflow for FleetWorkflow {
     ) -> ApiResult<Progress> {
         let mut progress = match step {
             FleetStep::Plan => {
-                FleetProgress::new(select(&ctx.app, params)?, params.wave_size.into())
+                FleetProgress::new(select(&ctx.cluster, params)?, params.wave_size.into())
             }
             _ => stored(operation)?,
         };
         let outcome = match step {
             FleetStep::Plan => Progress::Done,
-            FleetStep::Preflight => check_next(&ctx.app, &params.job, &mut progress).await?,
+            FleetStep::Preflight => check_next(&ctx.cluster, &params.job, &mut progress).await?,
             FleetStep::Waves => advance(ctx, &params.job, &mut progress, operation).await?,
         };
         operation.status.result = Some(json!(progress));
@@ -129,12 +129,12 @@ impl Workflow for FleetWorkflow {
     }
 }
 
-fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
+fn select(cluster: &Cluster, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
     let selector: Selector = params
         .selector
         .parse()
         .map_err(|error| ApiError::invalid(format!("params.selector: {error}")))?;
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let applies_to = |unit: &Unit| match &params.job {
         _ if unit.spec.slots.is_empty() => false,
         FleetJob::RollBack | FleetJob::Finalize => {
@@ -173,7 +173,7 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
 }
 
 async fn check_next(
-    app: &App,
+    cluster: &Cluster,
     job: &FleetJob,
     progress: &mut FleetProgress,
 ) -> ApiResult<Progress> {
@@ -182,29 +182,31 @@ async fn check_next(
         return Ok(Progress::Done);
     };
 
-    check(app, job, unit).await?;
+    check(cluster, job, unit).await?;
     progress.checked += 1;
     Ok(Progress::Waiting)
 }
 
 /// Runs the preflight of one unit, and returns its notes.
-async fn check(app: &App, job: &FleetJob, unit: &UnitId) -> ApiResult<Vec<String>> {
+async fn check(cluster: &Cluster, job: &FleetJob, unit: &UnitId) -> ApiResult<Vec<String>> {
     let database = unit.clone();
-    let record = app.require::<UnitSpec>(unit.as_str()).await?;
-    match resolve(app, job, unit).await? {
+    let record = cluster.require::<UnitSpec>(unit.as_str()).await?;
+    match resolve(cluster, job, unit).await? {
         FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify => {
-            drop(require_repository(app, unit).await?);
+            drop(require_repository(cluster, unit).await?);
         }
-        FleetJob::Update(change) => update::preflight(app, &record, &change).await?,
+        FleetJob::Update(change) => update::preflight(cluster, &record, &change).await?,
         FleetJob::Upgrade(version) => {
-            return Ok(preflight(app, &UpgradeDatabase { database, version })
+            return Ok(preflight(cluster, &UpgradeDatabase { database, version })
                 .await?
                 .notes);
         }
         FleetJob::RollBack => {
-            return Ok(preflight(app, &RollBackUpgrade { database }).await?.notes);
+            return Ok(preflight(cluster, &RollBackUpgrade { database })
+                .await?
+                .notes);
         }
-        FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),
+        FleetJob::Migrate(plan) => drop(migrate::pending(cluster, &record, &plan).await?),
         FleetJob::Finalize | FleetJob::Rotate => {}
     }
 
@@ -212,11 +214,12 @@ async fn check(app: &App, job: &FleetJob, unit: &UnitId) -> ApiResult<Vec<String
 }
 
 /// The job for one unit: an upgrade within its major version is an update.
-async fn resolve(app: &App, job: &FleetJob, id: &UnitId) -> ApiResult<FleetJob> {
+async fn resolve(cluster: &Cluster, job: &FleetJob, id: &UnitId) -> ApiResult<FleetJob> {
     let FleetJob::Upgrade(version) = job else {
         return Ok(job.clone());
     };
-    let running = agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?)?;
+    let running =
+        agents::running_version(cluster, &cluster.require::<UnitSpec>(id.as_str()).await?)?;
     Ok(FleetJob::upgrade(&running, version))
 }
 
@@ -228,7 +231,7 @@ async fn advance(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let total = progress.waves.len();
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     let is_open = |(_, wave): &(usize, &mut Vec<WaveMember>)| {
         wave.iter()
             .any(|member| member.state != OperationState::Succeeded)
@@ -267,14 +270,14 @@ async fn advance(
         let Some(name) = &member.operation else {
             let mut child = child_operation(
                 operation,
-                resolve(&ctx.app, job, &member.unit)
+                resolve(&ctx.cluster, job, &member.unit)
                     .await?
                     .for_unit(&member.unit),
                 &format!("{} {}", job.name(), member.unit),
-                ctx.app.now(),
+                ctx.cluster.now(),
             );
             child.metadata.scope = ctx
-                .app
+                .cluster
                 .require::<UnitSpec>(member.unit.as_str())
                 .await?
                 .metadata
@@ -286,8 +289,8 @@ async fn advance(
         };
 
         if ctx
-            .app
-            .cache()
+            .cluster
+            .unguarded_snapshot()
             .operations
             .keys()
             .any(|id| id.as_str() == name)
@@ -295,7 +298,7 @@ async fn advance(
             continue;
         }
 
-        let child = ctx.app.require::<OperationSpec>(name).await?.status;
+        let child = ctx.cluster.require::<OperationSpec>(name).await?.status;
         if child.state.is_finished() {
             member.state = child.state;
             let event = if child.state.is_unsuccessful() {

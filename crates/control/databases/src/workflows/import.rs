@@ -10,10 +10,10 @@ use dujiang_api::cutover::RequestHold;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{ImportCommand, ImportDatabase};
 use dujiang_types::Code;
@@ -77,22 +77,32 @@ impl Workflow for ImportWorkflow {
         caller: &Caller,
         params: &ImportDatabase,
     ) -> ApiResult<Admission> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let database = &params.server.database;
-        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+        let unit = cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
 
         // An approved request passed this check when it was made.
         if !ctx.is_approval && !caller.has_certificate() {
-            check_address(app, &unit, database.address.ip())?;
+            check_address(cluster, &unit, database.address.ip())?;
         }
 
-        crate::import_source::check(app, &params.database, &params.server)?;
-        admit_import(app, &params.database, &database.to_string(), params.replace).await
+        crate::import_source::check(cluster, &params.database, &params.server)?;
+        admit_import(
+            cluster,
+            &params.database,
+            &database.to_string(),
+            params.replace,
+        )
+        .await
     }
 
-    async fn dry_run(app: &App, params: &ImportDatabase) -> ApiResult<Vec<String>> {
-        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
-        agents::call(app, &unit, &unit.status.home, preflight_command(params)).await
+    async fn dry_run(cluster: &Cluster, params: &ImportDatabase) -> ApiResult<Vec<String>> {
+        let unit = cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        agents::call(cluster, &unit, &unit.status.home, preflight_command(params)).await
     }
 
     async fn run(
@@ -102,23 +112,23 @@ impl Workflow for ImportWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut result = stored::<Option<ImportResult>>(operation)?.unwrap_or_default();
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let id = &params.database;
 
         let progress = match step {
             ImportStep::Preflight => {
-                let unit = import_target(app, id, Some(operation)).await?;
+                let unit = import_target(cluster, id, Some(operation)).await?;
                 let warnings = run_job(
-                    app,
+                    cluster,
                     operation,
                     (&unit, &unit.status.home),
                     preflight_command(params),
                 )
                 .await?;
-                log_warnings(app, operation, warnings)
+                log_warnings(cluster, operation, warnings)
             }
             ImportStep::Close => {
-                let mut unit = import_target(app, id, Some(operation)).await?;
+                let mut unit = import_target(cluster, id, Some(operation)).await?;
                 let import = DatabaseImport {
                     id: import_id(&operation.metadata.uid),
                     source: params.server.clone(),
@@ -132,21 +142,21 @@ impl Workflow for ImportWorkflow {
                     import.source.database,
                     import.id
                 );
-                operation.status.log("copying", reason, app.now());
+                operation.status.log("copying", reason, cluster.now());
                 set_import(&mut unit, Some(import));
-                close(app, &mut unit, operation);
+                close(cluster, &mut unit, operation);
                 ctx.txn.save(&unit)?;
                 Progress::Done
             }
             ImportStep::Open => {
                 let progress =
-                    retry_on_primary(app, operation, id, TransferCommand::Confirm).await?;
+                    retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await?;
                 if progress == Progress::Done {
                     let reason = format!(
                         "writes paused for {} ms; the source follows until `dujiang db import finalize`",
-                        result.hold.release(app.now())
+                        result.hold.release(cluster.now())
                     );
-                    operation.status.log("completed", reason, app.now());
+                    operation.status.log("completed", reason, cluster.now());
                 }
                 progress
             }
@@ -158,9 +168,9 @@ impl Workflow for ImportWorkflow {
     }
 
     async fn undo(ctx: &mut Context, params: &ImportDatabase, step: ImportStep) -> ApiResult<()> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let id = import_id(&ctx.operation_uid);
-        let unit = app
+        let unit = cluster
             .resources
             .get::<UnitSpec>(params.database.as_str())
             .await?;
@@ -174,7 +184,12 @@ impl Workflow for ImportWorkflow {
             ImportStep::Preflight => return Ok(()),
             ImportStep::Close => {
                 let run = |step| {
-                    agents::call::<()>(app, &unit, &unit.status.home, import_command(&unit, step))
+                    agents::call::<()>(
+                        cluster,
+                        &unit,
+                        &unit.status.home,
+                        import_command(&unit, step),
+                    )
                 };
                 run(ImportCommand::Discard).await?;
 
@@ -206,8 +221,8 @@ fn preflight_command(params: &ImportDatabase) -> Command {
 }
 
 /// An import makes a database host connect to an address, outside the flow rules. So the platform's settings must list it.
-fn check_address(app: &App, unit: &Unit, address: IpAddr) -> ApiResult<()> {
-    let cache = app.cache();
+fn check_address(cluster: &Cluster, unit: &Unit, address: IpAddr) -> ApiResult<()> {
+    let cache = cluster.unguarded_snapshot();
     let address = address.to_canonical();
     let tenant = unit.scope().tenant().unwrap_or_default();
 
@@ -242,8 +257,10 @@ async fn replicate(
     // Only the steps during which the source is sealed run during a pause.
     RequestHold::check(&operation.status).map_err(ApiError)?;
 
-    let app = &ctx.app;
-    let mut unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+    let cluster = &ctx.cluster;
+    let mut unit = cluster
+        .require::<UnitSpec>(params.database.as_str())
+        .await?;
     if require_import(&unit)?.epoch != unit.status.epoch || unit.status.phase != Phase::Serving {
         return Err(rejected(format!(
             "the primary of {} has changed, which ends logical replication; run the import again",
@@ -256,27 +273,27 @@ async fn replicate(
             let command = ImportCommand::Copy {
                 replace: params.replace,
             };
-            let warnings = import_job(app, operation, &unit, command).await?;
-            Ok(log_warnings(app, operation, warnings))
+            let warnings = import_job(cluster, operation, &unit, command).await?;
+            Ok(log_warnings(cluster, operation, warnings))
         }
         ImportStep::Compare => {
             let Some(rows) =
-                import_job::<u64>(app, operation, &unit, ImportCommand::Compare).await?
+                import_job::<u64>(cluster, operation, &unit, ImportCommand::Compare).await?
             else {
                 return Ok(Progress::Waiting);
             };
 
             result.rows_compared = rows;
             let reason = format!("the schemas and {rows} rows are equal; statistics are gathered");
-            operation.status.log("compared", reason, app.now());
+            operation.status.log("compared", reason, cluster.now());
             Ok(Progress::Done)
         }
         ImportStep::PrepareReverse => {
-            import_step(app, operation, &unit, ImportCommand::PrepareReverse).await
+            import_step(cluster, operation, &unit, ImportCommand::PrepareReverse).await
         }
         ImportStep::TakeOver => {
             result.hold = RequestHold::begin(&operation.status);
-            import_step(app, operation, &unit, ImportCommand::TakeOver).await
+            import_step(cluster, operation, &unit, ImportCommand::TakeOver).await
         }
         _ => {
             let reason = format!(
@@ -284,7 +301,7 @@ async fn replicate(
                 unit.name(),
                 params.server.database
             );
-            operation.status.log("switched", reason, app.now());
+            operation.status.log("switched", reason, cluster.now());
 
             set_stage(&mut unit, DatabaseImportStage::Switched);
             closure::reopen(&mut unit.status);

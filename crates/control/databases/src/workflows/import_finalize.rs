@@ -4,9 +4,9 @@ use dujiang_access::Action;
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::import::{FinalizeImport, ImportCommand};
 use dujiang_unit::controller::closure;
@@ -41,9 +41,9 @@ impl Workflow for FinalizeImportWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FinalizeImport) -> ApiResult<Admission> {
-        check_exclusive(&ctx.app, &params.database, EXCLUSIVE, None)?;
+        check_exclusive(&ctx.cluster, &params.database, EXCLUSIVE, None)?;
         let unit = ctx
-            .app
+            .cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
         let import = require_import(&unit)?;
@@ -67,14 +67,14 @@ impl Workflow for FinalizeImportWorkflow {
         step: FinalizeImportStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let id = &params.database;
         if step == FinalizeImportStep::Unpublish {
-            return retry_on_primary(app, operation, id, TransferCommand::Confirm).await;
+            return retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await;
         }
 
-        check_exclusive(app, id, EXCLUSIVE, Some(operation))?;
-        let mut unit = app.require::<UnitSpec>(id.as_str()).await?;
+        check_exclusive(cluster, id, EXCLUSIVE, Some(operation))?;
+        let mut unit = cluster.require::<UnitSpec>(id.as_str()).await?;
         let import = require_import(&unit)?;
         let is_switched = import.stage == DatabaseImportStage::Switched;
 
@@ -82,7 +82,7 @@ impl Workflow for FinalizeImportWorkflow {
             // A restore of the control store ends operations without an undo. Only the database knows how far this one got.
             FinalizeImportStep::Recover if import.stage == DatabaseImportStage::Copying => {
                 let Some(stage) = import_job::<DatabaseImportStage>(
-                    app,
+                    cluster,
                     operation,
                     &unit,
                     ImportCommand::Discard,
@@ -98,10 +98,10 @@ impl Workflow for FinalizeImportWorkflow {
                 Ok(Progress::Done)
             }
             FinalizeImportStep::Release if !params.without_source => {
-                import_step(app, operation, &unit, ImportCommand::Release).await
+                import_step(cluster, operation, &unit, ImportCommand::Release).await
             }
             FinalizeImportStep::Discard if !is_switched => {
-                import_step(app, operation, &unit, ImportCommand::Discard).await
+                import_step(cluster, operation, &unit, ImportCommand::Discard).await
             }
             FinalizeImportStep::Forget => {
                 let source = &import.source.database;
@@ -118,7 +118,7 @@ impl Workflow for FinalizeImportWorkflow {
                 } else {
                     format!("{source} serves, and {} has none of its data", unit.name())
                 };
-                operation.status.log("finalized", reason, app.now());
+                operation.status.log("finalized", reason, cluster.now());
 
                 set_import(&mut unit, None);
                 closure::reopen(&mut unit.status);

@@ -4,10 +4,10 @@ use dujiang_access::Action;
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::import::{ImportCommand, RollBackImport};
 use dujiang_hosts::tasks;
 use dujiang_types::UnitId;
@@ -47,7 +47,7 @@ impl Workflow for RollBackImportWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RollBackImport) -> ApiResult<Admission> {
-        let unit = switched_unit(&ctx.app, &params.database, None).await?;
+        let unit = switched_unit(&ctx.cluster, &params.database, None).await?;
         let source = &require_import(&unit)?.source.database;
         Ok(Admission::new(format!(
             "close {}, and return its data to {source}",
@@ -61,32 +61,37 @@ impl Workflow for RollBackImportWorkflow {
         step: RollbackStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let mut unit = match step {
             RollbackStep::Preflight | RollbackStep::Close => {
-                switched_unit(app, &params.database, Some(operation)).await?
+                switched_unit(cluster, &params.database, Some(operation)).await?
             }
-            _ => app.require::<UnitSpec>(params.database.as_str()).await?,
+            _ => {
+                cluster
+                    .require::<UnitSpec>(params.database.as_str())
+                    .await?
+            }
         };
         let source = require_import(&unit)?.source.database.to_string();
 
         match step {
             RollbackStep::Preflight => {
-                return import_step(app, operation, &unit, ImportCommand::PrepareRollback).await;
+                return import_step(cluster, operation, &unit, ImportCommand::PrepareRollback)
+                    .await;
             }
             RollbackStep::Close => {
-                close(app, &mut unit, operation);
+                close(cluster, &mut unit, operation);
                 ctx.txn.save(&unit)?;
             }
             RollbackStep::HandBack => {
                 let Some(rows) =
-                    import_job::<u64>(app, operation, &unit, ImportCommand::HandBack).await?
+                    import_job::<u64>(cluster, operation, &unit, ImportCommand::HandBack).await?
                 else {
                     return Ok(Progress::Waiting);
                 };
                 operation
                     .status
-                    .log("compared", format!("{rows} rows are equal"), app.now());
+                    .log("compared", format!("{rows} rows are equal"), cluster.now());
             }
             RollbackStep::Switch => {
                 let reason = format!(
@@ -101,17 +106,17 @@ impl Workflow for RollBackImportWorkflow {
                 ctx.txn.save(&unit)?;
             }
             RollbackStep::Release => {
-                match import_step(app, operation, &unit, ImportCommand::Release).await {
+                match import_step(cluster, operation, &unit, ImportCommand::Release).await {
                     Ok(Progress::Done) => {
                         let reason = format!(
                             "{source} accepts writes again, and {} stays closed",
                             unit.name()
                         );
-                        operation.status.log("completed", reason, app.now());
+                        operation.status.log("completed", reason, cluster.now());
                     }
                     Err(error) if error.0.status < 500 => {
-                        tasks::repeat(app, operation).await?;
-                        return Ok(wait(operation, error.0.detail, app.now()));
+                        tasks::repeat(cluster, operation).await?;
+                        return Ok(wait(operation, error.0.detail, cluster.now()));
                     }
                     other => return other,
                 }
@@ -125,7 +130,7 @@ impl Workflow for RollBackImportWorkflow {
         // Only an operation that has reached this step has closed the unit.
         if step == RollbackStep::HandBack {
             let mut unit = ctx
-                .app
+                .cluster
                 .require::<UnitSpec>(params.database.as_str())
                 .await?;
             closure::reopen(&mut unit.status);
@@ -136,9 +141,9 @@ impl Workflow for RollBackImportWorkflow {
 }
 
 /// The unit, if it serves the data of an import that is not finalized.
-async fn switched_unit(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<Unit> {
-    check_exclusive(app, id, EXCLUSIVE, own)?;
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+async fn switched_unit(cluster: &Cluster, id: &UnitId, own: Option<&Operation>) -> ApiResult<Unit> {
+    check_exclusive(cluster, id, EXCLUSIVE, own)?;
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
 
     let stage = require_import(&unit)?.stage;
     if stage != DatabaseImportStage::Switched {

@@ -5,10 +5,10 @@ use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Closure, Unit, UnitSpec};
-use dujiang_apiserver::deletion::require_live;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Admission;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::deletion::require_live;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Admission;
 use dujiang_database::command::Command;
 use dujiang_database::import::ImportCommand;
 use dujiang_types::{OperationId, UnitId};
@@ -21,17 +21,17 @@ use crate::agents::rejected;
 
 /// The unit, if an import can fill it now.
 pub(super) async fn import_target(
-    app: &App,
+    cluster: &Cluster,
     id: &UnitId,
     own: Option<&Operation>,
 ) -> ApiResult<Unit> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     require_live(&unit.metadata)?;
-    check_exclusive(app, id, EXCLUSIVE, own)?;
+    check_exclusive(cluster, id, EXCLUSIVE, own)?;
     check_unlinked(&unit)?;
     check_open(&unit)?;
 
-    let reader = app.cache.reader();
+    let reader = cluster.cache.reader();
     let application = ApplicationSpec::key(unit.spec.application.as_str());
     for other in reader.referring::<UnitSpec>(&application) {
         if other.spec.slots.is_empty() == (other.id() == unit.id()) {
@@ -60,12 +60,12 @@ pub(super) fn check_open(unit: &Unit) -> ApiResult<()> {
 /// Accepts an import of `subject`. No hook reconciles or checks imported data, so replacing the data of an application that
 /// has hooks always needs approval.
 pub(super) async fn admit_import(
-    app: &App,
+    cluster: &Cluster,
     id: &UnitId,
     subject: &str,
     replace: bool,
 ) -> ApiResult<Admission> {
-    let unit = import_target(app, id, None).await?;
+    let unit = import_target(cluster, id, None).await?;
     if !replace {
         return Ok(Admission::new(format!(
             "import {subject} into {}",
@@ -73,7 +73,7 @@ pub(super) async fn admit_import(
         )));
     }
 
-    let application = app
+    let application = cluster
         .require::<ApplicationSpec>(unit.spec.application.as_str())
         .await?;
     let summary = format!("drop all data of {}, and import {subject}", unit.name());
@@ -109,11 +109,11 @@ pub(super) fn set_stage(unit: &mut Unit, stage: DatabaseImportStage) {
 }
 
 /// Closes the unit until the operation reopens it.
-pub(super) fn close(app: &App, unit: &mut Unit, operation: &Operation) {
+pub(super) fn close(cluster: &Cluster, unit: &mut Unit, operation: &Operation) {
     let closed = Closure {
         reason: format!("{} is in progress", operation.name()),
         operation: OperationId::new(operation.id()).ok(),
-        since: app.now(),
+        since: cluster.now(),
     };
     closure::close(&mut unit.status, closed);
 }
@@ -129,29 +129,35 @@ pub(super) fn import_command(unit: &Unit, step: ImportCommand) -> Command {
 
 /// Starts or polls a step on the primary. `None` means that the workflow must wait.
 pub(super) async fn import_job<T: DeserializeOwned>(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     unit: &Unit,
     step: ImportCommand,
 ) -> ApiResult<Option<T>> {
     let command = import_command(unit, step);
-    Box::pin(run_job(app, operation, (unit, &unit.status.home), command)).await
+    Box::pin(run_job(
+        cluster,
+        operation,
+        (unit, &unit.status.home),
+        command,
+    ))
+    .await
 }
 
 /// Like [`import_job`], for a step without a result.
 pub(super) async fn import_step(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     unit: &Unit,
     step: ImportCommand,
 ) -> ApiResult<Progress> {
-    let outcome = import_job::<()>(app, operation, unit, step).await?;
+    let outcome = import_job::<()>(cluster, operation, unit, step).await?;
     Ok(outcome.map_or(Progress::Waiting, |()| Progress::Done))
 }
 
 /// Completes a step once its task has returned warnings, and logs them.
 pub(super) fn log_warnings(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     warnings: Option<Vec<String>>,
 ) -> Progress {
@@ -160,7 +166,7 @@ pub(super) fn log_warnings(
     };
 
     for warning in warnings {
-        operation.status.log("warning", warning, app.now());
+        operation.status.log("warning", warning, cluster.now());
     }
     Progress::Done
 }

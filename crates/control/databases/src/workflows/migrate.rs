@@ -4,10 +4,10 @@ use dujiang_access::Action;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
 use dujiang_database::schema::{SchemaDrift, checksum};
@@ -51,15 +51,17 @@ impl Workflow for MigrateWorkflow {
         _: &Caller,
         MigrateDatabase { database, plan }: &MigrateDatabase,
     ) -> ApiResult<Admission> {
-        ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
-        let summary = format!("{database}: {}", describe(&ctx.app, plan).await?);
-        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+        ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
+        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
+        let summary = format!("{database}: {}", describe(&ctx.cluster, plan).await?);
+        Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))
     }
 
-    async fn dry_run(app: &App, params: &MigrateDatabase) -> ApiResult<Vec<String>> {
-        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
-        pending(app, &unit, &params.plan).await?;
+    async fn dry_run(cluster: &Cluster, params: &MigrateDatabase) -> ApiResult<Vec<String>> {
+        let unit = cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        pending(cluster, &unit, &params.plan).await?;
         Ok(Vec::new())
     }
 
@@ -69,25 +71,25 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app;
-        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        let cluster = &ctx.cluster;
+        let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
         if let MigrateStep::Preflight = step {
-            check_exclusive(app, database, EXCLUSIVE, Some(operation))?;
-            let (versions, checksums) = pending(app, &unit, plan).await?;
-            ctx.txn = applied::record(app, &unit, &checksums)?;
+            check_exclusive(cluster, database, EXCLUSIVE, Some(operation))?;
+            let (versions, checksums) = pending(cluster, &unit, plan).await?;
+            ctx.txn = applied::record(cluster, &unit, &checksums)?;
             operation.status.result = Some(json!(versions));
             return Ok(Progress::Done);
         }
 
         let mut remaining: Vec<i32> = stored(operation)?;
-        let next = migrations(app, plan)
+        let next = migrations(cluster, plan)
             .await?
             .into_iter()
             .find(|migration| remaining.contains(&migration.version));
         let Some(migration) = next else {
             operation
                 .status
-                .log("migrated", "no migration is pending", ctx.app.now());
+                .log("migrated", "no migration is pending", ctx.cluster.now());
             return Ok(Progress::Done);
         };
 
@@ -95,7 +97,7 @@ impl Workflow for MigrateWorkflow {
             return Ok(wait(
                 operation,
                 format!("{database} is {}", unit.status.phase),
-                ctx.app.now(),
+                ctx.cluster.now(),
             ));
         }
 
@@ -114,24 +116,30 @@ impl Workflow for MigrateWorkflow {
 
         let label = format!("migration {version} in epoch {}", unit.status.epoch);
 
-        match agents::poll::<()>(app, operation, &label, (&unit, &unit.status.home), command)
-            .await?
+        match agents::poll::<()>(
+            cluster,
+            operation,
+            &label,
+            (&unit, &unit.status.home),
+            command,
+        )
+        .await?
         {
             Poll::Done(()) => {
-                let mut checksums = applied::read(&app.cache.reader(), &unit)?;
+                let mut checksums = applied::read(&cluster.cache.reader(), &unit)?;
                 checksums.insert(version, sum.clone());
-                ctx.txn = applied::record(app, &unit, &checksums)?;
+                ctx.txn = applied::record(cluster, &unit, &checksums)?;
 
                 remaining.retain(|pending| *pending != version);
                 operation.status.result = Some(json!(remaining));
                 operation.status.log(
                     "applied",
                     format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),
-                    ctx.app.now(),
+                    ctx.cluster.now(),
                 );
             }
             Poll::Running => {}
-            Poll::Unreachable(cause) => return Ok(wait(operation, cause, ctx.app.now())),
+            Poll::Unreachable(cause) => return Ok(wait(operation, cause, ctx.cluster.now())),
         }
 
         Ok(Progress::Waiting)
@@ -139,8 +147,8 @@ impl Workflow for MigrateWorkflow {
 }
 
 /// The migrations to which the plan refers.
-async fn migrations(app: &App, plan: &MigrationPlan) -> ApiResult<Vec<Migration>> {
-    let set = app
+async fn migrations(cluster: &Cluster, plan: &MigrationPlan) -> ApiResult<Vec<Migration>> {
+    let set = cluster
         .require::<MigrationSetSpec>(plan.application.as_str())
         .await?;
     if set.metadata.revision != plan.revision {
@@ -154,14 +162,14 @@ async fn migrations(app: &App, plan: &MigrationPlan) -> ApiResult<Vec<Migration>
 }
 
 /// Validates a plan, and summarizes it for an approver.
-pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<String> {
+pub(super) async fn describe(cluster: &Cluster, plan: &MigrationPlan) -> ApiResult<String> {
     if !(1..=LOCK_TIMEOUT_MS_MAX).contains(&plan.lock_timeout_ms) {
         return Err(ApiError::invalid(format!(
             "lock_timeout_ms: must be between 1 and {LOCK_TIMEOUT_MS_MAX}"
         )));
     }
 
-    let last = migrations(app, plan)
+    let last = migrations(cluster, plan)
         .await?
         .last()
         .map_or(0, |migration| migration.version);
@@ -173,7 +181,7 @@ pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<Strin
 
 /// The versions that a unit has yet to apply, and those that it has applied. Fails if one of these was edited.
 pub(super) async fn pending(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     plan: &MigrationPlan,
 ) -> ApiResult<(Vec<i32>, Checksums)> {
@@ -186,13 +194,13 @@ pub(super) async fn pending(
         )));
     }
 
-    let state = agents::call(app, unit, &unit.status.home, Command::InspectSchema).await?;
+    let state = agents::call(cluster, unit, &unit.status.home, Command::InspectSchema).await?;
     let SchemaDrift {
         version,
         pending,
         edited,
         ..
-    } = SchemaDrift::of(&state, &migrations(app, plan).await?);
+    } = SchemaDrift::of(&state, &migrations(cluster, plan).await?);
 
     if !edited.is_empty() {
         let edited = join(edited);

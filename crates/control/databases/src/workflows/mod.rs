@@ -28,7 +28,7 @@ pub(crate) mod write_access;
 
 use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
 
-pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
+pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflows) {
     workflows.register::<backup::BackupWorkflow>();
     workflows.register::<cancel_session::CancelSessionWorkflow>();
     workflows.register::<delete_copy::DeleteCopyWorkflow>();

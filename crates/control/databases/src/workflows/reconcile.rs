@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::operation::ReconcileUnit;
 use dujiang_database::reconciliation::{Peer, PeerRole, ReconciliationReport};
@@ -27,7 +27,7 @@ impl Workflow for ReconcileWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ReconcileUnit) -> ApiResult<Admission> {
         let unit = ctx
-            .app
+            .cluster
             .require::<UnitSpec>(params.database.as_str())
             .await?;
         Ok(Admission::harmless(format!("reconcile {}", unit.name())))
@@ -40,10 +40,15 @@ impl Workflow for ReconcileWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         ctx.retry_after = Some(CALL_INTERVAL);
-        let app = &ctx.app;
-        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+        let cluster = &ctx.cluster;
+        let unit = cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
 
-        let mut others = lineage::units(&app.cache(), unit.spec.application.as_str());
+        let mut others = lineage::units(
+            &cluster.unguarded_snapshot(),
+            unit.spec.application.as_str(),
+        );
         others.retain(|other| other.id() != unit.id() && !other.spec.slots.is_empty());
 
         let mut peers = Vec::new();
@@ -53,11 +58,11 @@ impl Workflow for ReconcileWorkflow {
                     "{} must serve, because it may have the other side of lost commits",
                     other.name()
                 );
-                return Ok(wait(operation, reason, app.now()));
+                return Ok(wait(operation, reason, cluster.now()));
             }
 
             peers.push(Peer {
-                publisher: publisher(app, &other).await?,
+                publisher: publisher(cluster, &other).await?,
                 slots: other.spec.slots,
                 role: PeerRole::Live,
             });
@@ -67,7 +72,8 @@ impl Workflow for ReconcileWorkflow {
             operation: operation.id().to_owned(),
             peers,
         };
-        let attempt = retry_for_result::<Option<ReconciliationReport>>(app, operation, &unit, step);
+        let attempt =
+            retry_for_result::<Option<ReconciliationReport>>(cluster, operation, &unit, step);
         let reason = match Box::pin(attempt).await? {
             None => return Ok(Progress::Waiting),
             Some(None) => {
@@ -76,7 +82,7 @@ impl Workflow for ReconcileWorkflow {
             Some(Some(report)) => report.to_string(),
         };
 
-        operation.status.log("reconciled", reason, app.now());
+        operation.status.log("reconciled", reason, cluster.now());
         Ok(Progress::Done)
     }
 }

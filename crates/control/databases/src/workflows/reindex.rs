@@ -9,11 +9,11 @@ use dujiang_access::Action;
 use dujiang_api::dependency::DependencyKind;
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::unit::{Closure, Phase, Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_database::report::ReindexOutcome;
@@ -74,9 +74,9 @@ impl Workflow for ReindexWorkflow {
         _: &Caller,
         ReindexDatabase { database, to }: &ReindexDatabase,
     ) -> ApiResult<Admission> {
-        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
-        if is_platform_upgrading(&ctx.app) {
+        let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
+        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
+        if is_platform_upgrading(&ctx.cluster) {
             return Err(rejected(
                 "hosts of the previous version cannot reindex; run `dujiang platform finalize` first",
             ));
@@ -85,11 +85,11 @@ impl Workflow for ReindexWorkflow {
         let summary = match to {
             None => format!("reindex {database}"),
             Some(to) => {
-                check_move(&ctx.app, &unit, to)?;
+                check_move(&ctx.cluster, &unit, to)?;
                 format!("close {database}, move it to {to}, and reindex it")
             }
         };
-        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+        Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))
     }
 
     async fn run(
@@ -99,12 +99,12 @@ impl Workflow for ReindexWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         match (step, to) {
-            (ReindexStep::Reindex, _) => reindex(&ctx.app, database, operation).await,
+            (ReindexStep::Reindex, _) => reindex(&ctx.cluster, database, operation).await,
             (ReindexStep::Reopen, _) => reopen(ctx, database, operation).await,
             (_, None) => Ok(Progress::Done),
             (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation).await,
             (ReindexStep::Seal, Some(_)) => {
-                retry_on_primary(&ctx.app, operation, database, TransferCommand::Close).await
+                retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Close).await
             }
             (ReindexStep::Move, Some(to)) => move_to(ctx, database, to, operation).await,
         }
@@ -126,11 +126,11 @@ impl Workflow for ReindexWorkflow {
 }
 
 /// Fails unless the unit could move to `to` once it is closed, so that it is not closed in vain.
-fn check_move(app: &App, unit: &Unit, to: &DcId) -> ApiResult<()> {
+fn check_move(cluster: &Cluster, unit: &Unit, to: &DcId) -> ApiResult<()> {
     check_open(unit)?;
     check_unlinked(unit)?;
 
-    match closed_move_rejection(&ObservedState::of(app, unit), unit, to) {
+    match closed_move_rejection(&ObservedState::of(cluster, unit), unit, to) {
         Some(rejection) => Err(rejected(rejection)),
         None => Ok(()),
     }
@@ -167,11 +167,11 @@ async fn close(
     let mut unit = ctx.lock_unit(id).await?;
 
     if !is_closed_by(&unit, &name) {
-        check_move(&ctx.app, &unit, to)?;
+        check_move(&ctx.cluster, &unit, to)?;
         let closed = Closure {
             reason: format!("it is being reindexed; see `dujiang operation watch {name}`"),
             operation: Some(name.clone()),
-            since: ctx.app.now(),
+            since: ctx.cluster.now(),
         };
         closure::close(&mut unit.status, closed);
         ctx.txn.save(&unit)?;
@@ -189,7 +189,10 @@ async fn reopen(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> Ap
     let name = OperationId::new(operation.name()).map_err(ApiError::internal)?;
     let mut unit = ctx.lock_unit(id).await?;
     let home = &unit.status.home;
-    let remaining = mismatch::find(&ObservedState::of(&ctx.app, &unit).view(&unit, None), home);
+    let remaining = mismatch::find(
+        &ObservedState::of(&ctx.cluster, &unit).view(&unit, None),
+        home,
+    );
 
     if let Some(dependency) = remaining {
         let reason =
@@ -197,7 +200,7 @@ async fn reopen(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> Ap
 
         // The report about a repaired collation arrives a moment later. No reindex repairs an extension.
         return if dependency.kind == DependencyKind::Collation {
-            Ok(wait(operation, reason, ctx.app.now()))
+            Ok(wait(operation, reason, ctx.cluster.now()))
         } else {
             Err(rejected(reason))
         };
@@ -220,7 +223,7 @@ async fn undo_close(ctx: &mut Context, id: &UnitId, operation: &OperationId) -> 
 
         // A unit that has already moved must not serve, not even for a moment.
         mismatch::close_if_found(
-            &ObservedState::of(&ctx.app, &unit).view(&unit, None),
+            &ObservedState::of(&ctx.cluster, &unit).view(&unit, None),
             &mut status,
         );
         unit.status = status;
@@ -237,8 +240,8 @@ async fn move_to(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let mut progress: ReindexProgress = stored(operation)?;
-    let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
-    let now = ctx.app.now();
+    let unit = ctx.cluster.require::<UnitSpec>(id.as_str()).await?;
+    let now = ctx.cluster.now();
     if !ctx.active_on(id).is_empty() || unit.status.phase != Phase::Serving {
         return Ok(Progress::Waiting);
     }
@@ -253,7 +256,7 @@ async fn move_to(
         )));
     }
 
-    let observed = ObservedState::of(&ctx.app, &unit);
+    let observed = ObservedState::of(&ctx.cluster, &unit);
     if let Some(rejection) = move_rejection(&observed.view(&unit, None), to) {
         return Ok(wait(operation, rejection.to_string(), now));
     }
@@ -273,19 +276,23 @@ async fn move_to(
 }
 
 /// After a move or a failover, the repair starts over on the new primary, which may have yet another library.
-async fn reindex(app: &App, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+async fn reindex(cluster: &Cluster, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     if unit.status.phase != Phase::Serving {
-        return Ok(wait(operation, format!("{id} is not serving"), app.now()));
+        return Ok(wait(
+            operation,
+            format!("{id} is not serving"),
+            cluster.now(),
+        ));
     }
 
     let label = format!("epoch {}", unit.status.epoch);
     let primary = (&unit, &unit.status.home);
     let outcome: ReindexOutcome =
-        match agents::poll(app, operation, &label, primary, Command::Reindex).await? {
+        match agents::poll(cluster, operation, &label, primary, Command::Reindex).await? {
             Poll::Done(outcome) => outcome,
             Poll::Running => return Ok(Progress::Waiting),
-            Poll::Unreachable(cause) => return Ok(wait(operation, cause, app.now())),
+            Poll::Unreachable(cause) => return Ok(wait(operation, cause, cluster.now())),
         };
 
     if !outcome.obstacles.is_empty() {
@@ -300,6 +307,6 @@ async fn reindex(app: &App, id: &UnitId, operation: &mut Operation) -> ApiResult
         "indexes rebuilt: {}; all collation versions match the primary's libraries",
         outcome.indexes
     );
-    operation.status.log("reindexed", reason, app.now());
+    operation.status.log("reindexed", reason, cluster.now());
     Ok(Progress::Done)
 }

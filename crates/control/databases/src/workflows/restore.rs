@@ -3,11 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::{BackupSource, LineageError};
 use dujiang_database::operation::RestoreDatabase;
@@ -72,10 +71,10 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
-        let unit = require_repository(&ctx.app, database).await?;
-        check_exclusive(&ctx.app, database, &[RestoreDatabase::TYPE], None)?;
+        let unit = require_repository(&ctx.cluster, database).await?;
+        check_exclusive(&ctx.cluster, database, &[RestoreDatabase::TYPE], None)?;
 
-        let view = agents::view(&ctx.app, &unit);
+        let view = agents::view(&ctx.cluster, &unit);
         if let Some((dc, _)) = view.find_copy(copy) {
             return Err(rejected(format!(
                 "{database} already has a copy {copy} in {dc}"
@@ -88,7 +87,7 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
-        if matches!(to, RecoveryTarget::Time(time) if *time > ctx.app.now()) {
+        if matches!(to, RecoveryTarget::Time(time) if *time > ctx.cluster.now()) {
             let windows = view
                 .backups()
                 .map(|backups| format!("; {}", describe_windows(&backups.windows)));
@@ -99,8 +98,8 @@ impl Workflow for RestoreWorkflow {
         }
 
         // The preflight explains a source that cannot be found.
-        if let Ok(source) = find_source(&ctx.app, &unit, params) {
-            sources::check_reported_damage(&ctx.app, &source, to)?;
+        if let Ok(source) = find_source(&ctx.cluster, &unit, params) {
+            sources::check_reported_damage(&ctx.cluster, &source, to)?;
         }
 
         Ok(Admission::harmless(format!(
@@ -108,11 +107,11 @@ impl Workflow for RestoreWorkflow {
         )))
     }
 
-    async fn dry_run(app: &App, params: &RestoreDatabase) -> ApiResult<Vec<String>> {
-        let unit = require_repository(app, &params.database).await?;
-        let RestorePlan { dc, source } = place(app, &unit, params)?;
+    async fn dry_run(cluster: &Cluster, params: &RestoreDatabase) -> ApiResult<Vec<String>> {
+        let unit = require_repository(cluster, &params.database).await?;
+        let RestorePlan { dc, source } = place(cluster, &unit, params)?;
 
-        let check = sources::check_repository(app, (&unit, &dc), &source, &params.to);
+        let check = sources::check_repository(cluster, (&unit, &dc), &source, &params.to);
         Box::pin(check).await?;
         Ok(Vec::new())
     }
@@ -126,17 +125,17 @@ impl Workflow for RestoreWorkflow {
         let RestoreDatabase {
             database, copy, to, ..
         } = params;
-        let unit = require_repository(&ctx.app, database).await?;
+        let unit = require_repository(&ctx.cluster, database).await?;
 
         if step == RestoreStep::Preflight {
             check_exclusive(
-                &ctx.app,
+                &ctx.cluster,
                 database,
                 &[RestoreDatabase::TYPE],
                 Some(operation),
             )?;
             ctx.retry_after = Some(CALL_INTERVAL);
-            return Box::pin(plan(&ctx.app, operation, &unit, params)).await;
+            return Box::pin(plan(&ctx.cluster, operation, &unit, params)).await;
         }
 
         let RestorePlan { dc, source } = stored(operation)?;
@@ -148,7 +147,7 @@ impl Workflow for RestoreWorkflow {
         };
 
         let Some(restored) =
-            run_job::<DatabaseCopy>(&ctx.app, operation, (&unit, &dc), command).await?
+            run_job::<DatabaseCopy>(&ctx.cluster, operation, (&unit, &dc), command).await?
         else {
             return Ok(Progress::Waiting);
         };
@@ -159,7 +158,7 @@ impl Workflow for RestoreWorkflow {
             "the copy {copy} in {dc} holds {database} as of {:.0}",
             restored.recovered_until.unwrap_or_default()
         );
-        operation.status.log("restored", reason, ctx.app.now());
+        operation.status.log("restored", reason, ctx.cluster.now());
         operation.status.result =
             Some(json!({"dc": dc, "series": source.series, "copy": restored}));
         Ok(Progress::Done)
@@ -167,11 +166,11 @@ impl Workflow for RestoreWorkflow {
 
     async fn undo(ctx: &mut Context, params: &RestoreDatabase, step: RestoreStep) -> ApiResult<()> {
         if step == RestoreStep::Restore {
-            delete_everywhere(&ctx.app, &params.database, &params.copy, true).await?;
+            delete_everywhere(&ctx.cluster, &params.database, &params.copy, true).await?;
 
             let plan = ctx.operation_result.clone().map(serde_json::from_value);
             if let Some(Ok(RestorePlan { source, .. })) = plan {
-                Box::pin(sources::request_verification(&ctx.app, &source)).await;
+                Box::pin(sources::request_verification(&ctx.cluster, &source)).await;
             }
         }
         Ok(())
@@ -180,11 +179,11 @@ impl Workflow for RestoreWorkflow {
 
 /// The named series, or else that of the database which served the unit's slots at the target.
 fn find_source(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     params: &RestoreDatabase,
 ) -> Result<BackupSource, LineageError> {
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let known = lineage::of(&cache, &unit.spec.application);
     let slots = &unit.spec.slots;
 
@@ -200,14 +199,14 @@ fn find_source(
 }
 
 /// Chooses the source and the destination from the store and the reports, without asking a host.
-fn place(app: &App, unit: &Unit, params: &RestoreDatabase) -> ApiResult<RestorePlan> {
+fn place(cluster: &Cluster, unit: &Unit, params: &RestoreDatabase) -> ApiResult<RestorePlan> {
     let target = &params.to;
-    let view = agents::view(app, unit);
+    let view = agents::view(cluster, unit);
     let dc = params
         .dc
         .clone()
         .map_or_else(|| agents::worker(unit, &view), Ok)?;
-    let source = find_source(app, unit, params).map_err(|error| {
+    let source = find_source(cluster, unit, params).map_err(|error| {
         let windows = view
             .backups()
             .map(|status| format!("; {}", describe_windows(&status.windows)));
@@ -222,20 +221,20 @@ fn place(app: &App, unit: &Unit, params: &RestoreDatabase) -> ApiResult<RestoreP
 
 /// Checks that the target is reachable, and stores a [`RestorePlan`].
 async fn plan(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     unit: &Unit,
     params: &RestoreDatabase,
 ) -> ApiResult<Progress> {
-    let RestorePlan { dc, source } = place(app, unit, params)?;
+    let RestorePlan { dc, source } = place(cluster, unit, params)?;
     let Some(backup) =
-        sources::check_reachable(app, operation, (unit, &dc), &source, &params.to).await?
+        sources::check_reachable(cluster, operation, (unit, &dc), &source, &params.to).await?
     else {
         return Ok(Progress::Waiting);
     };
 
     let reason = format!("restoring backup {} in {dc}", backup.label);
-    operation.status.log("restoring", reason, app.now());
+    operation.status.log("restoring", reason, cluster.now());
     operation.status.result = Some(json!(RestorePlan { dc, source }));
     Ok(Progress::Done)
 }

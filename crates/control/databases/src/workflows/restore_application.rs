@@ -3,10 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::kinds::derived_name;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_workflow::{Progress, Step};
@@ -83,15 +83,15 @@ impl Workflow for RestoreApplicationWorkflow {
         params: &RestoreApplication,
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
-        let request = Box::pin(restore_checks::validate(&ctx.app, params, None)).await?;
-        request.check_reports(&ctx.app)?;
+        let request = Box::pin(restore_checks::validate(&ctx.cluster, params, None)).await?;
+        request.check_reports(&ctx.cluster)?;
 
         Ok(Admission::new(restore_checks::summary(params)).approval(APPROVAL_TTL))
     }
 
-    async fn dry_run(app: &App, params: &RestoreApplication) -> ApiResult<Vec<String>> {
-        let request = Box::pin(restore_checks::validate(app, params, None)).await?;
-        Box::pin(request.check_repositories(app)).await?;
+    async fn dry_run(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
+        let request = Box::pin(restore_checks::validate(cluster, params, None)).await?;
+        Box::pin(request.check_repositories(cluster)).await?;
         Ok(Vec::new())
     }
 
@@ -105,19 +105,19 @@ impl Workflow for RestoreApplicationWorkflow {
         if matches!(
             step,
             RecoveryStep::Plan | RecoveryStep::Close | RecoveryStep::Confirm
-        ) && let Some(reason) = unconfirmed_gateways(&ctx.app, params)
+        ) && let Some(reason) = unconfirmed_gateways(&ctx.cluster, params)
         {
             ctx.retry_after = Some(CALL_INTERVAL);
-            return Ok(wait(operation, reason, ctx.app.now()));
+            return Ok(wait(operation, reason, ctx.cluster.now()));
         }
 
         if matches!(step, RecoveryStep::Plan | RecoveryStep::Close) {
-            Box::pin(recorder::check_writable(&ctx.app, &params.application)).await?;
+            Box::pin(recorder::check_writable(&ctx.cluster, &params.application)).await?;
         }
 
         if step == RecoveryStep::Plan {
             let request = Box::pin(restore_checks::validate(
-                &ctx.app,
+                &ctx.cluster,
                 params,
                 Some(&*operation),
             ))
@@ -131,7 +131,7 @@ impl Workflow for RestoreApplicationWorkflow {
 
         // Hours may have passed, in which a flow rule or a zone may have changed.
         if step == RecoveryStep::Confirm {
-            Box::pin(restore_checks::source(&ctx.app, params)).await?;
+            Box::pin(restore_checks::source(&ctx.cluster, params)).await?;
         }
 
         let mut attempt = Attempt::resume(ctx, operation)?;

@@ -8,12 +8,12 @@ use dujiang_api::operation::{Operation, OperationState, Params as _, Target};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::publication::SubscriptionSpec;
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::state::App;
-use dujiang_apiserver::{also_audit_in, approval, authz};
-use dujiang_cache::ResourceCache;
+use dujiang_control_core::audit::also_audit_in;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
+use dujiang_control_core::{Cluster, approval, authz};
 use dujiang_database::lineage::Lineage;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_database::reconciliation::Purpose;
@@ -53,8 +53,8 @@ pub(super) async fn authorize_source(
         return Ok(());
     };
 
-    let app = &ctx.app;
-    let target = app
+    let cluster = &ctx.cluster;
+    let target = cluster
         .require::<ApplicationSpec>(params.application.as_str())
         .await?;
     let (scope, id) = resolve(&target, reference)?;
@@ -67,7 +67,7 @@ pub(super) async fn authorize_source(
     let mut attributes = Target::new(ApplicationSpec::PLURAL, id.as_str()).attributes();
     attributes.scope = scope;
     authz::authorize(
-        app,
+        cluster,
         caller,
         action,
         ApplicationSpec::PLURAL,
@@ -104,18 +104,19 @@ fn reaches_outside(cache: &ResourceCache, environment: &Scope) -> bool {
 }
 
 /// The application whose backups are restored. Fails unless its data may enter the one that is overwritten.
-pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<AppId> {
+pub(super) async fn source(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<AppId> {
     let Some(reference) = &params.source else {
         return Ok(params.application.clone());
     };
 
-    let target = app
+    let target = cluster
         .require::<ApplicationSpec>(params.application.as_str())
         .await?;
     let (_, id) = resolve(&target, reference)?;
-    let origin = app.require::<ApplicationSpec>(&id).await?;
-    let origin_zone = approval::zone_of_resource(app, ApplicationSpec::PLURAL, &id).await?;
-    let target_zone = approval::zone_of_resource(app, ApplicationSpec::PLURAL, target.id()).await?;
+    let origin = cluster.require::<ApplicationSpec>(&id).await?;
+    let origin_zone = approval::zone_of_resource(cluster, ApplicationSpec::PLURAL, &id).await?;
+    let target_zone =
+        approval::zone_of_resource(cluster, ApplicationSpec::PLURAL, target.id()).await?;
 
     let obstacle = if origin.scope() == target.scope() {
         "they are in the same environment, whose services the copy could call; choose another one"
@@ -125,7 +126,7 @@ pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<
         "they are in different zones, and nothing is masked; use an environment in the same zone"
     } else if origin.spec.sdk != target.spec.sdk {
         "only one of them uses the SDK; deploy the same program"
-    } else if reaches_outside(&app.cache(), target.scope()) {
+    } else if reaches_outside(&cluster.unguarded_snapshot(), target.scope()) {
         "the copy could have effects outside its environment; first delete the flow rules and subscriptions that lead out of it"
     } else if params.only.is_some() {
         "one unit would not agree with the others; restore all units"
@@ -142,32 +143,32 @@ pub(super) async fn source(app: &App, params: &RestoreApplication) -> ApiResult<
 
 /// Checks a request against the store, and against the operations that were created before `own` if that is given.
 pub(super) async fn validate(
-    app: &App,
+    cluster: &Cluster,
     params: &RestoreApplication,
     own: Option<&Operation>,
 ) -> ApiResult<Request> {
-    let application = app
+    let application = cluster
         .require::<ApplicationSpec>(params.application.as_str())
         .await?;
     let name = application.name();
-    let origin = source(app, params).await?;
+    let origin = source(cluster, params).await?;
 
     if application.metadata.deleted_at.is_some() {
         return Err(rejected(format!(
             "{name} is deleted; run `dujiang undelete app {name}` first"
         )));
     }
-    if let Some(time) = params.time.filter(|time| *time > app.now()) {
+    if let Some(time) = params.time.filter(|time| *time > cluster.now()) {
         return Err(rejected(format!("{time} is in the future")));
     }
 
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let known = lineage::of(&cache, &origin);
     let mut units = owners(&cache, &params.application);
     if units.is_empty() {
         return Err(rejected(format!("{name} has no database")));
     }
-    check_idle(app, &params.application, &units, own)?;
+    check_idle(cluster, &params.application, &units, own)?;
     check_barrier(&lineage::of(&cache, &params.application), params)?;
 
     let mut live = Vec::new();
@@ -184,7 +185,7 @@ pub(super) async fn validate(
     }
 
     for unit in units.values() {
-        check_former_hosts(app, params, unit)?;
+        check_former_hosts(cluster, params, unit)?;
     }
 
     let is_clone = params.source.is_some();
@@ -218,7 +219,7 @@ fn check_barrier(own: &Lineage, params: &RestoreApplication) -> ApiResult<()> {
 }
 
 fn check_idle(
-    app: &App,
+    cluster: &Cluster,
     application: &AppId,
     units: &BTreeMap<UnitId, Unit>,
     own: Option<&Operation>,
@@ -226,12 +227,12 @@ fn check_idle(
     let mut kinds = EXCLUSIVE.to_vec();
     kinds.retain(|kind| *kind != RestoreApplication::TYPE);
     for (id, unit) in units {
-        check_exclusive(app, id, &kinds, own)?;
+        check_exclusive(cluster, id, &kinds, own)?;
         check_unlinked(unit)?;
     }
 
     let target = application.clone();
-    let reader = app.cache.reader();
+    let reader = cluster.cache.reader();
     let restores = reader.unfinished(move |other| {
         other.spec.is::<RestoreApplication>() && other.spec.target.name == target.as_str()
     });

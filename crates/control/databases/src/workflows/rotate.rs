@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::operation::RotateCredentials;
 use dujiang_workflow::{Progress, Step};
@@ -38,7 +38,7 @@ impl Workflow for RotateWorkflow {
         _: &Caller,
         RotateCredentials { database }: &RotateCredentials,
     ) -> ApiResult<Admission> {
-        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
         Ok(Admission::harmless(format!(
             "rotate the passwords of {database}"
         )))
@@ -58,12 +58,12 @@ impl Workflow for RotateWorkflow {
         }
 
         let progress =
-            retry_on_primary(&ctx.app, operation, database, TransferCommand::Confirm).await?;
+            retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Confirm).await?;
         if progress == Progress::Done {
             operation.status.log(
                 "rotated",
                 "the database rejects the earlier passwords",
-                ctx.app.now(),
+                ctx.cluster.now(),
             );
         }
 

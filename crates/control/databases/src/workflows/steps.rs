@@ -5,9 +5,9 @@ use std::time::Duration;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{Operation, OperationState, Params as _};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{FinalizeImport, ImportDatabase, ImportDump, RollBackImport};
 use dujiang_database::operation::{
@@ -49,13 +49,17 @@ pub(super) const EXCLUSIVE: &[&str] = &[
 ];
 
 /// The approval that a change of a serving database needs. It follows the policy for moves.
-pub(super) fn change_approval(app: &App) -> Option<Duration> {
-    app.cache().settings().approve_moves.then_some(APPROVAL_TTL)
+pub(super) fn change_approval(cluster: &Cluster) -> Option<Duration> {
+    cluster
+        .unguarded_snapshot()
+        .settings()
+        .approve_moves
+        .then_some(APPROVAL_TTL)
 }
 
 /// Whether hosts may still run the previous version of the platform, which cannot decode a newer command.
-pub(super) fn is_platform_upgrading(app: &App) -> bool {
-    let cache = app.cache();
+pub(super) fn is_platform_upgrading(cluster: &Cluster) -> bool {
+    let cache = cluster.unguarded_snapshot();
     let version = cache.platform_version.as_ref();
     version.is_some_and(|version| version.target.is_some())
 }
@@ -91,25 +95,25 @@ pub(super) fn on_primary(unit: &Unit, step: TransferCommand) -> Command {
 
 /// Runs a step that must eventually succeed, on whichever replica is the primary. Failures are recorded and retried.
 pub(super) async fn retry_on_primary(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     id: &UnitId,
     step: TransferCommand,
 ) -> ApiResult<Progress> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
-    let done: Option<()> = retry_for_result(app, operation, &unit, step).await?;
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    let done: Option<()> = retry_for_result(cluster, operation, &unit, step).await?;
     Ok(done.map_or(Progress::Waiting, |()| Progress::Done))
 }
 
 /// Like [`retry_on_primary`], for a step with a result. `None` means that the step must wait.
 pub(super) async fn retry_for_result<T: DeserializeOwned + Send>(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     unit: &Unit,
     step: TransferCommand,
 ) -> ApiResult<Option<T>> {
     match run_job(
-        app,
+        cluster,
         operation,
         (unit, &unit.status.home),
         on_primary(unit, step),
@@ -117,8 +121,8 @@ pub(super) async fn retry_for_result<T: DeserializeOwned + Send>(
     .await
     {
         Err(error) if error.0.status < 500 => {
-            tasks::repeat(app, operation).await?;
-            wait(operation, error.0.detail, app.now());
+            tasks::repeat(cluster, operation).await?;
+            wait(operation, error.0.detail, cluster.now());
             Ok(None)
         }
         result => result,
@@ -136,17 +140,17 @@ pub(super) fn wait(operation: &mut Operation, reason: String, now: Timestamp) ->
 
 /// Starts or polls the command of the operation's current step. `None` means that the step must wait.
 pub(super) async fn run_job<T: DeserializeOwned>(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     (unit, dc): (&Unit, &DcId),
     command: Command,
 ) -> ApiResult<Option<T>> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    match agents::poll(app, operation, step, (unit, dc), command).await? {
+    match agents::poll(cluster, operation, step, (unit, dc), command).await? {
         Poll::Done(result) => return Ok(Some(result)),
         Poll::Running => {}
         Poll::Unreachable(cause) => {
-            wait(operation, cause, app.now());
+            wait(operation, cause, cluster.now());
         }
     }
 
@@ -160,10 +164,10 @@ pub(super) fn stored<T: DeserializeOwned>(operation: &Operation) -> ApiResult<T>
 }
 
 /// The unit, if it has a backup repository.
-pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+pub(super) async fn require_repository(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     let name = unit.spec.repository();
-    if app
+    if cluster
         .resources
         .get::<BackupRepositorySpec>(name)
         .await?
@@ -179,7 +183,7 @@ pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit
 
 /// Fails if an operation of one of these types is running on the unit or its application, and was created before `own` if that is given.
 pub(super) fn check_exclusive(
-    app: &App,
+    cluster: &Cluster,
     id: &UnitId,
     kinds: &[&str],
     own: Option<&Operation>,
@@ -191,9 +195,9 @@ pub(super) fn check_exclusive(
     };
 
     let target = id.clone();
-    let reader = app.cache.reader();
-    let application = app
-        .cache()
+    let reader = cluster.cache.reader();
+    let application = cluster
+        .unguarded_snapshot()
         .units
         .get(id)
         .map(|unit| unit.spec.application.to_string());
@@ -212,19 +216,19 @@ pub(super) fn check_exclusive(
 
 /// Deletes a copy wherever an agent is reachable, and returns the data centers in which none is.
 pub(super) async fn delete_everywhere(
-    app: &App,
+    cluster: &Cluster,
     id: &UnitId,
     copy: &str,
     only_incomplete: bool,
 ) -> ApiResult<Vec<DcId>> {
-    let Some(unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
+    let Some(unit) = cluster.resources.get::<UnitSpec>(id.as_str()).await? else {
         return Ok(Vec::new());
     };
 
-    let view = agents::view(app, &unit);
+    let view = agents::view(cluster, &unit);
     for dc in view.replicas.keys() {
         agents::call::<()>(
-            app,
+            cluster,
             &unit,
             dc,
             Command::DeleteCopy {
@@ -249,11 +253,11 @@ pub(super) async fn await_lineage(
     operation: &mut Operation,
     unit: &Unit,
 ) -> Progress {
-    match Box::pin(recorder::pending(&ctx.app, unit)).await {
+    match Box::pin(recorder::pending(&ctx.cluster, unit)).await {
         None => Progress::Done,
         Some(reason) => {
             ctx.retry_after = Some(CALL_INTERVAL);
-            wait(operation, reason, ctx.app.now())
+            wait(operation, reason, ctx.cluster.now())
         }
     }
 }

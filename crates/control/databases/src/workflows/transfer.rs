@@ -16,11 +16,11 @@ use dujiang_api::ownership::Ownership;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::{ConditionStatus, Kind as _};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
 use dujiang_database::kinds::DatabaseOrigin;
 use dujiang_database::series::BackupSet;
@@ -111,14 +111,17 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &R) -> ApiResult<Admission> {
         let transfer = params
-            .plan(&ctx.app, &slot_owner(&ctx.app, params.unit()).await?)
+            .plan(
+                &ctx.cluster,
+                &slot_owner(&ctx.cluster, params.unit()).await?,
+            )
             .await?;
-        check_idle(&ctx.app, &transfer, None)?;
-        Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.app)))
+        check_idle(&ctx.cluster, &transfer, None)?;
+        Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.cluster)))
     }
 
-    async fn dry_run(app: &App, params: &R) -> ApiResult<Vec<String>> {
-        Ok(preflight(app, params).await?.notes)
+    async fn dry_run(cluster: &Cluster, params: &R) -> ApiResult<Vec<String>> {
+        Ok(preflight(cluster, params).await?.notes)
     }
 
     async fn run(
@@ -128,30 +131,30 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut transfer = match step {
-            TransferStep::Preflight => preflight(&ctx.app, params).await?,
+            TransferStep::Preflight => preflight(&ctx.cluster, params).await?,
             _ => stored(operation)?,
         };
         let progress = match step {
             TransferStep::Preflight => {
-                check_idle(&ctx.app, &transfer, Some(operation))?;
+                check_idle(&ctx.cluster, &transfer, Some(operation))?;
                 for note in &transfer.notes {
                     operation
                         .status
-                        .log(NOTE_EVENT, note.clone(), ctx.app.now());
+                        .log(NOTE_EVENT, note.clone(), ctx.cluster.now());
                 }
                 Progress::Done
             }
             TransferStep::Create => create_target(ctx, &transfer, operation).await?,
             TransferStep::OpenTarget | TransferStep::FinishSource | TransferStep::FinishTarget => {
-                finish(&ctx.app, step, &transfer, operation).await?
+                finish(&ctx.cluster, step, &transfer, operation).await?
             }
             _ => {
                 let source = ctx
-                    .app
+                    .cluster
                     .require::<UnitSpec>(transfer.source.as_str())
                     .await?;
                 let target = ctx
-                    .app
+                    .cluster
                     .require::<UnitSpec>(transfer.target.as_str())
                     .await?;
 
@@ -170,7 +173,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         };
 
         if step == TransferStep::OpenTarget && progress == Progress::Done {
-            let now = ctx.app.now();
+            let now = ctx.cluster.now();
             let reason = format!("requests were held for {} ms", transfer.hold.release(now));
             operation.status.log("released", reason, now);
         }
@@ -185,7 +188,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         }
 
         // The first undo reopens the source, and leaves nothing for the others.
-        let mut source = slot_owner(&ctx.app, params.unit()).await?;
+        let mut source = slot_owner(&ctx.cluster, params.unit()).await?;
         let Some(link) = source.status.link().cloned() else {
             return Ok(());
         };
@@ -193,7 +196,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         if link.is_upgrade {
             handover::cancel(&mut source.status);
         } else {
-            let mut target = ctx.app.require::<UnitSpec>(link.peer.as_str()).await?;
+            let mut target = ctx.cluster.require::<UnitSpec>(link.peer.as_str()).await?;
             handover::unlink(&mut source.status);
             handover::unlink(&mut target.status);
             ctx.txn.save(&target)?;
@@ -203,10 +206,10 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     }
 }
 
-fn check_idle(app: &App, transfer: &Transfer, own: Option<&Operation>) -> ApiResult<()> {
+fn check_idle(cluster: &Cluster, transfer: &Transfer, own: Option<&Operation>) -> ApiResult<()> {
     [&transfer.source, &transfer.target]
         .into_iter()
-        .try_for_each(|unit| check_exclusive(app, unit, EXCLUSIVE, own))
+        .try_for_each(|unit| check_exclusive(cluster, unit, EXCLUSIVE, own))
 }
 
 /// Creates a unit without slots that is otherwise like the source.
@@ -216,9 +219,9 @@ async fn create_target(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let name = transfer.target.as_str();
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     let source = ctx
-        .app
+        .cluster
         .require::<UnitSpec>(transfer.source.as_str())
         .await?;
     let origin = if transfer.is_split() {
@@ -227,7 +230,7 @@ async fn create_target(
         DatabaseOrigin::Upgrade
     };
 
-    let existing = ctx.app.resources.get::<UnitSpec>(name).await?;
+    let existing = ctx.cluster.resources.get::<UnitSpec>(name).await?;
     if let Some(target) = existing {
         // The leftover of a failed attempt may have had another parent.
         if target.status.link().is_none() {
@@ -265,11 +268,11 @@ async fn create_target(
 }
 
 /// The unit's primary, for another unit to read from.
-pub(super) async fn publisher(app: &App, unit: &Unit) -> ApiResult<Publisher> {
+pub(super) async fn publisher(cluster: &Cluster, unit: &Unit) -> ApiResult<Publisher> {
     let status = &unit.status;
     let placement = status.placement.get(&status.home);
     let placement = placement.ok_or_else(|| rejected(format!("{} has no primary", unit.name())))?;
-    let host = app.require::<HostSpec>(placement.host.as_str()).await?;
+    let host = cluster.require::<HostSpec>(placement.host.as_str()).await?;
 
     Ok(Publisher {
         unit: UnitId::new(unit.id()).map_err(ApiError::internal)?,
@@ -282,7 +285,7 @@ pub(super) async fn publisher(app: &App, unit: &Unit) -> ApiResult<Publisher> {
 
 /// The steps after the switch. They cannot fail, because the new database owns the slots.
 async fn finish(
-    app: &App,
+    cluster: &Cluster,
     step: TransferStep,
     transfer: &Transfer,
     operation: &mut Operation,
@@ -293,17 +296,17 @@ async fn finish(
         (TransferStep::FinishSource, true) => (source, TransferCommand::CleanUp),
         (TransferStep::FinishTarget, true) => (target, TransferCommand::CleanUp),
         (_, true) => (target, TransferCommand::Confirm),
-        (TransferStep::FinishSource, false) => return follow(app, transfer, operation).await,
+        (TransferStep::FinishSource, false) => return follow(cluster, transfer, operation).await,
         (_, false) => (source, TransferCommand::Confirm),
     };
 
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     if unit.status.phase != Phase::Serving {
         let reason = format!("{} is {}", unit.name(), unit.status.phase);
-        return Ok(wait(operation, reason, app.now()));
+        return Ok(wait(operation, reason, cluster.now()));
     }
 
-    let progress = retry_on_primary(app, operation, id, command).await?;
+    let progress = retry_on_primary(cluster, operation, id, command).await?;
     if progress == Progress::Done && step == TransferStep::FinishTarget {
         let reason = if transfer.is_split() {
             format!(
@@ -318,29 +321,37 @@ async fn finish(
                 "{name} serves; {shadow} keeps the other database until `dujiang db upgrade finalize {name}`"
             )
         };
-        operation.status.log("completed", reason, app.now());
+        operation.status.log("completed", reason, cluster.now());
     }
 
     Ok(progress)
 }
 
 /// Makes the shadow follow its unit, unless either has failed over since the exchange.
-async fn follow(app: &App, transfer: &Transfer, operation: &mut Operation) -> ApiResult<Progress> {
-    let unit = app.require::<UnitSpec>(transfer.source.as_str()).await?;
-    let shadow = app.require::<UnitSpec>(transfer.target.as_str()).await?;
+async fn follow(
+    cluster: &Cluster,
+    transfer: &Transfer,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let unit = cluster
+        .require::<UnitSpec>(transfer.source.as_str())
+        .await?;
+    let shadow = cluster
+        .require::<UnitSpec>(transfer.target.as_str())
+        .await?;
     if shadow.status.is_exchanging() {
         let reason = format!("{} is {}", shadow.name(), shadow.status.phase);
-        return Ok(wait(operation, reason, app.now()));
+        return Ok(wait(operation, reason, cluster.now()));
     }
 
     if let Err(cause) = handover::check_link(&unit, &shadow) {
         let reason = format!("{cause}; a rollback copies the data again");
-        operation.status.log("warning", reason, app.now());
+        operation.status.log("warning", reason, cluster.now());
         return Ok(Progress::Done);
     }
 
-    let command = TransferCommand::Follow(publisher(app, &unit).await?);
-    retry_on_primary(app, operation, &transfer.target, command).await
+    let command = TransferCommand::Follow(publisher(cluster, &unit).await?);
+    retry_on_primary(cluster, operation, &transfer.target, command).await
 }
 
 /// One attempt at a step that involves both units.
@@ -436,7 +447,9 @@ impl Attempt<'_> {
     }
 
     fn log(&mut self, name: &str, reason: String) -> Progress {
-        self.operation.status.log(name, reason, self.ctx.app.now());
+        self.operation
+            .status
+            .log(name, reason, self.ctx.cluster.now());
         Progress::Done
     }
 
@@ -450,7 +463,7 @@ impl Attempt<'_> {
             Side::Target => &self.target,
         };
         run_job(
-            &self.ctx.app,
+            &self.ctx.cluster,
             self.operation,
             (unit, &unit.status.home),
             on_primary(unit, step),
@@ -463,7 +476,7 @@ impl Attempt<'_> {
             Side::Source => &self.source,
             Side::Target => &self.target,
         };
-        publisher(&self.ctx.app, unit).await
+        publisher(&self.ctx.cluster, unit).await
     }
 
     /// Why the target cannot take over yet: its commits must be as safe as the source's.
@@ -479,7 +492,7 @@ impl Attempt<'_> {
                 && replication != ConditionStatus::True;
             is_weaker.then(|| format!("{name}: {reason}"))
         } else {
-            let state = ObservedState::of(&self.ctx.app, &self.target);
+            let state = ObservedState::of(&self.ctx.cluster, &self.target);
             let error = state
                 .fresh_report(&status.home)
                 .and_then(|report| report.error.as_ref());
@@ -492,11 +505,11 @@ impl Attempt<'_> {
     }
 
     fn link(&mut self) -> ApiResult<Progress> {
-        check_may_link(&self.ctx.app, &self.source)?;
+        check_may_link(&self.ctx.cluster, &self.source)?;
 
-        let app = &self.ctx.app;
+        let cluster = &self.ctx.cluster;
         let name = &self.transfer.target;
-        let version_of = |unit: &Unit| agents::current_report(app, unit)?.version;
+        let version_of = |unit: &Unit| agents::current_report(cluster, unit)?.version;
         let (running, version) = match (
             self.unready_target(),
             version_of(&self.source).zip(version_of(&self.target)),
@@ -506,7 +519,7 @@ impl Attempt<'_> {
                 return Ok(wait(
                     self.operation,
                     reason.unwrap_or_else(|| "both primaries must serve".to_owned()),
-                    self.ctx.app.now(),
+                    self.ctx.cluster.now(),
                 ));
             }
         };
@@ -558,7 +571,7 @@ impl Attempt<'_> {
                 Ok(None) => return Ok(Progress::Waiting),
                 Err(error) if error.0.code == Code::Rejected => {
                     self.transfer.needs_copy = true;
-                    let now = self.ctx.app.now();
+                    let now = self.ctx.cluster.now();
                     self.operation.status.log("warning", error.0.detail, now);
                 }
                 Err(error) => return Err(error),
@@ -579,7 +592,7 @@ impl Attempt<'_> {
             match self.job(Side::Target, TransferCommand::Progress).await? {
                 Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
                 Some(CopyProgress { ready, tables }) => {
-                    tasks::repeat(&self.ctx.app, self.operation).await?;
+                    tasks::repeat(&self.ctx.cluster, self.operation).await?;
 
                     // Tenths keep the event log short.
                     wait(
@@ -588,7 +601,7 @@ impl Attempt<'_> {
                             "{} % of {tables} tables are copied",
                             ready * 10 / tables * 10
                         ),
-                        self.ctx.app.now(),
+                        self.ctx.cluster.now(),
                     )
                 }
                 None => Progress::Waiting,
@@ -611,10 +624,10 @@ impl Attempt<'_> {
 
     /// The target is restorable from its first own commit on.
     async fn back_up(&mut self) -> ApiResult<Progress> {
-        let app = &self.ctx.app;
+        let cluster = &self.ctx.cluster;
         let unit = &self.target;
         if !self.transfer.needs_copy
-            || app
+            || cluster
                 .resources
                 .get::<BackupRepositorySpec>(unit.spec.repository())
                 .await?
@@ -625,7 +638,7 @@ impl Attempt<'_> {
 
         Ok(
             match run_job(
-                app,
+                cluster,
                 self.operation,
                 (unit, &unit.status.home),
                 Command::Backup { full: true },
@@ -643,11 +656,11 @@ impl Attempt<'_> {
 
     /// Prepares the reporting replicas for the exchange, in turn. A standby's restartpoint needs its primary's checkpoint.
     async fn prepare(&mut self) -> ApiResult<Progress> {
-        let app = &self.ctx.app;
+        let cluster = &self.ctx.cluster;
         let mut replicas = Vec::new();
         for unit in [&self.source, &self.target] {
             let home = &unit.status.home;
-            let mut reports = agents::view(app, unit).replicas;
+            let mut reports = agents::view(cluster, unit).replicas;
             reports.retain(|dc, report| dc != home && report.version.is_some());
 
             replicas.push((unit, home.clone()));
@@ -658,11 +671,11 @@ impl Attempt<'_> {
             let label = format!("prepare {}", unit.id());
             let command = Command::PrepareExchange;
             let state =
-                agents::poll::<()>(app, self.operation, &label, (*unit, dc), command).await?;
+                agents::poll::<()>(cluster, self.operation, &label, (*unit, dc), command).await?;
             match state {
                 Poll::Done(()) => self.transfer.prepared += 1,
                 Poll::Running => return Ok(Progress::Waiting),
-                Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, app.now())),
+                Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, cluster.now())),
             }
         }
 
@@ -675,7 +688,7 @@ impl Attempt<'_> {
         }
 
         self.transfer.hold = RequestHold::begin(&self.operation.status);
-        handover::hold(&mut self.source.status, self.ctx.app.now());
+        handover::hold(&mut self.source.status, self.ctx.cluster.now());
         self.ctx.txn.save(&self.source)?;
         Ok(self.log(
             "holding",
@@ -695,7 +708,7 @@ impl Attempt<'_> {
     }
 
     fn switch(&mut self) -> ApiResult<Progress> {
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         let is_exchange = !self.transfer.is_split();
         let Self {
             source,

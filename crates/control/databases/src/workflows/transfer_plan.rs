@@ -7,9 +7,8 @@ use dujiang_api::ownership::{compress, expand};
 use dujiang_api::parameters::major_version;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::deletion;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
 use dujiang_types::shadow::{SHADOW_SUFFIX, is_shadow};
@@ -96,15 +95,19 @@ pub(super) trait TransferRequest: Params {
     fn unit(&self) -> &UnitId;
 
     /// Chooses the target and the slots, without asking any agent for more than its report.
-    fn plan(&self, app: &App, source: &Unit) -> impl Future<Output = ApiResult<Transfer>> + Send;
+    fn plan(
+        &self,
+        cluster: &Cluster,
+        source: &Unit,
+    ) -> impl Future<Output = ApiResult<Transfer>> + Send;
 }
 
 /// The named unit, or its peer if that one has the slots.
-pub(super) async fn slot_owner(app: &App, id: &UnitId) -> ApiResult<Unit> {
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+pub(super) async fn slot_owner(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     match unit.status.link() {
         _ if !unit.spec.slots.is_empty() => Ok(unit),
-        Some(link) => app.require::<UnitSpec>(link.peer.as_str()).await,
+        Some(link) => cluster.require::<UnitSpec>(link.peer.as_str()).await,
         None => Err(rejected(format!(
             "{id} has no slots; `dujiang delete unit {id}` removes it"
         ))),
@@ -112,7 +115,7 @@ pub(super) async fn slot_owner(app: &App, id: &UnitId) -> ApiResult<Unit> {
 }
 
 /// The other unit of an upgrade that is not finalized.
-pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
+pub(super) async fn upgrade_peer(cluster: &Cluster, unit: &Unit) -> ApiResult<Unit> {
     let link = unit.status.link().filter(|link| link.is_upgrade);
     let link = link.ok_or_else(|| {
         rejected(format!(
@@ -121,14 +124,17 @@ pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
         ))
     })?;
 
-    app.require::<UnitSpec>(link.peer.as_str()).await
+    cluster.require::<UnitSpec>(link.peer.as_str()).await
 }
 
 /// Plans a transfer, and checks on the hosts that it is possible. Changes nothing.
-pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiResult<Transfer> {
-    let source = slot_owner(app, request.unit()).await?;
-    check_may_link(app, &source)?;
-    let mut transfer = request.plan(app, &source).await?;
+pub(super) async fn preflight(
+    cluster: &Cluster,
+    request: &impl TransferRequest,
+) -> ApiResult<Transfer> {
+    let source = slot_owner(cluster, request.unit()).await?;
+    check_may_link(cluster, &source)?;
+    let mut transfer = request.plan(cluster, &source).await?;
     if source.status.phase != Phase::Serving {
         return Err(rejected(format!(
             "{} is {}",
@@ -142,21 +148,26 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
         .as_ref()
         .filter(|_| source.status.link().is_none())
     {
-        check_installed(app, &source, version).await?;
+        check_installed(cluster, &source, version).await?;
     }
 
-    transfer.notes =
-        agents::call(app, &source, &source.status.home, Command::CheckReplicable).await?;
+    transfer.notes = agents::call(
+        cluster,
+        &source,
+        &source.status.home,
+        Command::CheckReplicable,
+    )
+    .await?;
     Ok(transfer)
 }
 
-fn running_major(app: &App, unit: &Unit) -> ApiResult<u64> {
-    major_version(&agents::running_version(app, unit)?).map_err(rejected)
+fn running_major(cluster: &Cluster, unit: &Unit) -> ApiResult<u64> {
+    major_version(&agents::running_version(cluster, unit)?).map_err(rejected)
 }
 
 /// The first of `names` that is unused, or names the leftover of a failed transfer with this `version`.
 async fn free_name(
-    app: &App,
+    cluster: &Cluster,
     source: &Unit,
     version: Option<&str>,
     names: Vec<String>,
@@ -165,9 +176,9 @@ async fn free_name(
         let name = &source.scope().qualify(name);
         let id = UnitId::new(name)
             .map_err(|error| ApiError::invalid(format!("cannot name the new unit: {error}")))?;
-        let is_free = match app.resources.get::<UnitSpec>(name).await? {
+        let is_free = match cluster.resources.get::<UnitSpec>(name).await? {
             // Hosts keep the files of a removed unit.
-            None => !deletion::is_reserved(app, &UnitSpec::key(name)),
+            None => !deletion::is_reserved(cluster, &UnitSpec::key(name)),
             Some(unit) => {
                 let spec = &unit.spec;
                 let wanted = &source.spec;
@@ -201,10 +212,10 @@ impl TransferRequest for UpgradeDatabase {
         &self.database
     }
 
-    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
+    async fn plan(&self, cluster: &Cluster, source: &Unit) -> ApiResult<Transfer> {
         let major = major_version(&self.version)
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
-        let running = running_major(app, source)?;
+        let running = running_major(cluster, source)?;
         let version = Some(self.version.as_str());
         if running >= major {
             let remedy = if running > major {
@@ -218,7 +229,7 @@ impl TransferRequest for UpgradeDatabase {
             )));
         }
 
-        let target = match upgrade_peer(app, source).await {
+        let target = match upgrade_peer(cluster, source).await {
             // The upgrade was rolled back, and its shadow still follows.
             Ok(peer) if peer.version() == version => {
                 UnitId::new(peer.id()).map_err(ApiError::internal)?
@@ -231,7 +242,7 @@ impl TransferRequest for UpgradeDatabase {
                     _ => format!("{first}{number}"),
                 };
 
-                free_name(app, source, version, candidates(None, name)).await?
+                free_name(cluster, source, version, candidates(None, name)).await?
             }
         };
 
@@ -244,10 +255,10 @@ impl TransferRequest for RollBackUpgrade {
         &self.database
     }
 
-    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
-        let peer = upgrade_peer(app, source).await?;
-        let version = agents::running_version(app, &peer)?;
-        if major_version(&version).map_err(rejected)? > running_major(app, source)? {
+    async fn plan(&self, cluster: &Cluster, source: &Unit) -> ApiResult<Transfer> {
+        let peer = upgrade_peer(cluster, source).await?;
+        let version = agents::running_version(cluster, &peer)?;
+        if major_version(&version).map_err(rejected)? > running_major(cluster, source)? {
             return Err(rejected(format!(
                 "the upgrade of {} is rolled back already",
                 source.name()
@@ -267,12 +278,12 @@ impl TransferRequest for SplitUnit {
         &self.database
     }
 
-    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
+    async fn plan(&self, cluster: &Cluster, source: &Unit) -> ApiResult<Transfer> {
         let name = source.name();
         let spec = &source.spec;
         check_unlinked(source)?;
 
-        let application = app
+        let application = cluster
             .require::<ApplicationSpec>(spec.application.as_str())
             .await?;
         if application
@@ -318,9 +329,9 @@ impl TransferRequest for SplitUnit {
             )));
         }
 
-        let target = free_name(app, source, source.version(), names).await?;
-        if let Some(leftover) = app
-            .cache()
+        let target = free_name(cluster, source, source.version(), names).await?;
+        if let Some(leftover) = cluster
+            .unguarded_snapshot()
             .units
             .get(&target)
             .filter(|unit| self.home.is_some() && unit.status.home != home)

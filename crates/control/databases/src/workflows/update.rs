@@ -12,11 +12,11 @@ use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::parameters;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{DatabaseChange, ReindexDatabase, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
@@ -87,14 +87,16 @@ impl Workflow for UpdateWorkflow {
         UpdateDatabase { database, change }: &UpdateDatabase,
     ) -> ApiResult<Admission> {
         validate(change)?;
-        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
-        ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        Ok(Admission::new(format!("{database}: {change}")).approval(change_approval(&ctx.app)))
+        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
+        ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
+        Ok(Admission::new(format!("{database}: {change}")).approval(change_approval(&ctx.cluster)))
     }
 
-    async fn dry_run(app: &App, params: &UpdateDatabase) -> ApiResult<Vec<String>> {
-        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
-        preflight(app, &unit, &params.change).await?;
+    async fn dry_run(cluster: &Cluster, params: &UpdateDatabase) -> ApiResult<Vec<String>> {
+        let unit = cluster
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        preflight(cluster, &unit, &params.change).await?;
         Ok(Vec::new())
     }
 
@@ -106,10 +108,10 @@ impl Workflow for UpdateWorkflow {
     ) -> ApiResult<Progress> {
         match step {
             UpdateStep::Preflight => {
-                check_exclusive(&ctx.app, database, EXCLUSIVE, Some(operation))?;
+                check_exclusive(&ctx.cluster, database, EXCLUSIVE, Some(operation))?;
                 preflight(
-                    &ctx.app,
-                    &ctx.app.require::<UnitSpec>(database.as_str()).await?,
+                    &ctx.cluster,
+                    &ctx.cluster.require::<UnitSpec>(database.as_str()).await?,
                     change,
                 )
                 .await?;
@@ -155,9 +157,13 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
 }
 
 /// Checks that every replica's agent is reachable and has the requested version.
-pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
+pub(super) async fn preflight(
+    cluster: &Cluster,
+    unit: &Unit,
+    change: &DatabaseChange,
+) -> ApiResult<()> {
     let name = unit.id();
-    let view = agents::view(app, unit);
+    let view = agents::view(cluster, unit);
     if let Some(dc) = unit
         .spec
         .replicas
@@ -190,33 +196,33 @@ pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -
         return Err(rejected(no_standby(unit)));
     }
 
-    check_installed(app, unit, version).await?;
-    Box::pin(check_dependencies(app, unit, version, change.reindex)).await
+    check_installed(cluster, unit, version).await?;
+    Box::pin(check_dependencies(cluster, unit, version, change.reindex)).await
 }
 
 /// Fails if a host's build of `version` would change a dependency of the data. `may_reindex` allows another collation.
 async fn check_dependencies(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     version: &str,
     may_reindex: bool,
 ) -> ApiResult<()> {
-    let primary = reported(&ObservedState::of(app, unit), &unit.status.home).to_vec();
+    let primary = reported(&ObservedState::of(cluster, unit), &unit.status.home).to_vec();
 
     // Hosts of the platform's previous version neither report dependencies nor probe them.
-    if primary.is_empty() && is_platform_upgrading(app) {
+    if primary.is_empty() && is_platform_upgrading(cluster) {
         return Ok(());
     }
 
     // A standby that is down cannot be asked, and the update may be its remedy. It is compared before any move to it.
-    let mut running = agents::view(app, unit).replicas;
+    let mut running = agents::view(cluster, unit).replicas;
     running.retain(|_, report| report.version.is_some());
     let mut probes = Vec::new();
     for dc in running.keys() {
         let command = Command::ProbeDependencies {
             version: version.to_owned(),
         };
-        let probe = agents::call::<Vec<DataDependency>>(app, unit, dc, command);
+        let probe = agents::call::<Vec<DataDependency>>(cluster, unit, dc, command);
         probes.push(Box::pin(probe));
     }
 
@@ -240,10 +246,14 @@ async fn check_dependencies(
 }
 
 /// Fails unless the hosts of all replicas have a release of PostgreSQL.
-pub(super) async fn check_installed(app: &App, unit: &Unit, version: &str) -> ApiResult<()> {
+pub(super) async fn check_installed(
+    cluster: &Cluster,
+    unit: &Unit,
+    version: &str,
+) -> ApiResult<()> {
     let name = unit.id();
     for dc in &unit.spec.replicas {
-        let installed: Vec<String> = agents::call(app, unit, dc, Command::ListVersions).await?;
+        let installed: Vec<String> = agents::call(cluster, unit, dc, Command::ListVersions).await?;
         if !installed.iter().any(|candidate| candidate == version) {
             let found = join(installed);
             return Err(rejected(format!(
@@ -269,16 +279,16 @@ async fn restart(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let mut progress: UpdateProgress = stored(operation)?;
-    let app = &ctx.app;
-    if !ctx.active_on(id).is_empty() || is_reindexing(app, &progress).await? {
+    let cluster = &ctx.cluster;
+    if !ctx.active_on(id).is_empty() || is_reindexing(cluster, &progress).await? {
         return Ok(Progress::Waiting);
     }
 
-    let unit = app.require::<UnitSpec>(id.as_str()).await?;
-    let view = agents::view(app, &unit);
+    let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
+    let view = agents::view(cluster, &unit);
     let may_reindex = change.reindex && progress.reindex.is_none();
-    match next_action(app, &unit, &view, &progress.home, may_reindex)? {
-        RollingAction::Wait(reason) => Ok(wait(operation, reason, ctx.app.now())),
+    match next_action(cluster, &unit, &view, &progress.home, may_reindex)? {
+        RollingAction::Wait(reason) => Ok(wait(operation, reason, ctx.cluster.now())),
         RollingAction::Restart(dc) => {
             let reason = format!(
                 "the standby in {dc} restarts for {}",
@@ -286,9 +296,9 @@ async fn restart(
             );
 
             // The replica is briefly unavailable if it is restarting already.
-            agents::try_call::<()>(app, &unit, &dc, Command::Restart).await?;
+            agents::try_call::<()>(cluster, &unit, &dc, Command::Restart).await?;
             ctx.retry_after = Some(CALL_INTERVAL);
-            Ok(wait(operation, reason, ctx.app.now()))
+            Ok(wait(operation, reason, ctx.cluster.now()))
         }
         RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => Err(rejected(format!(
             "the moves keep failing; see {}",
@@ -303,12 +313,12 @@ async fn restart(
                     to,
                 }),
                 &reason,
-                ctx.app.now(),
+                ctx.cluster.now(),
             );
             ctx.txn.save(&child)?;
             progress.moves.push(child.name().to_owned());
             operation.status.result = Some(json!(progress));
-            operation.status.log("moving", reason, ctx.app.now());
+            operation.status.log("moving", reason, ctx.cluster.now());
 
             Ok(Progress::Waiting)
         }
@@ -318,11 +328,11 @@ async fn restart(
                 database: id.clone(),
                 to: Some(to),
             });
-            let child = child_operation(operation, spec, &reason, ctx.app.now());
+            let child = child_operation(operation, spec, &reason, ctx.cluster.now());
             ctx.txn.save(&child)?;
             progress.reindex = Some(child.id().to_owned());
             operation.status.result = Some(json!(progress));
-            operation.status.log("moving", reason, ctx.app.now());
+            operation.status.log("moving", reason, ctx.cluster.now());
 
             Ok(Progress::Waiting)
         }
@@ -332,19 +342,19 @@ async fn restart(
                 .as_deref()
                 .unwrap_or_default();
             let reason = format!("all replicas run PostgreSQL {version} with the current settings");
-            operation.status.log("updated", reason, ctx.app.now());
+            operation.status.log("updated", reason, ctx.cluster.now());
             Ok(Progress::Done)
         }
     }
 }
 
 /// Whether the update's `reindex-database` operation is still running. Fails if that operation has failed.
-async fn is_reindexing(app: &App, progress: &UpdateProgress) -> ApiResult<bool> {
+async fn is_reindexing(cluster: &Cluster, progress: &UpdateProgress) -> ApiResult<bool> {
     let Some(id) = &progress.reindex else {
         return Ok(false);
     };
 
-    let child = app.require::<OperationSpec>(id).await?;
+    let child = cluster.require::<OperationSpec>(id).await?;
     if child.status.state.is_unsuccessful() {
         return Err(rejected(format!(
             "the reindex has not succeeded; see `dujiang operation watch {}`",
@@ -356,13 +366,13 @@ async fn is_reindexing(app: &App, progress: &UpdateProgress) -> ApiResult<bool> 
 }
 
 fn next_action(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     view: &DatabaseView,
     original_home: &DcId,
     may_reindex: bool,
 ) -> ApiResult<RollingAction> {
-    let observed = ObservedState::of(app, unit);
+    let observed = ObservedState::of(cluster, unit);
     let home = &unit.status.home;
     let state = observed.view(unit, None);
     let wait = |reason| Ok(RollingAction::Wait(reason));

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
-use dujiang_cache::ResourceCache;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{RestoreApplication, SplitUnit, VerifyBackup};
 use dujiang_database::reconciliation::Purpose;
@@ -67,7 +67,7 @@ impl Workflow for VerifyWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &VerifyBackup) -> ApiResult<Admission> {
-        let request = validate(&ctx.app, &params.database, None).await?;
+        let request = validate(&ctx.cluster, &params.database, None).await?;
         let units = join(request.units.keys());
         Ok(Admission::harmless(format!("test restore of {units}")))
     }
@@ -79,8 +79,8 @@ impl Workflow for VerifyWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         if step == VerifyStep::Plan {
-            let request = validate(&ctx.app, &params.database, Some(&*operation)).await?;
-            Box::pin(delete_leftovers(&ctx.app, &request.units)).await;
+            let request = validate(&ctx.cluster, &params.database, Some(&*operation)).await?;
+            Box::pin(delete_leftovers(&ctx.cluster, &request.units)).await;
             return Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned())).await;
         }
 
@@ -137,9 +137,9 @@ pub(crate) fn tested_with(cache: &ResourceCache, unit: &Unit) -> BTreeMap<UnitId
     units
 }
 
-async fn validate(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<Request> {
-    let unit = require_repository(app, id).await?;
-    let cache = app.cache();
+async fn validate(cluster: &Cluster, id: &UnitId, own: Option<&Operation>) -> ApiResult<Request> {
+    let unit = require_repository(cluster, id).await?;
+    let cache = cluster.unguarded_snapshot();
     let units = tested_with(&cache, &unit);
     if units.is_empty() {
         return Err(rejected(format!(
@@ -149,7 +149,7 @@ async fn validate(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<
     }
 
     for tested in units.keys() {
-        check_exclusive(app, tested, CONFLICTS, own)?;
+        check_exclusive(cluster, tested, CONFLICTS, own)?;
     }
 
     Ok(Request {
@@ -165,7 +165,7 @@ async fn validate(app: &App, id: &UnitId, own: Option<&Operation>) -> ApiResult<
 
 /// A unit whose copy no longer stands for it, so that a failure of the test would say nothing about the backups.
 fn changed_unit(attempt: &Attempt<'_>) -> ApiResult<Option<Unit>> {
-    let cache = attempt.ctx.app.cache();
+    let cache = attempt.ctx.cluster.unguarded_snapshot();
     for (id, restored) in &attempt.recovery.units {
         let unit = attempt.unit(id)?;
         let is_replaced = !unit.status.awaits_restore
@@ -179,17 +179,17 @@ fn changed_unit(attempt: &Attempt<'_>) -> ApiResult<Option<Unit>> {
 }
 
 /// Deletes the copies that an earlier test has left on hosts that were unreachable then.
-async fn delete_leftovers(app: &App, units: &BTreeMap<UnitId, Unit>) {
+async fn delete_leftovers(cluster: &Cluster, units: &BTreeMap<UnitId, Unit>) {
     let mut replicas = Vec::new();
     for (id, unit) in units {
-        for (dc, copy) in agents::view(app, unit).copies() {
+        for (dc, copy) in agents::view(cluster, unit).copies() {
             if copy.name == VERIFICATION_COPY {
                 replicas.push((id.clone(), dc.clone()));
             }
         }
     }
 
-    delete_copies(app, &replicas, VERIFICATION_COPY).await;
+    delete_copies(cluster, &replicas, VERIFICATION_COPY).await;
 }
 
 async fn mark_verified(attempt: &mut Attempt<'_>) -> ApiResult<Progress> {

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::operation::Operation;
-use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::operation::GrantWriteAccess;
 use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
@@ -34,7 +33,7 @@ impl Workflow for WriteAccessWorkflow {
         _: &Caller,
         GrantWriteAccess { database, reason }: &GrantWriteAccess,
     ) -> ApiResult<Admission> {
-        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
         if !(1..=REASON_CHARS_MAX).contains(&reason.trim().chars().count())
             || reason.contains(char::is_control)
         {
@@ -55,7 +54,7 @@ impl Workflow for WriteAccessWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let now = ctx.app.now();
+        let now = ctx.cluster.now();
         let user = &operation.spec.requested_by;
         let reason = format!(
             "{user} can run `dujiang db psql {} --write` until {:.0}",
@@ -69,11 +68,15 @@ impl Workflow for WriteAccessWorkflow {
 }
 
 /// How much longer the caller may write to a unit.
-pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResult<Duration> {
+pub(crate) async fn remaining(
+    cluster: &Cluster,
+    caller: &Caller,
+    unit: &str,
+) -> ApiResult<Duration> {
     let remaining = |operation: &Operation| {
         let is_own = operation.spec.is::<GrantWriteAccess>()
             && operation.status.state == OperationState::Succeeded
-            && caller.is_requester_of(app, operation);
+            && caller.is_requester_of(cluster, operation);
         operation
             .spec
             .parse::<GrantWriteAccess>()
@@ -85,9 +88,10 @@ pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResu
             .iter()
             .find(|event| event.name == "granted")?
             .at;
-        Duration::try_from((granted + DURATION).duration_since(app.now())).ok()
+        Duration::try_from((granted + DURATION).duration_since(cluster.now())).ok()
     };
-    app.resources
+    cluster
+        .resources
         .list::<OperationSpec>()
         .await?
         .iter()

@@ -11,10 +11,11 @@ use dujiang_api::platform::{ANY_HOST, Application};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::shares::Activity;
-use dujiang_apiserver::{App, admission, proxy, restrict_query};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
+use dujiang_control_core::shares::Activity;
+use dujiang_control_core::telemetry_filter::restrict_query;
+use dujiang_control_core::{Cluster, admission, proxy};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
@@ -56,11 +57,12 @@ pub(super) fn is_updated(application: &Application) -> bool {
 }
 
 /// Whether every gateway that is alive routes by the current table.
-pub(super) fn has_current_routes(app: &App) -> bool {
-    let version = app.routing_version();
-    let observed = app.observed();
+pub(super) fn has_current_routes(cluster: &Cluster) -> bool {
+    let version = cluster.routing_version();
+    let observed = cluster.observed();
     observed.gateways.values().all(|gateway| {
-        gateway.report.table >= version || app.age_ms(gateway.at) > app.timing().gateway_alive_ms()
+        gateway.report.table >= version
+            || cluster.age_ms(gateway.at) > cluster.timing().gateway_alive_ms()
     })
 }
 
@@ -128,7 +130,7 @@ pub(super) async fn request(
     let spec = RolloutSpec {
         operation: operation.name().to_owned(),
         operation_uid: operation.metadata.uid.clone(),
-        template: Plan::new(&ctx.app, records).await?.spec.template(),
+        template: Plan::new(&ctx.cluster, records).await?.spec.template(),
         traffic: preview(operation),
         is_held,
     };
@@ -143,7 +145,7 @@ pub(super) async fn request(
         "{} starts in all data centers{when}",
         records.release.name()
     );
-    operation.status.log("starting", reason, ctx.app.now());
+    operation.status.log("starting", reason, ctx.cluster.now());
     Ok(ctx.txn.save(&rollout)?)
 }
 
@@ -168,11 +170,11 @@ pub(super) async fn start(
         .status
         .step
         .as_ref()
-        .is_some_and(|step| step.since + FIRST_START_GRACE < ctx.app.now());
+        .is_some_and(|step| step.since + FIRST_START_GRACE < ctx.cluster.now());
     if let Some(reason) = failure(application).filter(|_| !is_first || is_late) {
         return Err(rejected(reason));
     }
-    let is_initializing = ctx.app.cache().units.values().any(|unit| {
+    let is_initializing = ctx.cluster.unguarded_snapshot().units.values().any(|unit| {
         unit.spec.application == records.stage.application
             && unit.status.phase == Phase::Initializing
     });
@@ -186,19 +188,19 @@ pub(super) async fn start(
     Ok(wait(
         operation,
         pending.map_or("", |condition| &condition.reason),
-        ctx.app.now(),
+        ctx.cluster.now(),
     ))
 }
 
 /// Requests the stage's `verify` paths from the new instances, through a gateway.
 pub(super) async fn probe(
-    app: &App,
+    cluster: &Cluster,
     records: &Records,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let spec = &records.application()?.spec;
     let paths = &records.stage.verify;
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     if !paths.is_empty() {
         if spec.hostnames.is_empty() && !spec.sdk {
             return Err(rejected(format!(
@@ -207,7 +209,7 @@ pub(super) async fn probe(
             )));
         }
 
-        let host = app
+        let host = cluster
             .hosts_nearest_first()
             .into_iter()
             .find(|host| spec.data_centers.contains(&host.spec.dc));
@@ -219,11 +221,11 @@ pub(super) async fn probe(
         });
 
         // A gateway with an older table would send the requests to the stable version.
-        let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else {
-            return Ok(wait(operation, "", app.now()));
+        let Some(gateway) = gateway.filter(|_| has_current_routes(cluster)) else {
+            return Ok(wait(operation, "", cluster.now()));
         };
 
-        let client = anonymous_http_client(app.trust.ca().certificate())
+        let client = anonymous_http_client(&cluster.public_keys().ca_certificate())
             .map_err(ApiError::internal)?
             .https_only(false);
         let client = client
@@ -250,7 +252,7 @@ pub(super) async fn probe(
                         response.status()
                     )));
                 }
-                Err(error) => return Ok(wait(operation, chain(&error), app.now())),
+                Err(error) => return Ok(wait(operation, chain(&error), cluster.now())),
             }
         }
     }
@@ -261,7 +263,7 @@ pub(super) async fn probe(
             "all instances are ready, and {} paths responded with 2xx",
             paths.len()
         ),
-        app.now(),
+        cluster.now(),
     );
 
     Ok(Progress::Done)
@@ -293,7 +295,7 @@ pub(super) fn traffic(
 }
 
 async fn observe(
-    app: &App,
+    cluster: &Cluster,
     records: &Records,
     revision: u64,
     window: u64,
@@ -305,7 +307,7 @@ async fn observe(
         ..Observation::default()
     };
 
-    for sample in app
+    for sample in cluster
         .observed()
         .gateways
         .values()
@@ -323,7 +325,7 @@ async fn observe(
 
     // One slot serves all queries, so that the tenant's other queries delay a rollback only once.
     let environment = records.environment();
-    let Ok(_slot) = Activity::TelemetryQuery.start(app, &environment).await else {
+    let Ok(_slot) = Activity::TelemetryQuery.start(cluster, &environment).await else {
         seen.checks = vec![[None; 2]; checks.len()];
         return Ok(seen);
     };
@@ -336,10 +338,10 @@ async fn observe(
                 &format!("process=\"{id}\",revision{operator}\"{revision}\""),
             );
             // An invalid query is missing data, as it is when Prometheus rejects it.
-            let Ok(query) = restrict_query(app, &environment, &query) else {
+            let Ok(query) = restrict_query(cluster, &environment, &query) else {
                 continue;
             };
-            *value = proxy::query(app, &query)
+            *value = proxy::query(cluster, &query)
                 .await
                 .filter(|all| all.len() == 1)
                 .map(|all| all[0]);
@@ -359,11 +361,11 @@ pub(super) async fn analyze(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let app = &ctx.app.clone();
+    let cluster = &ctx.cluster.clone();
     let steps = &records.stage.steps;
     let (rollout, canary) = running(records, operation)?;
     let revision = canary.revision;
-    let cache = app.cache();
+    let cache = cluster.unguarded_snapshot();
     let count = progress.steps.len();
     let units = cache
         .units
@@ -387,11 +389,11 @@ pub(super) async fn analyze(
         .zip(steps.get(count.wrapping_sub(1)))
     {
         if current.epochs != epochs {
-            current.restart(epochs, ctx.app.now());
+            current.restart(epochs, ctx.cluster.now());
             wait(
                 operation,
                 "a unit has changed its home, so the step's analysis starts again",
-                ctx.app.now(),
+                ctx.cluster.now(),
             );
             return route(
                 ctx,
@@ -402,17 +404,17 @@ pub(super) async fn analyze(
         }
 
         ctx.retry_after = Some(ANALYSIS_INTERVAL);
-        let seen = observe(app, records, revision, current.window()).await?;
+        let seen = observe(cluster, records, revision, current.window()).await?;
         match current.evaluate(
             &records.stage.analysis,
             step.duration_s,
             seen,
             &baseline,
-            ctx.app.now(),
+            ctx.cluster.now(),
         ) {
             Decision::Wait(_) => return Ok(Progress::Waiting),
             Decision::Fail(reason) => {
-                log_verdict(operation, count, current, false, ctx.app.now());
+                log_verdict(operation, count, current, false, ctx.cluster.now());
                 operation.status.abort = Some(format!(
                     "rolled back at step {count} ({}): {reason}",
                     current.description
@@ -421,22 +423,26 @@ pub(super) async fn analyze(
             }
             Decision::Pass if !current.is_passed => {
                 current.is_passed = true;
-                log_verdict(operation, count, current, true, ctx.app.now());
-                pause_if(step.pause && mode == Mode::Normal, operation, ctx.app.now());
+                log_verdict(operation, count, current, true, ctx.cluster.now());
+                pause_if(
+                    step.pause && mode == Mode::Normal,
+                    operation,
+                    ctx.cluster.now(),
+                );
             }
             Decision::Pass => {}
         }
     }
 
     if operation.status.paused {
-        return Ok(wait(operation, "", ctx.app.now()));
+        return Ok(wait(operation, "", ctx.cluster.now()));
     }
 
     let Some(step) = steps.get(count) else {
         return Ok(Progress::Done);
     };
 
-    let mut next = StepAnalysis::new(step.describe(), epochs, ctx.app.now());
+    let mut next = StepAnalysis::new(step.describe(), epochs, ctx.cluster.now());
     next.is_passed = !step.has_customers();
     operation.status.log(
         "canary",
@@ -451,7 +457,7 @@ pub(super) async fn analyze(
     pause_if(
         next.is_passed && mode == Mode::Normal,
         operation,
-        ctx.app.now(),
+        ctx.cluster.now(),
     );
     route(
         ctx,

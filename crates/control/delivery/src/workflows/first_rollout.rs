@@ -2,9 +2,9 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::{App, admission};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
+use dujiang_control_core::{Cluster, admission};
 use dujiang_release::operation::RolloutProgress;
 use dujiang_types::Code;
 
@@ -32,14 +32,14 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
     let name = application.id();
 
     // A new application of this name starts at the same revision, and would take these instances for its own.
-    if !application.status.revisions.is_empty() || has_instances(&ctx.app, name) {
+    if !application.status.revisions.is_empty() || has_instances(&ctx.cluster, name) {
         return Err(ApiError::new(
             Code::UnitUnavailable,
             format!("the instances of {name} are stopping"),
         ));
     }
 
-    match admission::delete(&ctx.app, ApplicationSpec::PLURAL, name).await {
+    match admission::delete(&ctx.cluster, ApplicationSpec::PLURAL, name).await {
         Err(error) if error.0.code == Code::Rejected => {
             tracing::info!(
                 application = name,
@@ -68,7 +68,7 @@ async fn owned_application(ctx: &Context, release: &str) -> ApiResult<Option<App
     };
 
     let stored = ctx
-        .app
+        .cluster
         .resources
         .get::<ApplicationSpec>(&application)
         .await?;
@@ -81,12 +81,12 @@ async fn owned_application(ctx: &Context, release: &str) -> ApiResult<Option<App
     }))
 }
 
-fn has_instances(app: &App, application: &str) -> bool {
-    let observed = app.observed();
+fn has_instances(cluster: &Cluster, application: &str) -> bool {
+    let observed = cluster.observed();
     let reporting = observed
         .agents
         .values()
-        .filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms);
+        .filter(|agent| cluster.age_ms(agent.at) <= cluster.timing().fresh_ms);
 
     reporting
         .flat_map(|agent| agent.report.instances.keys())

@@ -2,9 +2,9 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_release::operation::LiftHold;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_workflow::{Progress, Step};
@@ -28,7 +28,7 @@ impl Workflow for LiftHoldWorkflow {
         LiftHold { pipeline, stage }: &LiftHold,
     ) -> ApiResult<Admission> {
         let holder = ctx
-            .app
+            .cluster
             .require::<PipelineSpec>(pipeline)
             .await?
             .status
@@ -52,7 +52,10 @@ impl Workflow for LiftHoldWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut pipeline = ctx.app.require::<PipelineSpec>(&params.pipeline).await?;
+        let mut pipeline = ctx
+            .cluster
+            .require::<PipelineSpec>(&params.pipeline)
+            .await?;
         pipeline
             .status
             .stages

@@ -11,7 +11,7 @@ mod schema;
 
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 
-pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
+pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflows) {
     workflows.register::<hold::LiftHoldWorkflow>();
     workflows.register::<rollout::RolloutWorkflow<Promote>>();
     workflows.register::<rollout::RolloutWorkflow<PromoteInEmergency>>();

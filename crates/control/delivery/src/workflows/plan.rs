@@ -10,11 +10,11 @@ use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
-use dujiang_apiserver::approval::{self, APPROVAL_TTL};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
+use dujiang_control_core::approval::{self, APPROVAL_TTL};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::{Cluster, admission};
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit, subject_id};
@@ -101,21 +101,23 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) async fn load(app: &App, (release, stage): (&str, &str)) -> ApiResult<Self> {
-        let release = app.require::<ReleaseSpec>(release).await?;
-        let pipeline = app.require::<PipelineSpec>(&release.spec.pipeline).await?;
+    pub(super) async fn load(cluster: &Cluster, (release, stage): (&str, &str)) -> ApiResult<Self> {
+        let release = cluster.require::<ReleaseSpec>(release).await?;
+        let pipeline = cluster
+            .require::<PipelineSpec>(&release.spec.pipeline)
+            .await?;
         let stage = pipeline
             .spec
             .stage(stage)
             .map_err(|error| ApiError::invalid(error.to_string()))?
             .0
             .clone();
-        let application = app
+        let application = cluster
             .resources
             .get::<ApplicationSpec>(stage.application.as_str())
             .await?;
 
-        let rollout = app
+        let rollout = cluster
             .resources
             .get::<RolloutSpec>(stage.application.as_str())
             .await?;
@@ -153,38 +155,42 @@ impl Records {
     }
 
     /// How long an approval may take, if the rollout needs one.
-    pub(super) async fn approval(&self, app: &App, mode: Mode) -> ApiResult<Option<Duration>> {
-        Ok(
-            (mode == Mode::Normal && is_production(app, &self.environment()).await?)
-                .then_some(APPROVAL_TTL),
-        )
+    pub(super) async fn approval(
+        &self,
+        cluster: &Cluster,
+        mode: Mode,
+    ) -> ApiResult<Option<Duration>> {
+        Ok((mode == Mode::Normal
+            && is_production(&cluster.cache.read().await?, &self.environment())?)
+        .then_some(APPROVAL_TTL))
     }
 
     /// Like [`Self::approval`], except that a deployment needs it only where any other change of the application would, or in production.
     pub(super) async fn approval_for(
         &self,
-        app: &App,
+        cluster: &Cluster,
         mode: Mode,
         caller: &Caller,
     ) -> ApiResult<Option<Duration>> {
         if is_implicit(&self.pipeline) {
-            let is_protected = app.cache().settings().production
-                || approval::is_protected(app, PipelineSpec::PLURAL, self.pipeline.id()).await?;
-            if !is_protected || approval::works_alone(app, caller).await? {
+            let is_protected = cluster.unguarded_snapshot().settings().production
+                || approval::is_protected(cluster, PipelineSpec::PLURAL, self.pipeline.id())
+                    .await?;
+            if !is_protected || approval::works_alone(cluster, caller).await? {
                 return Ok(None);
             }
         }
 
-        self.approval(app, mode).await
+        self.approval(cluster, mode).await
     }
 
     /// Checks the order of the stages and the freeze windows.
-    async fn check_admissible(&self, app: &App, mode: Mode) -> ApiResult<()> {
+    async fn check_admissible(&self, cluster: &Cluster, mode: Mode) -> ApiResult<()> {
         let name = self.release.id();
         let stage = &self.stage.name;
         let status = &self.release.status;
         if is_implicit(&self.pipeline) {
-            deploy::check_no_stage(app, &self.stage.application, &self.environment())?;
+            deploy::check_no_stage(cluster, &self.stage.application, &self.environment())?;
         }
         if self.running() == Some(name) && status.is_verified(stage) {
             return Err(rejected(format!("{stage} already runs {name}")));
@@ -220,14 +226,14 @@ impl Records {
             )));
         }
 
-        let windows = if self.approval(app, mode).await?.is_some() {
-            app.resources.list::<FreezeWindowSpec>().await?
+        let windows = if self.approval(cluster, mode).await?.is_some() {
+            cluster.resources.list::<FreezeWindowSpec>().await?
         } else {
             Vec::new()
         };
         match windows
             .iter()
-            .find(|window| window.spec.covers(self.pipeline.id(), app.now()))
+            .find(|window| window.spec.covers(self.pipeline.id(), cluster.now()))
         {
             Some(freeze) => Err(rejected(format!(
                 "changes are frozen until {:.0} ({}); an operator can use --emergency",
@@ -247,7 +253,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) async fn new(
-        app: &App,
+        cluster: &Cluster,
         Records {
             pipeline,
             stage,
@@ -256,7 +262,7 @@ impl Plan {
             ..
         }: &Records,
     ) -> ApiResult<Self> {
-        let metadata = artifacts::metadata(app, &release.spec).await?;
+        let metadata = artifacts::metadata(cluster, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
 
         project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
@@ -272,7 +278,12 @@ impl Plan {
         } else {
             // The approver sees where it will run.
             let mut spec = initial_spec();
-            spec["data_centers"] = app.cache().datacenters.keys().map(DcId::as_str).collect();
+            spec["data_centers"] = cluster
+                .unguarded_snapshot()
+                .datacenters
+                .keys()
+                .map(DcId::as_str)
+                .collect();
             spec
         };
         let mut spec: ApplicationSpec =
@@ -296,7 +307,9 @@ impl Plan {
         let old = application.as_ref().map(|application| &application.spec);
         if is_implicit(pipeline) {
             grants.check_deployment(&spec, old)?;
-            if !release.spec.trusted && is_production(app, pipeline.scope()).await? {
+            if !release.spec.trusted
+                && is_production(&cluster.cache.read().await?, pipeline.scope())?
+            {
                 metadata.check_pinned().map_err(rejected)?;
             }
         } else {
@@ -308,16 +321,16 @@ impl Plan {
 
     /// Runs every check that precedes a rollout, and changes nothing. Also returns the findings that do not block it.
     pub(super) async fn checked(
-        app: &App,
+        cluster: &Cluster,
         records: &Records,
         mode: Mode,
     ) -> ApiResult<(Self, Vec<Finding>)> {
-        records.check_admissible(app, mode).await?;
-        let plan = Self::new(app, records).await?;
+        records.check_admissible(cluster, mode).await?;
+        let plan = Self::new(cluster, records).await?;
         let name = records.stage.application.as_str();
-        put(app, name, &plan.spec).await?;
+        put(cluster, name, &plan.spec).await?;
 
-        let stored = app
+        let stored = cluster
             .resources
             .get::<MigrationSetSpec>(name)
             .await?
@@ -332,23 +345,24 @@ impl Plan {
         let environment = records.environment();
         let running = match records.running() {
             // A damaged release must not block its replacement.
-            Some(running) => {
-                artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec)
-                    .await
-                    .ok()
-            }
+            Some(running) => artifacts::metadata(
+                cluster,
+                &cluster.require::<ReleaseSpec>(running).await?.spec,
+            )
+            .await
+            .ok(),
             None => None,
         };
 
         let options = SourceOptions {
             name: Some(subject_id(&records.pipeline).to_owned()),
-            zone: Some(team_and_zone(app, &environment, None).await?.1),
+            zone: Some(team_and_zone(&cluster.cache.read().await?, &environment, None)?.1),
             environment: Some(environment.clone()),
             previous_openapi: running.and_then(|running| running.openapi()),
         };
 
         let application = input_of_resource(
-            app,
+            cluster,
             admission::new_object(name_of(name), plan.spec.clone())
                 .in_scope(&environment)
                 .to_document(),
@@ -356,13 +370,13 @@ impl Plan {
         )
         .await?;
         let findings =
-            artifacts::check_standards(app, &plan.metadata, options, Some(application)).await?;
+            artifacts::check_standards(cluster, &plan.metadata, options, Some(application)).await?;
 
         Ok((plan, findings))
     }
 
     /// Every difference from what runs, for the approver: the commit, the application's spec and new migrations.
-    pub(super) async fn changes(&self, app: &App, records: &Records) -> ApiResult<Diff> {
+    pub(super) async fn changes(&self, cluster: &Cluster, records: &Records) -> ApiResult<Diff> {
         let old = records
             .application
             .as_ref()
@@ -370,7 +384,7 @@ impl Plan {
         let mut changes = diff::between_specs(&json!(old), &json!(self.spec));
 
         let running = match records.running() {
-            Some(running) => app.resources.get::<ReleaseSpec>(running).await?,
+            Some(running) => cluster.resources.get::<ReleaseSpec>(running).await?,
             None => None,
         };
         let commit = FieldChange {
@@ -379,7 +393,7 @@ impl Plan {
         };
         changes.insert("commit".to_owned(), commit);
 
-        let stored = app
+        let stored = cluster
             .resources
             .get::<MigrationSetSpec>(records.stage.application.as_str())
             .await?;
@@ -407,6 +421,12 @@ impl Plan {
 }
 
 /// Admits a spec of an application, and returns the transaction that stores it.
-pub(super) async fn put(app: &App, name: &str, spec: &ApplicationSpec) -> ApiResult<Txn> {
-    admission::prepare(app, ApplicationSpec::PLURAL, name, &json!({"spec": spec})).await
+pub(super) async fn put(cluster: &Cluster, name: &str, spec: &ApplicationSpec) -> ApiResult<Txn> {
+    admission::prepare(
+        cluster,
+        ApplicationSpec::PLURAL,
+        name,
+        &json!({"spec": spec}),
+    )
+    .await
 }

@@ -3,10 +3,9 @@
 use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::process::RELEASE;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Context;
 use dujiang_applications::commands::Command;
-
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Context;
 use dujiang_release::operation::RolloutProgress;
 use dujiang_workflow::Progress;
 
@@ -24,7 +23,7 @@ pub(super) async fn run(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let app = &ctx.app.clone();
+    let cluster = &ctx.cluster.clone();
     let application = records.application()?;
 
     let rollout = records
@@ -34,7 +33,7 @@ pub(super) async fn run(
     let template = match rollout {
         Some(rollout) => rollout.spec.template.clone(),
         None if progress.is_first => application.spec.template(),
-        None => Plan::new(app, records).await?.spec.template(),
+        None => Plan::new(cluster, records).await?.spec.template(),
     };
 
     if let Some(process) = template.processes.get(RELEASE) {
@@ -53,7 +52,7 @@ pub(super) async fn run(
             is_logged: true,
         };
         let Some(output) = command
-            .poll(app, operation, &mut progress.command_host)
+            .poll(cluster, operation, &mut progress.command_host)
             .await?
         else {
             return Ok(Progress::Waiting);
@@ -69,7 +68,7 @@ pub(super) async fn run(
         }
         operation
             .status
-            .log("release", report.trim_end(), app.now());
+            .log("release", report.trim_end(), cluster.now());
     }
 
     if application.spec.held_by.is_some() {
@@ -77,7 +76,7 @@ pub(super) async fn run(
             held_by: None,
             ..application.spec.clone()
         };
-        ctx.txn = put(app, application.id(), &spec).await?;
+        ctx.txn = put(cluster, application.id(), &spec).await?;
     }
     if let Some(mut rollout) = rollout.cloned() {
         rollout.spec.is_held = false;

@@ -10,12 +10,11 @@ use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::process::RELEASE;
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::{Caller, names_service_account};
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_applications::commands;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::{Caller, names_service_account};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
 use dujiang_release::pipeline::is_implicit;
@@ -87,13 +86,13 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     const ACTION: Option<Action> = Some(P::ACTION);
 
     async fn admit(ctx: &mut Context, caller: &Caller, params: &P) -> ApiResult<Admission> {
-        let app = &ctx.app;
+        let cluster = &ctx.cluster;
         let preamble = params.preamble()?;
-        let records = Records::load(app, params.names()).await?;
+        let records = Records::load(cluster, params.names()).await?;
 
         let release = &records.release.spec;
         if P::MODE == Mode::Emergency && release.origin != ReleaseOrigin::Built {
-            check_second_person(app, caller, &records.release).await?;
+            check_second_person(cluster, caller, &records.release).await?;
         }
 
         // An emergency replaces a request that awaits approval.
@@ -112,7 +111,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             )));
         }
 
-        let (plan, findings) = Plan::checked(app, &records, P::MODE).await?;
+        let (plan, findings) = Plan::checked(cluster, &records, P::MODE).await?;
         let mut summary = format!(
             "{preamble}roll {} out to {} ({}); {}",
             records.release.name(),
@@ -129,10 +128,10 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
         // The target is the pipeline, but the stage decides on approval.
         let admission = Admission {
-            changes: plan.changes(app, &records).await?,
+            changes: plan.changes(cluster, &records).await?,
             ..Admission::harmless(summary)
         };
-        Ok(admission.approval(records.approval_for(app, P::MODE, caller).await?))
+        Ok(admission.approval(records.approval_for(cluster, P::MODE, caller).await?))
     }
 
     async fn run(
@@ -145,7 +144,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             other.spec.target == operation.spec.target
                 && rollout_of(&other.spec).is_some_and(|rollout| rollout.stage == params.names().1)
         };
-        let [older, newer] = competitors(&ctx.app, operation, is_sibling);
+        let [older, newer] = competitors(&ctx.cluster, operation, is_sibling);
         let mut progress = result_of::<RolloutProgress>(operation);
 
         let is_migrating = progress.migration.is_some()
@@ -158,11 +157,11 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             return Ok(wait(
                 operation,
                 format!("queued behind {}", older.name()),
-                ctx.app.now(),
+                ctx.cluster.now(),
             ));
         }
         if operation.status.paused && step != RolloutStep::Analyze {
-            return Ok(wait(operation, "", ctx.app.now()));
+            return Ok(wait(operation, "", ctx.cluster.now()));
         }
 
         match advance::<P>(ctx, params, step, &mut progress, operation).await {
@@ -171,7 +170,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 operation.status.fail(
                     "failed",
                     format!("{}; the release keeps serving", error.0.detail),
-                    ctx.app.now(),
+                    ctx.cluster.now(),
                 );
                 Ok(Progress::Waiting)
             }
@@ -194,14 +193,18 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
 /// Checks that the emergency rollout of an upload involves two people. Otherwise one person could put code of their own
 /// into production, which nobody else has seen.
-async fn check_second_person(app: &App, caller: &Caller, release: &Release) -> ApiResult<()> {
+async fn check_second_person(
+    cluster: &Cluster,
+    caller: &Caller,
+    release: &Release,
+) -> ApiResult<()> {
     require_person(caller)?;
 
     let uploader = &release.spec.created_by;
     let name = release.name();
     let detail = if *uploader == caller.name {
         format!("{uploader} uploaded {name}; another operator must start its emergency rollout")
-    } else if names_service_account(app, uploader).await? {
+    } else if names_service_account(cluster, uploader).await? {
         format!(
             "{name} does not say who uploaded it through the service account {uploader}; upload it again"
         )
@@ -217,7 +220,7 @@ async fn end_canary(ctx: &mut Context) -> ApiResult<()> {
     // The stage may have been changed or deleted, so the operation's own record names the application.
     let result = ctx.operation_result.clone().unwrap_or_default();
     let progress: RolloutProgress = serde_json::from_value(result).unwrap_or_default();
-    let resources = &ctx.app.resources;
+    let resources = &ctx.cluster.resources;
     let Some(application) = resources
         .get::<ApplicationSpec>(&progress.application)
         .await?
@@ -227,7 +230,7 @@ async fn end_canary(ctx: &mut Context) -> ApiResult<()> {
 
     let rollout = resources.get::<RolloutSpec>(application.id()).await?;
     let obstacle = match rollout.filter(|rollout| rollout.spec.operation_uid == ctx.operation_uid) {
-        Some(_) if is_last_healthy_copy(&ctx.app, &application) => "a stable instance is ready",
+        Some(_) if is_last_healthy_copy(&ctx.cluster, &application) => "a stable instance is ready",
         Some(rollout) => {
             canary::remove(ctx, &rollout);
             return Ok(());
@@ -246,7 +249,7 @@ async fn end_canary(ctx: &mut Context) -> ApiResult<()> {
 }
 
 /// Whether customers use a ready canary while no stable instance is ready.
-fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
+fn is_last_healthy_copy(cluster: &Cluster, application: &Application) -> bool {
     let Some(canary) = application
         .status
         .canary
@@ -256,11 +259,11 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
         return false;
     };
 
-    let observed = app.observed();
+    let observed = cluster.observed();
     let mut instances = observed
         .agents
         .values()
-        .filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms)
+        .filter(|agent| cluster.age_ms(agent.at) <= cluster.timing().fresh_ms)
         .flat_map(|seen| &seen.report.instances);
     !instances.any(|(name, instance)| {
         name.rsplit_once('-')
@@ -278,9 +281,9 @@ async fn advance<P: RolloutRequest>(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let app = &ctx.app.clone();
+    let cluster = &ctx.cluster.clone();
     let is_rollback = P::MODE == Mode::Rollback;
-    let mut records = Records::load(app, params.names()).await?;
+    let mut records = Records::load(cluster, params.names()).await?;
     match step {
         RolloutStep::Queue if is_rollback => {
             let holder =
@@ -318,7 +321,7 @@ async fn advance<P: RolloutRequest>(
         RolloutStep::Start => {
             return canary::start(ctx, &records, progress.is_first, operation).await;
         }
-        RolloutStep::Verify => return canary::probe(app, &records, operation).await,
+        RolloutStep::Verify => return canary::probe(cluster, &records, operation).await,
         RolloutStep::Analyze
             if !progress.is_first
                 && !is_rollback
@@ -327,7 +330,7 @@ async fn advance<P: RolloutRequest>(
             return canary::analyze(ctx, &records, P::MODE, progress, operation).await;
         }
         RolloutStep::Analyze if operation.status.paused => {
-            return Ok(wait(operation, "", ctx.app.now()));
+            return Ok(wait(operation, "", ctx.cluster.now()));
         }
         RolloutStep::Switch if !progress.is_first => return switch(ctx, &records, operation).await,
         RolloutStep::Finalize => {
@@ -341,7 +344,7 @@ async fn advance<P: RolloutRequest>(
                     records.release.name(),
                     records.stage.name
                 ),
-                ctx.app.now(),
+                ctx.cluster.now(),
             );
             record(
                 ctx,
@@ -390,10 +393,10 @@ async fn check(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<()> {
-    let app = &ctx.app.clone();
+    let cluster = &ctx.cluster.clone();
     let name = records.stage.application.as_str();
     if !is_implicit(&records.pipeline)
-        && records.approval(app, mode).await?.is_some()
+        && records.approval(cluster, mode).await?.is_some()
         && operation.status.approval.is_none()
     {
         return Err(rejected(format!(
@@ -402,9 +405,9 @@ async fn check(
         )));
     }
 
-    let (plan, findings) = Plan::checked(app, records, mode).await?;
+    let (plan, findings) = Plan::checked(cluster, records, mode).await?;
     if let Some(spec) = preparatory_spec(records, &plan.spec, mode, operation) {
-        ctx.txn = put(app, name, &spec).await?;
+        ctx.txn = put(cluster, name, &spec).await?;
     }
 
     progress.owns_application = records.active_application().is_none();
@@ -444,7 +447,7 @@ async fn check(
     operation.status.log(
         "checked",
         format!("{} has a valid signature: {digest}", records.release.name()),
-        ctx.app.now(),
+        ctx.cluster.now(),
     );
     operation
         .status
@@ -481,16 +484,17 @@ async fn switch(
         operation.status.log(
             "switching",
             format!("all customers use {}", records.release.name()),
-            ctx.app.now(),
+            ctx.cluster.now(),
         );
         return Ok(Progress::Waiting);
     }
 
-    if !current.is_ready || current.traffic != *wanted || !canary::has_current_routes(&ctx.app) {
-        return Ok(wait(operation, "", ctx.app.now()));
+    if !current.is_ready || current.traffic != *wanted || !canary::has_current_routes(&ctx.cluster)
+    {
+        return Ok(wait(operation, "", ctx.cluster.now()));
     }
 
-    let spec = Plan::new(&ctx.app, records).await?.spec;
+    let spec = Plan::new(&ctx.cluster, records).await?.spec;
     if rollout.spec.template != spec.template() {
         return Err(rejected(format!(
             "the stage {} has changed during the rollout; promote the release again",
@@ -498,7 +502,7 @@ async fn switch(
         )));
     }
 
-    ctx.txn = put(&ctx.app, application.id(), &spec).await?;
+    ctx.txn = put(&ctx.cluster, application.id(), &spec).await?;
     Ok(Progress::Done)
 }
 
@@ -510,11 +514,11 @@ async fn finalize(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let application = records.application()?;
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     let stage = records.stage.name.clone();
     let failure = canary::failure(application);
     if failure.is_none() && !canary::is_updated(application) {
-        return Ok(wait(operation, "", ctx.app.now()));
+        return Ok(wait(operation, "", ctx.cluster.now()));
     }
 
     if let Ok((rollout, _)) = canary::running(&records, operation) {
@@ -531,7 +535,7 @@ async fn finalize(
     let state = status.stages.entry(stage.clone()).or_default();
 
     let replaced = match &progress.previous {
-        Some(previous) => ctx.app.resources.get::<ReleaseSpec>(previous).await?,
+        Some(previous) => ctx.cluster.resources.get::<ReleaseSpec>(previous).await?,
         None => None,
     };
     if is_rollback {
@@ -603,7 +607,7 @@ fn record(
         StageRecord {
             outcome,
             operation: Some(operation.name().to_owned()),
-            at: ctx.app.now(),
+            at: ctx.cluster.now(),
         },
     );
     Ok(ctx.txn.save(&release)?)

@@ -4,12 +4,11 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_apiserver::App;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_hosts::tasks;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
@@ -60,9 +59,12 @@ impl Workflow for RunWorkflow {
             ));
         }
 
-        let pipeline = ctx.app.require::<PipelineSpec>(&params.pipeline).await?;
-        let repository = source::repository(&ctx.app, &pipeline).await?;
-        source::check_queue(&ctx.app, &params.pipeline, pipeline.scope())?;
+        let pipeline = ctx
+            .cluster
+            .require::<PipelineSpec>(&params.pipeline)
+            .await?;
+        let repository = source::repository(&ctx.cluster, &pipeline).await?;
+        source::check_queue(&ctx.cluster, &params.pipeline, pipeline.scope())?;
         Ok(Admission::harmless(format!(
             "build the head of {}",
             repository.source.branch
@@ -75,9 +77,9 @@ impl Workflow for RunWorkflow {
         step: RunStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let app = &ctx.app.clone();
+        let cluster = &ctx.cluster.clone();
         let mut progress = result_of::<BuildProgress>(operation);
-        let pipeline = app.require::<PipelineSpec>(&params.pipeline).await?;
+        let pipeline = cluster.require::<PipelineSpec>(&params.pipeline).await?;
         let path = format!("{}/{}", params.pipeline, operation.name());
         let host = progress.host.clone();
         let outcome = match step {
@@ -85,27 +87,27 @@ impl Workflow for RunWorkflow {
                 let is_sibling = |other: &Operation| {
                     other.spec.is::<RunPipeline>() && other.spec.target == operation.spec.target
                 };
-                if let [Some(older), _] = competitors(app, operation, is_sibling) {
+                if let [Some(older), _] = competitors(cluster, operation, is_sibling) {
                     return Ok(wait(
                         operation,
                         format!("queued behind {}", older.name()),
-                        ctx.app.now(),
+                        ctx.cluster.now(),
                     ));
                 }
 
-                progress.host = source::build_host(app, &params.pipeline)?.to_string();
+                progress.host = source::build_host(cluster, &params.pipeline)?.to_string();
                 progress.commit = if let Some(commit) = &params.commit {
                     commit.clone()
                 } else {
-                    source::resolve(app, &pipeline).await?
+                    source::resolve(cluster, &pipeline).await?
                 };
                 operation.status.log(
                     "assigned",
                     format!("{} builds {}", progress.host, progress.commit),
-                    ctx.app.now(),
+                    ctx.cluster.now(),
                 );
                 source::report_status(
-                    app,
+                    cluster,
                     &params.pipeline,
                     &progress.commit,
                     "pending",
@@ -116,13 +118,15 @@ impl Workflow for RunWorkflow {
                 Progress::Done
             }
             RunStep::Start | RunStep::Build => {
-                follow(app, params, step, &mut progress, operation).await?
+                follow(cluster, params, step, &mut progress, operation).await?
             }
             RunStep::Release => {
-                let package = match source::download(app, &host, &format!("{path}/package")).await {
-                    Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
+                let package = match source::download(cluster, &host, &format!("{path}/package"))
+                    .await
+                {
+                    Ok(response) => artifacts::receive(cluster, response.bytes_stream()).await?,
                     Err(error) => {
-                        return unreachable(operation, &host, &error.0.detail, ctx.app.now());
+                        return unreachable(operation, &host, &error.0.detail, ctx.cluster.now());
                     }
                 };
                 let (origin, creator) = if is_implicit(&pipeline) {
@@ -134,7 +138,7 @@ impl Workflow for RunWorkflow {
                     (ReleaseOrigin::Built, operation.name())
                 };
                 let release = artifacts::create(
-                    app,
+                    cluster,
                     &params.pipeline,
                     package,
                     origin,
@@ -142,14 +146,14 @@ impl Workflow for RunWorkflow {
                     params.trusted_upload || pipeline.spec.grants_privileges(),
                 )
                 .await?;
-                copies::replicate(app, &release).await?;
+                copies::replicate(cluster, &release).await?;
 
                 let digest = release.digest.clone();
-                let (name, txn) = artifacts::number(app, release).await?;
+                let (name, txn) = artifacts::number(cluster, release).await?;
                 operation.status.log(
                     "released",
                     format!("{} is {digest}", name_of(&name)),
-                    ctx.app.now(),
+                    ctx.cluster.now(),
                 );
                 ctx.txn = txn;
                 progress.release = Some(name);
@@ -165,7 +169,7 @@ impl Workflow for RunWorkflow {
 
 /// Polls the build's task, which both steps share, and records its progress.
 async fn follow(
-    app: &App,
+    cluster: &Cluster,
     params: &RunPipeline,
     step: RunStep,
     progress: &mut BuildProgress,
@@ -178,33 +182,34 @@ async fn follow(
         commit: progress.commit.clone(),
     };
 
-    let reported: BuildProgress = match tasks::poll(app, operation, "build", &host, work).await? {
-        TaskState::Blocked(cause) if cause == tasks::UNREACHABLE => {
-            return unreachable(operation, host.as_str(), &cause, app.now());
-        }
-        TaskState::Blocked(cause) => {
-            return Ok(wait(operation, format!("{host}: {cause}"), app.now()));
-        }
-        TaskState::Failed(cause) => {
-            return Err(rejected(format!("{host} cannot run the build: {cause}")));
-        }
-        TaskState::Running(Value::Null) => return Ok(Progress::Waiting),
-        _ if matches!(step, RunStep::Start) => return Ok(Progress::Done),
-        TaskState::Running(reported) | TaskState::Succeeded(reported) => {
-            serde_json::from_value(reported).map_err(ApiError::internal)?
-        }
-    };
+    let reported: BuildProgress =
+        match tasks::poll(cluster, operation, "build", &host, work).await? {
+            TaskState::Blocked(cause) if cause == tasks::UNREACHABLE => {
+                return unreachable(operation, host.as_str(), &cause, cluster.now());
+            }
+            TaskState::Blocked(cause) => {
+                return Ok(wait(operation, format!("{host}: {cause}"), cluster.now()));
+            }
+            TaskState::Failed(cause) => {
+                return Err(rejected(format!("{host} cannot run the build: {cause}")));
+            }
+            TaskState::Running(Value::Null) => return Ok(Progress::Waiting),
+            _ if matches!(step, RunStep::Start) => return Ok(Progress::Done),
+            TaskState::Running(reported) | TaskState::Succeeded(reported) => {
+                serde_json::from_value(reported).map_err(ApiError::internal)?
+            }
+        };
 
     let status = &mut operation.status;
     for started in reported.steps.iter().skip(progress.steps.len()) {
-        status.log("step", &started.name, app.now());
+        status.log("step", &started.name, cluster.now());
     }
     if status
         .events
         .last()
         .is_some_and(|last| last.name == "waiting")
     {
-        status.log("resumed", format!("{host} responds again"), app.now());
+        status.log("resumed", format!("{host} responds again"), cluster.now());
     }
 
     status.abort.clone_from(&reported.error);

@@ -6,9 +6,9 @@ use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::Phase;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Context, child_operation};
-use dujiang_apiserver::{App, admission};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Context, child_operation};
+use dujiang_control_core::{Cluster, admission};
 use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
 use dujiang_release::migrations::expand_count;
 use dujiang_release::operation::RolloutProgress;
@@ -30,13 +30,13 @@ pub(super) async fn migrate(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let app = &ctx.app.clone();
+    let cluster = &ctx.cluster.clone();
     let id = &records.stage.application;
     if let Some(name) = progress.migration.clone() {
-        return follow_migration(app, &name, progress, operation).await;
+        return follow_migration(cluster, &name, progress, operation).await;
     }
 
-    let mut migrations = artifacts::metadata(app, &records.release.spec)
+    let mut migrations = artifacts::metadata(cluster, &records.release.spec)
         .await?
         .migrations()
         .map_err(rejected)?;
@@ -44,8 +44,8 @@ pub(super) async fn migrate(
         return Ok(Progress::Done);
     }
 
-    let phases: Vec<Phase> = app
-        .cache()
+    let phases: Vec<Phase> = cluster
+        .unguarded_snapshot()
         .units
         .values()
         .filter(|unit| unit.spec.application == *id)
@@ -59,18 +59,18 @@ pub(super) async fn migrate(
     }
 
     if phases.is_empty() || phases.contains(&Phase::Initializing) {
-        return Ok(wait(operation, "creating the database", ctx.app.now()));
+        return Ok(wait(operation, "creating the database", ctx.cluster.now()));
     }
 
     let mut applied = i32::MAX;
     let mut checksums = BTreeMap::new();
-    for (unit, state) in dujiang_databases::schema_states(app, id.as_str()).await {
+    for (unit, state) in dujiang_databases::schema_states(cluster, id.as_str()).await {
         match state {
             Ok(state) => {
                 applied = applied.min(state.applied.keys().last().copied().unwrap_or(0));
                 checksums.insert(unit.to_string(), state.applied);
             }
-            Err(error) => return Ok(wait(operation, error.0.detail, app.now())),
+            Err(error) => return Ok(wait(operation, error.0.detail, cluster.now())),
         }
     }
 
@@ -78,7 +78,10 @@ pub(super) async fn migrate(
         migrations.truncate(expand_count(&migrations, applied).map_err(rejected)?);
     }
 
-    let stored = app.resources.get::<MigrationSetSpec>(id.as_str()).await?;
+    let stored = cluster
+        .resources
+        .get::<MigrationSetSpec>(id.as_str())
+        .await?;
     let Some(last) = migrations.last().map(|migration| migration.version) else {
         return Ok(Progress::Done);
     };
@@ -97,7 +100,7 @@ pub(super) async fn migrate(
 
     let Some(set) = stored.filter(|set| set.spec.migrations == migrations) else {
         ctx.txn = admission::prepare(
-            app,
+            cluster,
             MigrationSetSpec::PLURAL,
             id.as_str(),
             &json!({"spec": MigrationSetSpec { migrations }}),
@@ -106,7 +109,7 @@ pub(super) async fn migrate(
         operation.status.log(
             "migrations",
             format!("{id} is to have the schema version {last}"),
-            ctx.app.now(),
+            ctx.cluster.now(),
         );
         return Ok(Progress::Waiting);
     };
@@ -126,14 +129,14 @@ pub(super) async fn migrate(
         operation,
         spec,
         &format!("migrate {id} to version {last}"),
-        ctx.app.now(),
+        ctx.cluster.now(),
     );
     child.metadata.scope = records.environment();
     ctx.txn.save(&child)?;
     operation.status.log(
         if is_final { "contract" } else { "expand" },
         format!("{} migrates {id} to version {last}", child.name()),
-        ctx.app.now(),
+        ctx.cluster.now(),
     );
     progress.migration = Some(child.metadata.name);
 
@@ -142,12 +145,12 @@ pub(super) async fn migrate(
 
 /// Waits for the child operation that migrates the units, and fails if it does.
 async fn follow_migration(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let child = app.require::<OperationSpec>(name).await?.status;
+    let child = cluster.require::<OperationSpec>(name).await?.status;
     if child.state.is_unsuccessful() {
         let cause = child
             .events
@@ -164,6 +167,6 @@ async fn follow_migration(
     Ok(if child.state.is_finished() {
         Progress::Done
     } else {
-        wait(operation, "", app.now())
+        wait(operation, "", cluster.now())
     })
 }

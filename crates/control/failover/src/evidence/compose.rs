@@ -6,7 +6,7 @@ use dujiang_api::operation::{
     Failover, ForcePromote, Move, Operation, OperationEvent, OperationState, SuspendSync,
 };
 use dujiang_api::report::CutoverStats;
-use dujiang_cluster::transitions::Transition;
+use dujiang_control_core::cluster::transitions::Transition;
 use dujiang_evidence::{
     FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,
 };

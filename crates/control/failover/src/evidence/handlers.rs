@@ -1,24 +1,24 @@
 //! HTTP handlers that list and read evidence, and accept the reports of drills.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::archive::Period;
 use dujiang_api::operation::OperationSpec;
-use dujiang_apiserver::caller::{Operator, OperatorCertificate};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::state::App;
-use dujiang_apiserver::{archive, body};
+use dujiang_control_core::caller::{Operator, OperatorCertificate};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::router::Routes;
+use dujiang_control_core::{Cluster, archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
-use dujiang_service::routes;
 use dujiang_types::{Code, OperationId};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::reports::{self, internal};
-use super::signing::EvidenceKey;
+use crate::keys::EvidenceKey;
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::EvidenceRead, routes!(list_evidence));
@@ -40,12 +40,12 @@ struct EvidenceQuery {
 /// Lists reports. Clients should verify signatures with an independently obtained key.
 #[utoipa::path(get, path = "/v1/evidence", tag = "evidence", params(EvidenceQuery), responses((status = 200, body = EvidenceList)))]
 async fn list_evidence(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Query(query): Query<EvidenceQuery>,
 ) -> ApiResult<Json<EvidenceList>> {
-    let key = EvidenceKey::of(&app).public()?;
+    let key = EvidenceKey::of(&cluster).public()?;
     let mut items = Vec::new();
-    for (id, envelope) in reports::list(&app, query.period.as_ref()).await? {
+    for (id, envelope) in reports::list(&cluster, query.period.as_ref()).await? {
         let digest = envelope.digest(key.algorithm()).map_err(internal)?;
         let Report {
             kind,
@@ -68,7 +68,7 @@ async fn list_evidence(
 
     items.sort_by_key(|item| std::cmp::Reverse(item.started_at));
     let archived_months = if query.months {
-        archive::months(&app, &reports::COLLECTION).await?
+        archive::months(&cluster, &reports::COLLECTION).await?
     } else {
         Vec::new()
     };
@@ -84,8 +84,11 @@ async fn list_evidence(
 /// Returns a report in its signed envelope.
 #[utoipa::path(get, path = "/v1/evidence/{id}", tag = "evidence", params(("id" = String, Path,)),
     responses((status = 200, body = Envelope)))]
-async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Json<Envelope>> {
-    let envelope = reports::get(&app, &id).await?;
+async fn get_evidence(
+    State(cluster): State<Arc<Cluster>>,
+    Path(id): Path<String>,
+) -> ApiResult<Json<Envelope>> {
+    let envelope = reports::get(&cluster, &id).await?;
     envelope
         .map(Json)
         .ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
@@ -95,7 +98,7 @@ async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResu
 /// adds the verdicts of the drill's operations; the signature attests only that the rest was submitted as is.
 #[utoipa::path(post, path = "/v1/evidence", tag = "evidence", request_body = Report, responses((status = 201, body = Envelope)))]
 async fn create_evidence(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: OperatorCertificate,
     Operator(requested_by): Operator,
     body::Json(report): body::Json<Report>,
@@ -117,10 +120,10 @@ async fn create_evidence(
     let mut report = Report {
         requested_by,
         approved_by: Vec::new(),
-        created_at: app.now(),
+        created_at: cluster.now(),
         ..report
     };
-    let mut stored = reports::list(&app, None).await?;
+    let mut stored = reports::list(&cluster, None).await?;
 
     for operation in &report.operations {
         let Some(envelope) = stored.remove(operation) else {
@@ -140,7 +143,7 @@ async fn create_evidence(
         report.approved_by.extend(approved_by);
     }
 
-    if let Some(drill) = app.resources.get::<OperationSpec>(&report.id).await? {
+    if let Some(drill) = cluster.resources.get::<OperationSpec>(&report.id).await? {
         report.requested_by = drill.spec.requested_by;
         report
             .approved_by
@@ -149,6 +152,6 @@ async fn create_evidence(
 
     Ok((
         StatusCode::CREATED,
-        Json(reports::append(&app, report).await?),
+        Json(reports::append(&cluster, report).await?),
     ))
 }

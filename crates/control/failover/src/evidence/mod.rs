@@ -4,4 +4,3 @@ mod compose;
 pub(crate) mod handlers;
 pub(crate) mod recorder;
 pub(crate) mod reports;
-pub(crate) mod signing;

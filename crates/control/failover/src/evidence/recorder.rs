@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Failover, Operation, OperationSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Workflows;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Workflows;
 use dujiang_service::lock;
 use dujiang_types::{Code, DcId, OperationId, Revision};
 use jiff::Timestamp;
@@ -33,7 +33,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(cluster: &Cluster) -> Self {
         Self {
-            started: cluster.cache().revision,
+            started: cluster.unguarded_snapshot().revision,
             last_home_reports: Mutex::default(),
         }
     }
@@ -83,7 +83,7 @@ async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Actio
         .collect();
 
     let workflows = cluster.extension::<Workflows>();
-    for operation in cluster.cache().list::<OperationSpec>() {
+    for operation in cluster.unguarded_snapshot().list::<OperationSpec>() {
         if operation.status.state.is_finished()
             && workflows.yields_evidence(&operation.spec.kind)
             && operation.metadata.revision <= revision
@@ -100,7 +100,7 @@ async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Actio
 fn last_home_report(cluster: &Cluster, operation: &Operation) -> Option<Timestamp> {
     let Failover { unit, from } = operation.spec.parse()?;
     let host = cluster
-        .cache()
+        .unguarded_snapshot()
         .units
         .get(&unit)?
         .status

@@ -6,17 +6,17 @@ use std::time::Duration;
 use dujiang_api::Kind as _;
 use dujiang_api::archive::Period;
 use dujiang_api::operation::OperationSpec;
-use dujiang_apiserver::archive::{self, Collection, Description};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::visibility::Visibility;
-use dujiang_cluster::{Cluster, codec};
+use dujiang_control_core::archive::{self, Collection, Description};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::visibility::Visibility;
+use dujiang_control_core::{Cluster, codec};
 use dujiang_evidence::{Digest, Envelope, Kind, Link, Outcome, Report, SignatureAlgorithm};
 use dujiang_store::{Entry, Txn, TxnOutcome};
 use dujiang_types::{Code, Revision};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::signing::EvidenceKey;
+use crate::keys::EvidenceKey;
 
 /// Reports are not resources, so the API cannot modify or delete them.
 pub(crate) const PREFIX: &str = "evidence/";
@@ -103,7 +103,7 @@ pub(super) async fn append(cluster: &Cluster, mut report: Report) -> ApiResult<E
 /// The link from the next report to the newest one.
 fn link_to(cluster: &Cluster, head: Option<&Entry>) -> ApiResult<Option<Link>> {
     let restored_at = cluster
-        .cache()
+        .unguarded_snapshot()
         .restored
         .as_ref()
         .map(|restored| restored.at);
@@ -126,7 +126,7 @@ fn link_to(cluster: &Cluster, head: Option<&Entry>) -> ApiResult<Option<Link>> {
 async fn is_archived(cluster: &Cluster, report: &Report) -> ApiResult<bool> {
     let lookup = archive::find_archived(cluster, COLLECTION.name, &report.id);
     let restored_at = cluster
-        .cache()
+        .unguarded_snapshot()
         .restored
         .as_ref()
         .map(|restored| restored.at);

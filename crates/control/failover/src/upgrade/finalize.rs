@@ -3,10 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::upgrade::FinalizePlatform;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::version::PlatformVersion;
 use dujiang_workflow::{Progress, Step};
 
@@ -42,13 +42,13 @@ impl Workflow for FinalizeWorkflow {
     ) -> ApiResult<Admission> {
         record::check_exclusive(ctx)?;
 
-        let platform = record::read(&ctx.app).await?.value;
+        let platform = record::read(&ctx.cluster).await?.value;
         if platform.target.as_ref() != Some(version) || platform.upgraded_at.is_none() {
             return Err(rejected(
                 "no upgrade to this version is complete; see `dujiang platform status`",
             ));
         }
-        check_servers(&ctx.app, version)?;
+        check_servers(&ctx.cluster, version)?;
 
         Ok(Admission::new(format!(
             "finalize the upgrade of Dujiang to {version}; it can then not return to {}",
@@ -62,14 +62,14 @@ impl Workflow for FinalizeWorkflow {
         step: FinalizeStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut platform = record::read(&ctx.app).await?;
+        let mut platform = record::read(&ctx.cluster).await?;
         match step {
             FinalizeStep::Commit => {
-                platform.value = PlatformVersion::of(ctx.app.versioned.build());
+                platform.value = PlatformVersion::of(ctx.cluster.versioned.build());
                 ctx.txn = record::write(&platform)?;
             }
             FinalizeStep::Migrate => {
-                if ctx.app.versioned.migrate().await? > 0 {
+                if ctx.cluster.versioned.migrate().await? > 0 {
                     return Ok(Progress::Waiting);
                 }
 
@@ -77,7 +77,9 @@ impl Workflow for FinalizeWorkflow {
                     "{version} is final, and all records have format {}",
                     platform.value.format
                 );
-                operation.status.log("finalized", outcome, ctx.app.now());
+                operation
+                    .status
+                    .log("finalized", outcome, ctx.cluster.now());
             }
         }
 
@@ -86,13 +88,13 @@ impl Workflow for FinalizeWorkflow {
 }
 
 /// A host that is down, or has joined since the upgrade, might run a version that cannot read the new format.
-fn check_servers(app: &App, version: &str) -> ApiResult<()> {
-    let cache = app.cache();
+fn check_servers(cluster: &Cluster, version: &str) -> ApiResult<()> {
+    let cache = cluster.unguarded_snapshot();
     if cache.is_incomplete() {
         return Err(rejected("a record is unreadable; see `dujiang status`"));
     }
 
-    let own = app.versioned.build().version;
+    let own = cluster.versioned.build().version;
     if own != version {
         return Err(rejected(format!(
             "the leader runs {own}; run `dujiang platform upgrade` again"
@@ -100,8 +102,8 @@ fn check_servers(app: &App, version: &str) -> ApiResult<()> {
     }
 
     for host in cache.hosts.keys() {
-        let reported = app.observed().version_of(host);
-        if !app.is_reporting(host) || reported.as_deref() != Some(version) {
+        let reported = cluster.observed().version_of(host);
+        if !cluster.is_reporting(host) || reported.as_deref() != Some(version) {
             return Err(rejected(format!(
                 "{host} does not report version {version}; start or remove it, or run `dujiang platform upgrade` again"
             )));

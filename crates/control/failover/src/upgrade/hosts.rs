@@ -10,12 +10,12 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::upgrade::{
     HostProgress, HostStage, PENDING_GUARD, RollBackPlatform, UpgradeProgress,
 };
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Context, child_operation};
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Context, child_operation};
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
 use dujiang_types::{DcId, HostId, UnitId};
@@ -60,8 +60,8 @@ pub(super) fn progress_of(operation: &Operation) -> ApiResult<UpgradeProgress> {
 /// Advances the current host, or selects the next one. A pause takes effect between two hosts.
 pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> ApiResult<Progress> {
     let mut progress = progress_of(operation)?;
-    let cache = ctx.app.cache();
-    let now = ctx.app.now();
+    let cache = ctx.cluster.unguarded_snapshot();
+    let now = ctx.cluster.now();
 
     // A host that was removed meanwhile is skipped.
     let current = progress
@@ -73,7 +73,11 @@ pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> Api
             return Ok(Progress::Waiting);
         }
 
-        progress.host = next_host(&ctx.app, &progress, operation.spec.is::<RollBackPlatform>());
+        progress.host = next_host(
+            &ctx.cluster,
+            &progress,
+            operation.spec.is::<RollBackPlatform>(),
+        );
         save(operation, &progress)?;
         return Ok(if progress.host.is_some() {
             Progress::Waiting
@@ -132,21 +136,25 @@ fn next_stage(stage: HostStage) -> Option<HostStage> {
 }
 
 /// Control hosts are the first to be upgraded and the last to be rolled back. Hosts that are down delay no others.
-fn next_host(app: &App, progress: &UpgradeProgress, is_rollback: bool) -> Option<HostProgress> {
-    let cache = app.cache();
+fn next_host(
+    cluster: &Cluster,
+    progress: &UpgradeProgress,
+    is_rollback: bool,
+) -> Option<HostProgress> {
+    let cache = cluster.unguarded_snapshot();
     let remaining = cache
         .hosts
         .iter()
         .filter(|(name, _)| !progress.done.contains(*name));
     let (name, _) = remaining.min_by_key(|(name, host)| {
-        let is_down = is_rollback && !app.is_reporting(name);
+        let is_down = is_rollback && !cluster.is_reporting(name);
         (is_down, host.spec.control == is_rollback)
     })?;
 
     Some(HostProgress {
         name: name.clone(),
         stage: HostStage::Evacuate,
-        since: app.now(),
+        since: cluster.now(),
         moved: BTreeSet::new(),
         moves: 0,
         unready: BTreeSet::new(),
@@ -160,8 +168,8 @@ fn drain_time(cache: &ResourceCache) -> SignedDuration {
     SignedDuration::from_secs(ttl_s.unwrap_or(0).into()).max(DRAIN_TIME_MIN)
 }
 
-pub(super) fn is_streaming(app: &App, unit: &Unit, dc: &DcId) -> bool {
-    ObservedState::of(app, unit)
+pub(super) fn is_streaming(cluster: &Cluster, unit: &Unit, dc: &DcId) -> bool {
+    ObservedState::of(cluster, unit)
         .fresh_report(dc)
         .is_some_and(|report| {
             matches!(
@@ -186,7 +194,7 @@ struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     async fn run(&mut self) -> ApiResult<Waiting> {
-        if !self.ctx.app.is_reporting(&self.host.name) {
+        if !self.ctx.cluster.is_reporting(&self.host.name) {
             return Ok(Some(tasks::UNREACHABLE.to_owned()));
         }
 
@@ -229,12 +237,12 @@ impl<'a> Attempt<'a> {
     }
 
     fn may_wait(&self) -> bool {
-        self.ctx.app.now() < self.host.since + OPTIONAL_WAIT
+        self.ctx.cluster.now() < self.host.since + OPTIONAL_WAIT
     }
 
     fn has_version(&self) -> bool {
         self.ctx
-            .app
+            .cluster
             .observed()
             .version_of(&self.host.name)
             .as_deref()
@@ -249,7 +257,7 @@ impl<'a> Attempt<'a> {
                     && status.phase == Phase::Serving
                     && status.placement.len() > 1
                 {
-                    return match move_target(&self.ctx.app, unit) {
+                    return match move_target(&self.ctx.cluster, unit) {
                         Ok(to) => self.start_move(id, unit, to),
                         Err(reason) => Ok(Some(format!("{} cannot move: {reason}", unit.path()))),
                     };
@@ -268,7 +276,7 @@ impl<'a> Attempt<'a> {
     /// The instances that are not ready, except those that an earlier attempt at this upgrade seems to have broken.
     fn already_broken(&self) -> BTreeSet<String> {
         let is_resumed = self.has_version() && !self.operation.spec.is::<RollBackPlatform>();
-        let observed = self.ctx.app.observed();
+        let observed = self.ctx.cluster.observed();
         let works_on_old_version = |name: &str| {
             observed.agents.iter().any(|(host, seen)| {
                 let is_ready = seen
@@ -295,8 +303,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn obstacle_to_restart(&self) -> Waiting {
-        let app = &self.ctx.app;
-        if app.now() < self.host.since + drain_time(self.cache) {
+        let cluster = &self.ctx.cluster;
+        if cluster.now() < self.host.since + drain_time(self.cache) {
             return Some("clients are leaving the gateway".to_owned());
         }
         if !self.may_wait() {
@@ -305,17 +313,17 @@ impl<'a> Attempt<'a> {
 
         // A new agent would have to repeat a rewind or a backup, and would end a command.
         for (_, unit) in self.standbys() {
-            if !is_streaming(app, unit, self.dc) {
+            if !is_streaming(cluster, unit, self.dc) {
                 return Some(format!("the standby of {} does not stream", unit.path()));
             }
         }
-        let is_idle = work_report(app, &self.host.name)
+        let is_idle = work_report(cluster, &self.host.name)
             .is_some_and(|report| report.tasks.values().all(|task| task.is_finished()));
         (!is_idle).then(|| "the host is running a task".to_owned())
     }
 
     fn start_move(&mut self, id: &UnitId, unit: &Unit, to: DcId) -> ApiResult<Waiting> {
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         self.host.moved.insert(id.clone());
         self.host.moves += 1;
         self.host.since = now;
@@ -339,7 +347,7 @@ impl<'a> Attempt<'a> {
     async fn run_task(&mut self, label: &str, work: Work) -> ApiResult<Waiting> {
         let name = &self.host.name;
         match Box::pin(tasks::poll(
-            &self.ctx.app,
+            &self.ctx.cluster,
             self.operation,
             label,
             name,
@@ -368,15 +376,15 @@ impl<'a> Attempt<'a> {
 
     /// Replaces the guards of the old version, except where commits would wait for the restart. It then remains pending.
     async fn restart_standbys(&mut self) -> ApiResult<Waiting> {
-        let app = self.ctx.app.clone();
-        let reports = work_report(&app, &self.host.name);
+        let cluster = self.ctx.cluster.clone();
+        let reports = work_report(&cluster, &self.host.name);
 
         for (id, unit) in self.standbys() {
             let waiting = Some(format!("the standby of {} is restarting", unit.path()));
             let report = reports
                 .as_ref()
                 .and_then(|reports| reports.databases.get(id))
-                .filter(|report| report.version.is_some() && is_streaming(&app, unit, self.dc));
+                .filter(|report| report.version.is_some() && is_streaming(&cluster, unit, self.dc));
 
             // Other pending changes are their owner's to apply, in the order that they need.
             let is_left_alone = report.is_some_and(|report| {
@@ -387,8 +395,11 @@ impl<'a> Attempt<'a> {
             }
 
             let is_safe = report.is_some()
-                && check_standby_restart(&ObservedState::of(&app, unit).view(unit, None), self.dc)
-                    .is_ok();
+                && check_standby_restart(
+                    &ObservedState::of(&cluster, unit).view(unit, None),
+                    self.dc,
+                )
+                .is_ok();
             if is_safe {
                 let work = Work::Database {
                     unit: id.clone(),
@@ -410,7 +421,7 @@ impl<'a> Attempt<'a> {
             return Ok(None);
         };
 
-        let observed = ObservedState::of(&self.ctx.app, unit);
+        let observed = ObservedState::of(&self.ctx.cluster, unit);
         match move_rejection(&observed.view(unit, None), self.dc) {
             None => self.start_move(id, unit, self.dc.clone()),
             Some(rejection) => Ok(Some(format!(

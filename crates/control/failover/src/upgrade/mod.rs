@@ -6,8 +6,8 @@ mod preflight;
 mod record;
 mod workflows;
 
-use dujiang_apiserver::Extensions;
-use dujiang_cluster::controller::Settings;
+use dujiang_control_core::Extensions;
+use dujiang_control_core::controller::Settings;
 
 pub(crate) fn register(extensions: &mut Extensions) {
     extensions

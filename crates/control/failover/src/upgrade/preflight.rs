@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::unit::Phase;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_hosts::tasks;
 use dujiang_types::validation::join;
 use dujiang_types::version::{self, BuildInfo, PlatformVersion};
@@ -27,14 +27,14 @@ type InstalledBuilds = BTreeMap<HostId, Vec<BuildInfo>>;
 
 /// Returns the version to upgrade to once all checks have passed, or fails with the findings.
 pub(super) async fn run(
-    app: &App,
+    cluster: &Cluster,
     requested: Option<&str>,
     operation: &mut Operation,
 ) -> ApiResult<Option<String>> {
-    let obstacles = obstacles(app, operation);
+    let obstacles = obstacles(cluster, operation);
     if !obstacles.is_empty() {
         let step = operation.status.step.as_ref();
-        if step.is_some_and(|step| app.now() < step.since + SETTLE_TIME) {
+        if step.is_some_and(|step| cluster.now() < step.since + SETTLE_TIME) {
             return Ok(None);
         }
         return Err(rejected(format!(
@@ -43,20 +43,20 @@ pub(super) async fn run(
         )));
     }
 
-    let Some(installed) = installed_builds(app, operation).await? else {
+    let Some(installed) = installed_builds(cluster, operation).await? else {
         return Ok(None);
     };
-    let platform = record::read(app).await?.value;
+    let platform = record::read(cluster).await?.value;
     let version = select(&platform, requested, &installed)?;
 
-    let warnings = warnings(app);
+    let warnings = warnings(cluster);
     if !warnings.is_empty() {
         operation
             .status
-            .log("warning", summary(&warnings), app.now());
+            .log("warning", summary(&warnings), cluster.now());
     }
     let outcome = format!("all {} hosts can run {version}", installed.len());
-    operation.status.log("checked", outcome, app.now());
+    operation.status.log("checked", outcome, cluster.now());
 
     Ok(Some(version))
 }
@@ -70,20 +70,24 @@ fn summary(findings: &[String]) -> String {
     }
 }
 
-fn obstacles(app: &App, own: &Operation) -> Vec<String> {
-    let cache = app.cache();
+fn obstacles(cluster: &Cluster, own: &Operation) -> Vec<String> {
+    let cache = cluster.unguarded_snapshot();
     let mut found = Vec::new();
     for key in cache.unreadable.keys() {
         found.push(format!("the record {key} is unreadable"));
     }
-    for host in cache.hosts.keys().filter(|host| !app.is_reporting(host)) {
+    for host in cache
+        .hosts
+        .keys()
+        .filter(|host| !cluster.is_reporting(host))
+    {
         found.push(format!(
             "{host} does not report, and must be started or removed"
         ));
     }
 
     // Its control server would never become ready.
-    for (host, seen) in &app.observed().agents {
+    for (host, seen) in &cluster.observed().agents {
         if let Some(member) = &seen.report.member
             && !member.is_voting()
         {
@@ -95,7 +99,7 @@ fn obstacles(app: &App, own: &Operation) -> Vec<String> {
         let status = &unit.status;
         let mut standbys = status.placement.keys().filter(|dc| **dc != status.home);
         let is_healthy =
-            status.phase == Phase::Serving && standbys.all(|dc| is_streaming(app, unit, dc));
+            status.phase == Phase::Serving && standbys.all(|dc| is_streaming(cluster, unit, dc));
 
         if !is_healthy && status.phase != Phase::Initializing {
             found.push(format!(
@@ -122,11 +126,11 @@ fn obstacles(app: &App, own: &Operation) -> Vec<String> {
 }
 
 /// What the upgrade cannot hide from clients.
-fn warnings(app: &App) -> Vec<String> {
-    let cache = app.cache();
+fn warnings(cluster: &Cluster) -> Vec<String> {
+    let cache = cluster.unguarded_snapshot();
     let mut found = Vec::new();
     for unit in cache.units.values() {
-        let observed = ObservedState::of(app, unit);
+        let observed = ObservedState::of(cluster, unit);
         let primary = observed.fresh_report(&unit.status.home);
 
         if unit.status.placement.len() == 1 {
@@ -155,17 +159,21 @@ fn warnings(app: &App) -> Vec<String> {
 }
 
 /// `None` until every host has answered.
-async fn installed_builds(app: &App, operation: &Operation) -> ApiResult<Option<InstalledBuilds>> {
-    let cache = app.cache();
+async fn installed_builds(
+    cluster: &Cluster,
+    operation: &Operation,
+) -> ApiResult<Option<InstalledBuilds>> {
+    let cache = cluster.unguarded_snapshot();
     let hosts = cache.hosts.keys().cloned().collect();
-    let Some(task) = tasks::assign(app, operation, "preflight", hosts, Work::ListBuilds).await?
+    let Some(task) =
+        tasks::assign(cluster, operation, "preflight", hosts, Work::ListBuilds).await?
     else {
         return Ok(None);
     };
 
     let mut installed = InstalledBuilds::new();
     for host in cache.hosts.keys() {
-        let builds = match tasks::state(app, host, &task) {
+        let builds = match tasks::state(cluster, host, &task) {
             TaskState::Succeeded(builds) => {
                 tolerant::from_value(&builds).map_err(ApiError::internal)?
             }

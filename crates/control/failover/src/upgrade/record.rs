@@ -2,11 +2,11 @@
 
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::upgrade::{self, UpgradePlatform};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_cluster::Cluster;
-use dujiang_cluster::codec::{self, Stored};
-use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::Cluster;
+use dujiang_control_core::codec::{self, Stored};
+use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
 use dujiang_store::Txn;
 use dujiang_types::version::{PLATFORM_VERSION_KEY, PlatformVersion};
 use dujiang_types::{Code, Revision};
@@ -24,7 +24,11 @@ impl Controller for Initializer {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        if cluster.cache().record(PLATFORM_VERSION_KEY).is_none() {
+        if cluster
+            .unguarded_snapshot()
+            .record(PLATFORM_VERSION_KEY)
+            .is_none()
+        {
             let first = Stored {
                 value: PlatformVersion::of(cluster.versioned.build()),
                 revision: Revision(0),

@@ -6,9 +6,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_workflow::{Progress, Step};
 
 use super::{hosts, preflight, record};
@@ -16,7 +16,7 @@ use crate::workflows::{APPROVAL_TTL, rejected};
 
 /// Both workflows move units, so they need approval wherever a move does.
 fn admission(ctx: &Context, summary: String) -> Admission {
-    let approves_moves = ctx.app.cache().settings().approve_moves;
+    let approves_moves = ctx.cluster.unguarded_snapshot().settings().approve_moves;
     Admission::new(summary).approval(approves_moves.then_some(APPROVAL_TTL))
 }
 
@@ -47,13 +47,19 @@ impl Workflow for UpgradeWorkflow {
         params: &UpgradePlatform,
     ) -> ApiResult<Admission> {
         record::check_exclusive(ctx)?;
-        if ctx.app.cache().control_hosts().next().is_none() {
+        if ctx
+            .cluster
+            .unguarded_snapshot()
+            .control_hosts()
+            .next()
+            .is_none()
+        {
             return Err(rejected(
                 "no agent runs this platform's control server; run `dujiang down`, and `dujiang up` with the new version",
             ));
         }
 
-        let platform = record::read(&ctx.app).await?.value;
+        let platform = record::read(&ctx.cluster).await?.value;
         if let Some(version) = &params.version {
             platform.check_upgrade(version).map_err(rejected)?;
         }
@@ -76,10 +82,10 @@ impl Workflow for UpgradeWorkflow {
         step: UpgradeStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut platform = record::read(&ctx.app).await?;
+        let mut platform = record::read(&ctx.cluster).await?;
         match step {
             UpgradeStep::Preflight => {
-                let checks = preflight::run(&ctx.app, params.version.as_deref(), operation);
+                let checks = preflight::run(&ctx.cluster, params.version.as_deref(), operation);
                 let Some(version) = Box::pin(checks).await? else {
                     return Ok(Progress::Waiting);
                 };
@@ -92,7 +98,7 @@ impl Workflow for UpgradeWorkflow {
             }
             UpgradeStep::Begin => {
                 // An interrupted finalization leaves records in a format that the next version may have dropped.
-                if ctx.app.versioned.migrate().await? > 0 {
+                if ctx.cluster.versioned.migrate().await? > 0 {
                     return Ok(Progress::Waiting);
                 }
 
@@ -108,8 +114,8 @@ impl Workflow for UpgradeWorkflow {
 
                 if platform.value.target.is_some() {
                     let next = "conclude with `dujiang platform finalize`, or return with `dujiang platform rollback`";
-                    operation.status.log("upgraded", next, ctx.app.now());
-                    platform.value.upgraded_at = Some(ctx.app.now());
+                    operation.status.log("upgraded", next, ctx.cluster.now());
+                    platform.value.upgraded_at = Some(ctx.cluster.now());
                 }
             }
         }
@@ -146,7 +152,7 @@ impl Workflow for RollbackWorkflow {
     ) -> ApiResult<Admission> {
         record::check_exclusive(ctx)?;
 
-        let platform = record::read(&ctx.app).await?.value;
+        let platform = record::read(&ctx.cluster).await?.value;
         let current = &platform.current;
         let Some(target) = &platform.target else {
             return Err(rejected(format!(
@@ -169,7 +175,7 @@ impl Workflow for RollbackWorkflow {
         step: RollbackStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let mut platform = record::read(&ctx.app).await?;
+        let mut platform = record::read(&ctx.cluster).await?;
         match step {
             RollbackStep::Begin => {
                 hosts::begin(operation, params.version.clone())?;

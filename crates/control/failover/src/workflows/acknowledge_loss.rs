@@ -5,9 +5,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{AcknowledgeLoss, Operation};
 use dujiang_api::unit::{RECONCILED, UnitSpec, UnverifiedInterval};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::rejected;
@@ -37,7 +37,7 @@ impl Workflow for AcknowledgeLossWorkflow {
             )));
         }
 
-        let status = ctx.app.require::<UnitSpec>(name.as_str()).await?.status;
+        let status = ctx.cluster.require::<UnitSpec>(name.as_str()).await?.status;
         let mut intervals = status.unverified.iter();
         if !intervals.any(UnverifiedInterval::is_unacknowledged_loss) {
             return Err(rejected(format!("{name} has no loss to acknowledge")));
@@ -71,7 +71,7 @@ impl Workflow for AcknowledgeLossWorkflow {
                 interval.acknowledged_by = operation.name().parse().ok();
                 operation
                     .status
-                    .log("acknowledged", interval.to_string(), ctx.app.now());
+                    .log("acknowledged", interval.to_string(), ctx.cluster.now());
             }
         }
 

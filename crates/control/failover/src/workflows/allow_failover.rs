@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{AllowFailover, Operation};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_workflow::{Progress, Step};
 
 pub(super) struct AllowFailoverWorkflow;
@@ -20,7 +20,9 @@ impl Workflow for AllowFailoverWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &AllowFailover) -> ApiResult<Admission> {
-        ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        ctx.cluster
+            .require::<UnitSpec>(params.unit.as_str())
+            .await?;
         Ok(Admission::harmless(format!(
             "reset the flap counter of {}",
             params.unit

@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::host::{Host, HostPhase, HostSpec};
 use dujiang_api::operation::{CordonHost, DrainHost, Operation, UncordonHost};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::HostId;
 use dujiang_workflow::{Progress, Step};
 
@@ -38,7 +38,7 @@ impl Workflow for CordonWorkflow {
     ) -> ApiResult<Progress> {
         // A drained host is already cordoned, and stays removable.
         if ctx
-            .app
+            .cluster
             .require::<HostSpec>(params.host.as_str())
             .await?
             .status
@@ -97,7 +97,7 @@ pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host
         )));
     }
 
-    ctx.app.require::<HostSpec>(host.as_str()).await
+    ctx.cluster.require::<HostSpec>(host.as_str()).await
 }
 
 /// Stages the change of the host's phase.
@@ -106,7 +106,7 @@ pub(super) async fn set_phase(
     host: &HostId,
     phase: HostPhase,
 ) -> ApiResult<Progress> {
-    let mut host = ctx.app.require::<HostSpec>(host.as_str()).await?;
+    let mut host = ctx.cluster.require::<HostSpec>(host.as_str()).await?;
     host.status.phase = phase;
     ctx.txn.save(&host)?;
     Ok(Progress::Done)

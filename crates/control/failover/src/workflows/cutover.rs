@@ -8,8 +8,8 @@ use dujiang_api::operation::{
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, child_operation};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, child_operation};
 use dujiang_types::{Code, UnitId};
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::Step;

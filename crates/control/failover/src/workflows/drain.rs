@@ -3,9 +3,9 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Drained};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::DcId;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
@@ -25,9 +25,9 @@ impl Workflow for DrainWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Drain) -> ApiResult<Admission> {
         let dc = params.dc.as_str();
-        ctx.app.require::<DataCenterSpec>(dc).await?;
+        ctx.cluster.require::<DataCenterSpec>(dc).await?;
 
-        let all = ctx.app.resources.list::<DataCenterSpec>().await?;
+        let all = ctx.cluster.resources.list::<DataCenterSpec>().await?;
         if all
             .iter()
             .all(|other| other.name() == dc || other.status.drained.is_some())
@@ -62,7 +62,7 @@ impl Workflow for UndrainWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Undrain) -> ApiResult<Admission> {
-        ctx.app
+        ctx.cluster
             .require::<DataCenterSpec>(params.dc.as_str())
             .await?;
         Ok(Admission::harmless(format!("undrain {}", params.dc)))
@@ -84,10 +84,10 @@ async fn set_drained(
     drain: bool,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
+    let applications = ctx.cluster.resources.list::<ApplicationSpec>().await?;
     let ttl_s = applications
         .iter()
-        .find_map(|app| app.spec.dns.as_ref())
+        .find_map(|application| application.spec.dns.as_ref())
         .map_or(0, |dns| dns.ttl_s);
     let mut result = DrainResult {
         ttl_s,
@@ -95,11 +95,11 @@ async fn set_drained(
         changed: false,
     };
 
-    for mut data_center in ctx.app.resources.list::<DataCenterSpec>().await? {
+    for mut data_center in ctx.cluster.resources.list::<DataCenterSpec>().await? {
         // A repeated drain keeps the original requester.
         if data_center.name() == dc.as_str() && data_center.status.drained.is_some() != drain {
             let requested_by = operation.spec.requested_by.clone();
-            let at = ctx.app.now();
+            let at = ctx.cluster.now();
             data_center.status.drained = drain.then_some(Drained { requested_by, at });
             ctx.txn.save(&data_center)?;
             result.changed = true;

@@ -7,11 +7,11 @@ use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_hosts::placement::{check_drain, zone_of};
 use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::controller::move_rejection;
@@ -68,8 +68,8 @@ impl Workflow for DrainHostWorkflow {
         DrainHost { host }: &DrainHost,
     ) -> ApiResult<Admission> {
         let dc = require_idle(ctx, host).await?.spec.dc;
-        let cache = ctx.app.cache();
-        let mut scheduler = cached_scheduler(&ctx.app, &cache);
+        let cache = ctx.cluster.unguarded_snapshot();
+        let mut scheduler = cached_scheduler(&ctx.cluster, &cache);
         scheduler.exclude(host);
 
         let units: Vec<&Unit> = cache
@@ -90,7 +90,7 @@ impl Workflow for DrainHostWorkflow {
         }
 
         for application in cache.applications.values() {
-            check_drain(&ctx.app, application, host).map_err(|reason| {
+            check_drain(&ctx.cluster, application, host).map_err(|reason| {
                 rejected(format!(
                     "{} cannot leave {host}: {reason}",
                     application.path()
@@ -99,8 +99,8 @@ impl Workflow for DrainHostWorkflow {
         }
 
         let approval = ctx
-            .app
-            .cache()
+            .cluster
+            .unguarded_snapshot()
             .settings()
             .approve_moves
             .then_some(APPROVAL_TTL);
@@ -121,23 +121,26 @@ impl Workflow for DrainHostWorkflow {
             DrainStep::Cordon => set_phase(ctx, host, HostPhase::Draining).await,
             DrainStep::Evacuate => evacuate(ctx, host, operation).await,
             DrainStep::ExpireDns => {
-                let cache = ctx.app.cache();
+                let cache = ctx.cluster.unguarded_snapshot();
                 let ttl_s = cache
                     .applications
                     .values()
-                    .find_map(|app| Some(app.spec.dns.as_ref()?.ttl_s));
+                    .find_map(|application| Some(application.spec.dns.as_ref()?.ttl_s));
                 let since = operation
                     .status
                     .step
                     .as_ref()
-                    .map_or_else(|| ctx.app.now(), |step| step.since);
-                if ctx.app.now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
+                    .map_or_else(|| ctx.cluster.now(), |step| step.since);
+                if ctx.cluster.now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into())
+                {
                     return Ok(Progress::Waiting);
                 }
 
-                operation
-                    .status
-                    .log("drained", format!("{host} holds no replica"), ctx.app.now());
+                operation.status.log(
+                    "drained",
+                    format!("{host} holds no replica"),
+                    ctx.cluster.now(),
+                );
                 set_phase(ctx, host, HostPhase::Drained).await
             }
         }
@@ -192,8 +195,13 @@ async fn evacuate(
         ));
     }
 
-    let dc = ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc;
-    let cache = ctx.app.cache();
+    let dc = ctx
+        .cluster
+        .require::<HostSpec>(host.as_str())
+        .await?
+        .spec
+        .dc;
+    let cache = ctx.cluster.unguarded_snapshot();
     let current = operation
         .status
         .result
@@ -201,13 +209,13 @@ async fn evacuate(
         .and_then(|result| result["unit"].as_str()?.parse().ok());
     let current = current.and_then(|id: UnitId| cache.units.get_key_value(&id));
     let current =
-        current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.app, unit, &dc));
+        current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.cluster, unit, &dc));
 
     let Some((id, unit)) =
         current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host)))
     else {
         operation.status.result = None;
-        return Ok(wait_for_instances(&ctx.app, host, operation));
+        return Ok(wait_for_instances(&ctx.cluster, host, operation));
     };
 
     operation.status.result = Some(json!({"unit": id}));
@@ -218,7 +226,7 @@ async fn evacuate(
             ("copying", format!("{id} is copied to {}", placement.host))
         }
         // An initializing unit has acknowledged no commit.
-        Some(_) if unit.status.phase == Phase::Initializing && !ctx.app.is_reporting(host) => {
+        Some(_) if unit.status.phase == Phase::Initializing && !ctx.cluster.is_reporting(host) => {
             let mut unit = ctx.lock_unit(id).await?;
             if unit.status.phase != Phase::Initializing || unit.status.is_claimed(&dc) {
                 return Err(rejected(format!(
@@ -231,17 +239,17 @@ async fn evacuate(
             ("released", format!("{id} has left {host}"))
         }
         Some(_) if is_busy || unit.status.phase != Phase::Serving => return Ok(Progress::Waiting),
-        Some(_) if unit.status.home == dc => match move_target(&ctx.app, unit) {
+        Some(_) if unit.status.home == dc => match move_target(&ctx.cluster, unit) {
             Ok(to) => {
                 let reason = format!("{id} moves to {to}");
                 let spec = OperationSpec::new(&Move {
                     unit: id.clone(),
                     to,
                 });
-                let mut child = child_operation(operation, spec, &reason, ctx.app.now());
+                let mut child = child_operation(operation, spec, &reason, ctx.cluster.now());
                 child.metadata.scope = unit.scope().clone();
                 ctx.txn.save(&child)?;
-                operation.status.log("moving", reason, ctx.app.now());
+                operation.status.log("moving", reason, ctx.cluster.now());
                 return Ok(Progress::Waiting);
             }
             Err(reason) => ("waiting", format!("{id} cannot move yet: {reason}")),
@@ -267,15 +275,15 @@ async fn evacuate(
         .last()
         .is_none_or(|last| last.reason != reason)
     {
-        operation.status.log(event, reason, ctx.app.now());
+        operation.status.log(event, reason, ctx.cluster.now());
     }
 
     Ok(Progress::Waiting)
 }
 
 /// The placement controller takes instances off a draining host as soon as their replacements are ready.
-fn wait_for_instances(app: &App, host: &HostId, operation: &mut Operation) -> Progress {
-    let cache = app.cache();
+fn wait_for_instances(cluster: &Cluster, host: &HostId, operation: &mut Operation) -> Progress {
+    let cache = cluster.unguarded_snapshot();
     let Some(application) = cache
         .applications
         .values()
@@ -296,15 +304,15 @@ fn wait_for_instances(app: &App, host: &HostId, operation: &mut Operation) -> Pr
         .last()
         .is_none_or(|last| last.reason != reason)
     {
-        operation.status.log("replacing", reason, app.now());
+        operation.status.log("replacing", reason, cluster.now());
     }
 
     Progress::Waiting
 }
 
 /// Whether the unit's replica in `dc` streams from its new host, or is not needed.
-fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
-    let observed = ObservedState::of(app, unit);
+fn is_replaced(cluster: &Cluster, unit: &Unit, dc: &DcId) -> bool {
+    let observed = ObservedState::of(cluster, unit);
     let is_running = observed.fresh_report(dc).is_some_and(|report| {
         matches!(
             report.state,
@@ -319,8 +327,8 @@ fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
 }
 
 /// A data center to which the unit may move now, preferably in the same region, or the rule that prevents it.
-pub(crate) fn move_target(app: &App, unit: &Unit) -> Result<DcId, Obstacle> {
-    let observed = ObservedState::of(app, unit);
+pub(crate) fn move_target(cluster: &Cluster, unit: &Unit) -> Result<DcId, Obstacle> {
+    let observed = ObservedState::of(cluster, unit);
     let status = &unit.status;
     let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);
     let mut targets: Vec<&DcId> = unit

@@ -5,9 +5,9 @@ use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::{DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{APPROVAL_TTL, rejected};
@@ -46,9 +46,13 @@ impl Workflow for DrillWorkflow {
         }
 
         match (params.kind, params.moves) {
-            (DrillTarget::Unit, _) => drop(ctx.app.require::<UnitSpec>(&params.object).await?),
+            (DrillTarget::Unit, _) => drop(ctx.cluster.require::<UnitSpec>(&params.object).await?),
             (DrillTarget::DataCenter, None) => {
-                drop(ctx.app.require::<DataCenterSpec>(&params.object).await?);
+                drop(
+                    ctx.cluster
+                        .require::<DataCenterSpec>(&params.object)
+                        .await?,
+                );
             }
             (DrillTarget::Region, None) => check_region_loss(ctx, caller, params)?,
             (DrillTarget::DataCenter | DrillTarget::Region, Some(_)) => {
@@ -74,7 +78,7 @@ impl Workflow for DrillWorkflow {
             )));
         }
 
-        let cache = ctx.app.cache();
+        let cache = ctx.cluster.unguarded_snapshot();
         let needs_approval = if params.moves.is_some() {
             cache.settings().approve_moves
         } else {
@@ -93,7 +97,7 @@ impl Workflow for DrillWorkflow {
 
 /// This drill loses acknowledged writes, and needs the control plane to recover.
 fn check_region_loss(ctx: &Context, caller: &Caller, params: &Drill) -> ApiResult<()> {
-    let cache = ctx.app.cache();
+    let cache = ctx.cluster.unguarded_snapshot();
     let region = &params.object;
     if cache.settings().production {
         return Err(rejected(
@@ -120,7 +124,7 @@ fn check_region_loss(ctx: &Context, caller: &Caller, params: &Drill) -> ApiResul
     let total = members().count();
     let remaining = members()
         .filter(|(name, host)| {
-            ctx.app.is_reporting(name)
+            ctx.cluster.is_reporting(name)
                 && !cache.datacenters.get(&host.spec.dc).is_some_and(is_inside)
         })
         .count();

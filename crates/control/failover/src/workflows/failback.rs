@@ -8,11 +8,11 @@ use dujiang_access::Action;
 use dujiang_api::operation::{Failback, Move, Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
 use dujiang_api::upgrade;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_unit::controller::move_rejection;
 use dujiang_workflow::{Progress, Step};
 
@@ -34,7 +34,7 @@ impl Workflow for FailbackWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Failback) -> ApiResult<Admission> {
-        let cache = ctx.app.cache();
+        let cache = ctx.cluster.unguarded_snapshot();
         if let Some(region) = &params.region
             && !cache
                 .datacenters
@@ -74,8 +74,8 @@ impl Workflow for FailbackWorkflow {
             return Ok(Progress::Waiting);
         }
 
-        let cache = ctx.app.cache();
-        let now = ctx.app.now();
+        let cache = ctx.cluster.unguarded_snapshot();
+        let now = ctx.cluster.now();
         let mut obstacle = None;
         for (id, unit) in &cache.units {
             if !is_away(&cache, unit, params) {
@@ -89,7 +89,7 @@ impl Workflow for FailbackWorkflow {
                 continue;
             }
             if let Some(rejection) =
-                move_rejection(&ObservedState::of(&ctx.app, unit).view(unit, None), &to)
+                move_rejection(&ObservedState::of(&ctx.cluster, unit).view(unit, None), &to)
             {
                 obstacle = Some(format!(
                     "{path} cannot move yet: {to} fails the rule {}",

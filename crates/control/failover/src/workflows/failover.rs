@@ -2,9 +2,9 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Failover, Operation};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{CUTOVER, CutoverStep, rejected};

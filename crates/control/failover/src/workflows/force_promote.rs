@@ -6,11 +6,11 @@ use dujiang_api::operation::{
 };
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_types::OperationId;
 use dujiang_unit::controller::{UNKNOWN_EPOCH, check_force_promote, force};
 use dujiang_unit::rpo::potential_data_loss;
@@ -39,9 +39,12 @@ impl Workflow for ForcePromoteWorkflow {
         params: &ForcePromote,
     ) -> ApiResult<Admission> {
         require_person(caller)?;
-        let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        let unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.unit.as_str())
+            .await?;
         check_exclusive(ctx, &params.unit, ForcePromote::TYPE, &[Failover::TYPE])?;
-        assess(&ctx.app, &unit, params)
+        assess(&ctx.cluster, &unit, params)
     }
 
     async fn run(
@@ -55,9 +58,13 @@ impl Workflow for ForcePromoteWorkflow {
         }
 
         let mut unit = ctx.lock_unit(&params.unit).await?;
-        let risk = assess(&ctx.app, &unit, params)?;
+        let risk = assess(&ctx.cluster, &unit, params)?;
         if let Some(id) = &unit.status.operation
-            && let Some(mut blocked) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
+            && let Some(mut blocked) = ctx
+                .cluster
+                .resources
+                .get::<OperationSpec>(id.as_str())
+                .await?
         {
             let reason = format!("superseded by the forced promotion {}", operation.name());
             blocked.status.events.push(waiver_event(
@@ -65,17 +72,20 @@ impl Workflow for ForcePromoteWorkflow {
                 reason,
                 &unit,
                 &risk,
-                ctx.app.now(),
+                ctx.cluster.now(),
             ));
             blocked.status.set_state(OperationState::Failed);
             ctx.txn.save(&blocked)?;
         }
 
         let reason = format!("{} will be promoted without proof", params.to);
-        operation
-            .status
-            .events
-            .push(waiver_event("forced", reason, &unit, &risk, ctx.app.now()));
+        operation.status.events.push(waiver_event(
+            "forced",
+            reason,
+            &unit,
+            &risk,
+            ctx.cluster.now(),
+        ));
         unit.status = force(
             &unit,
             &params.to,
@@ -89,18 +99,18 @@ impl Workflow for ForcePromoteWorkflow {
 
 /// Checks that the promotion must be forced, and estimates the data that it may lose.
 pub(super) fn assess(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     ForcePromote { unit: id, to }: &ForcePromote,
 ) -> ApiResult<Admission> {
-    let observed = ObservedState::of(app, unit);
+    let observed = ObservedState::of(cluster, unit);
     let view = observed.view(unit, None);
     let reason = check_force_promote(&view, to).map_err(rejected)?;
-    let mut loss = potential_data_loss(&view, &app.observed().progress(id), to, reason.clone());
+    let mut loss = potential_data_loss(&view, &cluster.observed().progress(id), to, reason.clone());
     if loss.lag.is_none() && unit.status.epoch == UNKNOWN_EPOCH {
         // The primary has not reported since the store was restored, so use the lag recorded by the restore.
-        loss.lag = app
-            .cache()
+        loss.lag = cluster
+            .unguarded_snapshot()
             .restored
             .as_ref()
             .and_then(|restored| restored.lag.get(id)?.get(to).copied());

@@ -19,7 +19,7 @@ mod suspend_sync;
 pub(crate) use cutover::{APPROVAL_TTL, rejected};
 pub(crate) use drain_host::move_target;
 
-pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
+pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflows) {
     workflows.register::<acknowledge_loss::AcknowledgeLossWorkflow>();
     workflows.register::<allow_failover::AllowFailoverWorkflow>();
     workflows.register::<drain::DrainWorkflow>();

@@ -7,12 +7,12 @@ use dujiang_access::Action;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_assignment::{TaskState, Work};
-use dujiang_cluster::Cluster;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
 use dujiang_types::{HostId, OperationId, UnitId};
@@ -36,9 +36,9 @@ impl Workflow for MoveWorkflow {
 
     async fn admit(ctx: &mut Context, caller: &Caller, params: &Move) -> ApiResult<Admission> {
         let Move { unit: id, to } = params;
-        let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
+        let unit = ctx.cluster.require::<UnitSpec>(id.as_str()).await?;
         check_exclusive(ctx, id, Move::TYPE, &[])?;
-        let observed = ObservedState::of(&ctx.app, &unit);
+        let observed = ObservedState::of(&ctx.cluster, &unit);
         let view = observed.view(&unit, None);
         if let Some(rejection) = move_rejection(&view, to) {
             return Err(rejected(rejection));
@@ -47,7 +47,8 @@ impl Workflow for MoveWorkflow {
         let drills = ctx.active(|other| other.spec.is::<Drill>());
         let preapproved =
             caller.has_certificate() && drills.iter().any(|other| is_move_drill(other, id));
-        let needs_approval = ctx.app.cache().settings().approve_moves && !preapproved;
+        let needs_approval =
+            ctx.cluster.unguarded_snapshot().settings().approve_moves && !preapproved;
 
         let home = &unit.status.home;
         let warning = view
@@ -69,19 +70,24 @@ impl Workflow for MoveWorkflow {
         step: CutoverStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        if step == CutoverStep::Cutover || !Box::pin(prepare(&ctx.app, params, operation)).await? {
+        if step == CutoverStep::Cutover
+            || !Box::pin(prepare(&ctx.cluster, params, operation)).await?
+        {
             return Ok(Progress::Waiting);
         }
 
         // Decide on a copy of the controller's state and commit by revision check, so that a failover never waits for this.
-        let mut unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        let mut unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.unit.as_str())
+            .await?;
         if unit.status.phase != Phase::Serving {
             return Ok(Progress::Waiting);
         }
 
-        let mut state = ctx.app.unit(&params.unit).controller_state();
+        let mut state = ctx.cluster.unit(&params.unit).controller_state();
         let decision = decide(
-            &ObservedState::of(&ctx.app, &unit).view(&unit, Some(operation)),
+            &ObservedState::of(&ctx.cluster, &unit).view(&unit, Some(operation)),
             &mut state,
         );
 
@@ -112,7 +118,7 @@ impl Workflow for MoveWorkflow {
 ///
 /// That only shortens the hold, so the move goes on if a task fails or its host is unreachable.
 async fn prepare(cluster: &Cluster, params: &Move, operation: &Operation) -> ApiResult<bool> {
-    let cache = cluster.cache();
+    let cache = cluster.unguarded_snapshot();
     let Some(unit) = cache.units.get(&params.unit) else {
         return Ok(true);
     };

@@ -4,11 +4,11 @@ use dujiang_access::Action;
 use dujiang_api::health::RebuildRequest;
 use dujiang_api::operation::{Operation, RequestRebuild};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::Code;
 use dujiang_unit::controller::request_rebuild;
 use dujiang_workflow::{Progress, Step};
@@ -28,8 +28,11 @@ impl Workflow for RebuildWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RequestRebuild) -> ApiResult<Admission> {
-        let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
-        check(&ctx.app, &unit, params)?;
+        let unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.unit.as_str())
+            .await?;
+        check(&ctx.cluster, &unit, params)?;
         Ok(Admission::harmless(format!(
             "rebuild the standby of {} in {}",
             params.unit, params.dc
@@ -43,7 +46,7 @@ impl Workflow for RebuildWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
-        unit.status.rebuild = Some(check(&ctx.app, &unit, params)?);
+        unit.status.rebuild = Some(check(&ctx.cluster, &unit, params)?);
         operation.status.result = Some(json!(unit.status.rebuild));
         ctx.txn.save(&unit)?;
         Ok(Progress::Done)
@@ -51,7 +54,7 @@ impl Workflow for RebuildWorkflow {
 }
 
 fn check(
-    app: &App,
+    cluster: &Cluster,
     unit: &Unit,
     RequestRebuild { unit: id, dc }: &RequestRebuild,
 ) -> ApiResult<RebuildRequest> {
@@ -59,5 +62,5 @@ fn check(
         let detail = format!("{id} has no replica in {dc}; `dujiang status` lists its replicas");
         return Err(ApiError::new(Code::NotFound, detail));
     }
-    request_rebuild(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)
+    request_rebuild(&ObservedState::of(cluster, unit).view(unit, None), dc).map_err(rejected)
 }

@@ -11,11 +11,11 @@ use dujiang_api::operation::{
     ForcePromote, Operation, OperationSpec, OperationState, RecoverUnits, SuspendSync,
 };
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_types::UnitId;
 use dujiang_types::validation::join;
 use dujiang_unit::controller::{Recovery, next_recovery};
@@ -52,16 +52,18 @@ impl Workflow for RecoverUnitsWorkflow {
         }
 
         for host in &params.hosts {
-            ctx.app.require::<HostSpec>(host.as_str()).await?;
-            if ctx.app.is_reporting(host) {
+            ctx.cluster.require::<HostSpec>(host.as_str()).await?;
+            if ctx.cluster.is_reporting(host) {
                 return Err(rejected(format!("{host} is reporting, so it is not lost")));
             }
         }
 
-        let cache = ctx.app.cache();
+        let cache = ctx.cluster.unguarded_snapshot();
         let mut risks = Vec::new();
         for (id, unit) in &cache.units {
-            if let Some((_, waiver)) = assess(&ctx.app, id, unit, decide(&ctx.app, unit, params)) {
+            if let Some((_, waiver)) =
+                assess(&ctx.cluster, id, unit, decide(&ctx.cluster, unit, params))
+            {
                 risks.push(format!("{}: {}", unit.path(), waiver.summary));
             }
         }
@@ -83,13 +85,13 @@ impl Workflow for RecoverUnitsWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let cache = ctx.app.cache();
-        let now = ctx.app.now();
+        let cache = ctx.cluster.unguarded_snapshot();
+        let now = ctx.cluster.now();
         let mut pending = Vec::new();
         let mut manual = Vec::new();
 
         for (id, unit) in &cache.units {
-            match decide(&ctx.app, unit, params) {
+            match decide(&ctx.cluster, unit, params) {
                 Recovery::Complete => {}
                 Recovery::Manual(reason) => manual.push(format!("{}: {reason}", unit.path())),
                 next => {
@@ -123,16 +125,16 @@ impl Workflow for RecoverUnitsWorkflow {
     }
 }
 
-fn decide(app: &App, unit: &Unit, params: &RecoverUnits) -> Recovery {
+fn decide(cluster: &Cluster, unit: &Unit, params: &RecoverUnits) -> Recovery {
     next_recovery(
-        &ObservedState::of(app, unit).view(unit, None),
+        &ObservedState::of(cluster, unit).view(unit, None),
         &params.hosts,
     )
 }
 
 /// The operation that takes the step `next`, with its risk; `None` if there is none to start now.
 fn assess(
-    app: &App,
+    cluster: &Cluster,
     id: &UnitId,
     unit: &Unit,
     next: Recovery,
@@ -143,11 +145,11 @@ fn assess(
                 unit: id.clone(),
                 to,
             };
-            let waiver = force_promote::assess(app, unit, &params).ok()?;
+            let waiver = force_promote::assess(cluster, unit, &params).ok()?;
             Some((OperationSpec::new(&params), waiver))
         }
         Recovery::SuspendSync => {
-            let waiver = suspend_sync::assess(app, unit).ok()?;
+            let waiver = suspend_sync::assess(cluster, unit).ok()?;
             Some((
                 OperationSpec::new(&SuspendSync { unit: id.clone() }),
                 waiver,
@@ -165,7 +167,7 @@ fn start(
     next: Recovery,
     parent: &mut Operation,
 ) -> ApiResult<()> {
-    let Some((spec, waiver)) = assess(&ctx.app, id, unit, next) else {
+    let Some((spec, waiver)) = assess(&ctx.cluster, id, unit, next) else {
         return Ok(());
     };
 
@@ -176,7 +178,7 @@ fn start(
         return Ok(());
     }
 
-    let now = ctx.app.now();
+    let now = ctx.cluster.now();
     let mut child = unit_operation(parent, unit, spec, &waiver.summary, now);
     child.status.approval.clone_from(&parent.status.approval);
     if let Some(approval) = &mut child.status.approval {

@@ -4,10 +4,10 @@ use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
 use dujiang_api::member::MemberReport;
 use dujiang_api::operation::{Operation, RepairMember};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_hosts::tasks;
 use dujiang_workflow::{Progress, Step};
 
@@ -31,18 +31,18 @@ impl Workflow for RepairMemberWorkflow {
         _: &Caller,
         RepairMember { host }: &RepairMember,
     ) -> ApiResult<Admission> {
-        let spec = ctx.app.require::<HostSpec>(host.as_str()).await?.spec;
+        let spec = ctx.cluster.require::<HostSpec>(host.as_str()).await?.spec;
         if !spec.is_store_member() {
             return Err(rejected(format!("{host} has no etcd member")));
         }
-        if !ctx.app.is_reporting(host) {
+        if !ctx.cluster.is_reporting(host) {
             return Err(rejected(format!(
                 "the agent of {host} is not reporting; start it first"
             )));
         }
 
         let member = ctx
-            .app
+            .cluster
             .observed()
             .agents
             .get(host)
@@ -65,8 +65,8 @@ impl Workflow for RepairMemberWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let state = tasks::poll(&ctx.app, operation, STEP, host, Work::RepairMember).await?;
-        let now = ctx.app.now();
+        let state = tasks::poll(&ctx.cluster, operation, STEP, host, Work::RepairMember).await?;
+        let now = ctx.cluster.now();
 
         match state {
             TaskState::Running(_) | TaskState::Blocked(_) => return Ok(Progress::Waiting),

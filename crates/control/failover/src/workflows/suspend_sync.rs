@@ -4,11 +4,11 @@ use dujiang_access::Action;
 use dujiang_api::operation::{Failover, ForcePromote, Operation, Params as _, SuspendSync};
 use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
-use dujiang_apiserver::state::App;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_unit::controller::{check_suspend_sync, suspend_sync};
 use dujiang_workflow::{Progress, Step};
 
@@ -30,7 +30,10 @@ impl Workflow for SuspendSyncWorkflow {
         params: &SuspendSync,
     ) -> ApiResult<Admission> {
         require_person(caller)?;
-        let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        let unit = ctx
+            .cluster
+            .require::<UnitSpec>(params.unit.as_str())
+            .await?;
         check_exclusive(
             ctx,
             &params.unit,
@@ -38,7 +41,7 @@ impl Workflow for SuspendSyncWorkflow {
             &[Failover::TYPE, ForcePromote::TYPE],
         )?;
 
-        assess(&ctx.app, &unit)
+        assess(&ctx.cluster, &unit)
     }
 
     async fn run(
@@ -48,14 +51,14 @@ impl Workflow for SuspendSyncWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
-        let risk = assess(&ctx.app, &unit)?;
+        let risk = assess(&ctx.cluster, &unit)?;
         unit.status = suspend_sync(&unit);
         operation.status.events.push(waiver_event(
             "suspended",
             unit.status.reason.clone(),
             &unit,
             &risk,
-            ctx.app.now(),
+            ctx.cluster.now(),
         ));
         ctx.txn.save(&unit)?;
 
@@ -64,9 +67,9 @@ impl Workflow for SuspendSyncWorkflow {
 }
 
 /// Checks that commits are blocked. No data is missing yet; the risk applies to future commits.
-pub(super) fn assess(app: &App, unit: &Unit) -> ApiResult<Admission> {
+pub(super) fn assess(cluster: &Cluster, unit: &Unit) -> ApiResult<Admission> {
     let reason =
-        check_suspend_sync(&ObservedState::of(app, unit).view(unit, None)).map_err(rejected)?;
+        check_suspend_sync(&ObservedState::of(cluster, unit).view(unit, None)).map_err(rejected)?;
     let to = unit.status.home.clone();
     let summary =
         format!("{reason}; until a standby streams again, losing {to} loses acknowledged commits");

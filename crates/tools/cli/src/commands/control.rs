@@ -1,15 +1,23 @@
 //! `dujiang control`: entry point of the control server (API server and controllers).
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dujiang_apiserver::{Options, Trust};
+use dujiang_applications::ApplicationCredentials;
+use dujiang_archive::StoreBackupKeys;
+use dujiang_cloud::CloudKeys;
 use dujiang_commands::context::Context;
-use dujiang_delivery::ArtifactStore;
+use dujiang_control_core::Extensions;
+use dujiang_databases::DatabaseKeys;
+use dujiang_delivery::{ArtifactStore, DeliveryKeys};
+use dujiang_failover::EvidenceKey;
+use dujiang_hosts::AssignmentKeys;
 use dujiang_local::data_dir::REDB_FILE;
 use dujiang_pki::{Identity, KeyName, KeyStore, Role, SpiffeId};
 use dujiang_service::logging;
 use dujiang_types::{DcId, Failure};
+use dujiang_waves::MigrationCredentials;
 
 /// Run a control server (started by `up`)
 #[derive(Debug, clap::Args)]
@@ -58,6 +66,25 @@ fn trust(args: &Args, context: &Context) -> Result<Trust, dujiang_pki::Error> {
     Ok(Trust { identity, keys })
 }
 
+/// Combines the API server with all services. Each service gets only its own capability for the root keys.
+fn extensions(trust: &Trust, data: &Path) -> Extensions {
+    let keys = || trust.keys.clone();
+    let migration = MigrationCredentials::new(keys(), trust.identity.clone());
+    let artifacts = ArtifactStore::new(data.join("artifacts"), DeliveryKeys::new(keys()));
+
+    let mut extensions = dujiang_apiserver::extensions();
+    dujiang_hosts::register(&mut extensions, AssignmentKeys::new(keys()));
+    dujiang_failover::register(&mut extensions, EvidenceKey::new(keys()));
+    dujiang_cloud::register(&mut extensions, CloudKeys::new(keys()));
+    dujiang_applications::register(&mut extensions, ApplicationCredentials::new(keys()));
+    dujiang_databases::register(&mut extensions, DatabaseKeys::new(keys()));
+    dujiang_archive::register(&mut extensions, StoreBackupKeys::new(keys()));
+    dujiang_billing::register(&mut extensions);
+    dujiang_waves::register(&mut extensions, migration);
+    dujiang_delivery::register(&mut extensions, artifacts);
+    extensions
+}
+
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
@@ -69,7 +96,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .map_or_else(|| default_store(context), Ok)?;
     let trust = trust(args, context)
         .map_err(|error| Failure::because("cannot load the platform CA", &error))?;
-    let keys = trust.keys.clone();
+    let extensions = extensions(&trust, context.data());
 
     let options = Options {
         trust,
@@ -79,18 +106,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         certificate: args.console_certificate.clone(),
         store,
     };
-    let mut extensions = dujiang_failover::extensions(keys.clone());
-    dujiang_cloud::register(&mut extensions, keys.clone());
-    dujiang_applications::register(&mut extensions);
-    dujiang_databases::register(&mut extensions);
-    dujiang_archive::register(&mut extensions);
-    dujiang_billing::register(&mut extensions);
-    dujiang_waves::register(&mut extensions);
-
-    dujiang_delivery::register(
-        &mut extensions,
-        ArtifactStore::new(context.data().join("artifacts"), keys),
-    );
 
     context.block_on(async {
         dujiang_apiserver::serve(options, extensions)

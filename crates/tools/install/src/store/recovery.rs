@@ -12,7 +12,7 @@ use dujiang_api::member::MemberReport;
 use dujiang_api::operation::{Operation, OperationSpec, RecoverStore, RecoverUnits};
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::status::{Restored, Status, UnitView};
-use dujiang_apiserver::operations::child_operation;
+use dujiang_control_core::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;

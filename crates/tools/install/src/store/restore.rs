@@ -9,11 +9,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use dujiang_api::Kind as _;
-use dujiang_api::host::HostSpec;
-use dujiang_api::host::control_urls;
+use dujiang_api::host::{HostSpec, control_urls};
 use dujiang_api::operation::{OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
-use dujiang_apiserver::carry_audit_log;
+use dujiang_control_core::audit::carry_audit_log;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_local::data_dir::{DataDir, REDB_FILE, is_installed_host, is_local_platform};
 use dujiang_local::os_user::current_user;

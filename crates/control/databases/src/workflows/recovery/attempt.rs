@@ -2,9 +2,9 @@
 
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
 use dujiang_assignment::{TaskState, Work};
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::Command;
 use dujiang_hosts::tasks;
 use dujiang_types::scope::name_of;
@@ -110,26 +110,33 @@ impl<'a> Attempt<'a> {
 
     /// A unit's cached record. Saving it fails if it has changed since.
     pub(crate) fn unit(&self, id: &UnitId) -> ApiResult<Unit> {
-        let unit = self.ctx.app.cache().get::<UnitSpec>(id.as_str()).cloned();
+        let unit = self
+            .ctx
+            .cluster
+            .unguarded_snapshot()
+            .get::<UnitSpec>(id.as_str())
+            .cloned();
         unit.ok_or_else(|| ApiError::not_found("Unit", name_of(id.as_str())))
     }
 
     pub(super) fn log(&mut self, name: &str, reason: String) {
-        self.operation.status.log(name, reason, self.ctx.app.now());
+        self.operation
+            .status
+            .log(name, reason, self.ctx.cluster.now());
     }
 
     pub(super) fn wait(&mut self, reason: String) -> Progress {
-        wait(self.operation, reason, self.ctx.app.now())
+        wait(self.operation, reason, self.ctx.cluster.now())
     }
 
     pub(super) fn step_started_at(&self) -> Timestamp {
         let step = self.operation.status.step.as_ref();
-        step.map_or_else(|| self.ctx.app.now(), |step| step.since)
+        step.map_or_else(|| self.ctx.cluster.now(), |step| step.since)
     }
 
     /// Starts or polls the jobs of the current step. `None` until all have ended. Fails as soon as a required one has.
     pub(crate) async fn run_jobs(&mut self, jobs: &[Job]) -> ApiResult<Option<Outcomes>> {
-        let app = &self.ctx.app;
+        let cluster = &self.ctx.cluster;
         let operation = &*self.operation;
         let step = operation.status.step.as_ref().map_or("", |step| &step.name);
 
@@ -139,7 +146,7 @@ impl<'a> Attempt<'a> {
                 unit: job.unit.clone(),
                 command: job.command.clone(),
             };
-            let poll = tasks::poll_part(app, operation, &job.part, step, &job.host, work);
+            let poll = tasks::poll_part(cluster, operation, &job.part, step, &job.host, work);
             polls.push(Box::pin(poll));
         }
 
@@ -152,7 +159,7 @@ impl<'a> Attempt<'a> {
         jobs: &[Job],
         states: Vec<TaskState>,
     ) -> ApiResult<Option<Outcomes>> {
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         let is_blocked = states
             .iter()
             .any(|state| matches!(state, TaskState::Blocked(_)));

@@ -1,9 +1,9 @@
 //! The steps that stop an application from changing its databases during the reconciliation.
 
 use dujiang_api::unit::{Closure, Phase, Unit};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::report::BackupStatus;
 use dujiang_store::Txn;
@@ -70,7 +70,10 @@ impl Attempt<'_> {
 
     /// Ends the closure of all units, also one that a failed restore has left.
     pub(crate) fn reopen(&mut self) -> ApiResult<Progress> {
-        let all = lineage::units(&self.ctx.app.cache(), self.recovery.application.as_str());
+        let all = lineage::units(
+            &self.ctx.cluster.unguarded_snapshot(),
+            self.recovery.application.as_str(),
+        );
         let epochs = sender_epochs::required(&all);
 
         let mut units = self.units_by_closure(true)?;
@@ -158,14 +161,14 @@ impl Attempt<'_> {
 
     /// Whether a message from discarded data may still be on its way to a unit, which would apply it after reopening.
     pub(super) fn is_draining(&self) -> ApiResult<bool> {
-        let app = &self.ctx.app;
+        let cluster = &self.ctx.cluster;
         let units = self.units_by_closure(true)?;
         let deadline = self.recovery.closed_at.unwrap_or_default() + DRAIN_MAX;
         let is_busy = |unit: &Unit| {
-            !undrained_gateways(&ObservedState::of(app, unit).view(unit, None)).is_empty()
+            !undrained_gateways(&ObservedState::of(cluster, unit).view(unit, None)).is_empty()
         };
 
-        Ok(app.now() < deadline && units.iter().any(is_busy))
+        Ok(cluster.now() < deadline && units.iter().any(is_busy))
     }
 }
 
@@ -175,7 +178,10 @@ pub(crate) async fn undo_close(ctx: &mut Context) -> ApiResult<()> {
         return Ok(());
     };
 
-    let mut units = lineage::units(&ctx.app.cache(), recovery.application.as_str());
+    let mut units = lineage::units(
+        &ctx.cluster.unguarded_snapshot(),
+        recovery.application.as_str(),
+    );
     units.retain(|unit| {
         let closed = unit.status.closed.as_ref();
         let owner = closed.and_then(|closed| closed.operation.as_ref());
@@ -189,7 +195,7 @@ pub(crate) async fn undo_close(ctx: &mut Context) -> ApiResult<()> {
             closure::reopen(&mut unit.status);
             txn.save(&*unit)?;
         }
-        ctx.app.commit(txn).await?;
+        ctx.cluster.commit(txn).await?;
     }
 
     Ok(())

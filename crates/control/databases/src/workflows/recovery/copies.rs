@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use dujiang_api::host::HostSpec;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::{Command, Publisher, WritableCopy};
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
@@ -99,15 +99,15 @@ impl Attempt<'_> {
 
     /// For each copy, the migrations that the application's units have applied and it has not.
     fn later_migrations(&self) -> ApiResult<Vec<Vec<Migration>>> {
-        let app = &self.ctx.app;
-        let cache = app.cache();
+        let cluster = &self.ctx.cluster;
+        let cache = cluster.unguarded_snapshot();
         let set = cache.get::<MigrationSetSpec>(self.recovery.application.as_str());
         let known = set.map_or(&[][..], |set| set.spec.migrations.as_slice());
 
         // A unit from a split has no record until its next migration.
         let mut wanted = Checksums::new();
         for id in self.recovery.all_units() {
-            wanted.extend(applied::read(&app.cache.reader(), &self.unit(&id)?)?);
+            wanted.extend(applied::read(&cluster.cache.reader(), &self.unit(&id)?)?);
         }
 
         self.recovery
@@ -138,7 +138,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         }
 
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         for ((id, restored), migrations) in self.recovery.units.iter_mut().zip(&missing) {
             for migration in migrations {
                 restored
@@ -212,7 +212,7 @@ impl Attempt<'_> {
 
     fn primary_address(&self, unit: &Unit) -> Option<SocketAddr> {
         let placement = unit.status.placement.get(&unit.status.home)?;
-        let cache = self.ctx.app.cache();
+        let cache = self.ctx.cluster.unguarded_snapshot();
         let host = cache.get::<HostSpec>(placement.host.as_str())?;
 
         Some(host.spec.socket(placement.port))
@@ -230,7 +230,10 @@ impl Attempt<'_> {
             .time
             .filter(|_| recovery.purpose == Purpose::InPlace)
         {
-            let known = lineage::of(&self.ctx.app.cache(), &recovery.application);
+            let known = lineage::of(
+                &self.ctx.cluster.unguarded_snapshot(),
+                &recovery.application,
+            );
             to = to.min(common_until(&known, time));
         }
 
@@ -264,7 +267,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         };
 
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         let is_test = self.recovery.purpose == Purpose::Test;
         for ((id, restored), outcome) in self.recovery.units.iter_mut().zip(outcomes) {
             restored.report = decode(outcome)?;
@@ -291,7 +294,7 @@ impl Attempt<'_> {
             restored.report.unresolved = decode(outcome)?;
         }
 
-        let cache = self.ctx.app.cache();
+        let cache = self.ctx.cluster.unguarded_snapshot();
         let has_check = cache
             .applications
             .get(&self.recovery.application)
@@ -312,7 +315,7 @@ impl Attempt<'_> {
     pub(crate) async fn discard(&mut self) -> Progress {
         self.recovery.has_passed = true;
         delete_copies(
-            &self.ctx.app,
+            &self.ctx.cluster,
             &locations(&self.recovery),
             &self.recovery.copy,
         )
@@ -329,8 +332,8 @@ fn locations(recovery: &Recovery) -> Vec<(UnitId, DcId)> {
 }
 
 /// Deletes a copy from these replicas. One that remains on an unreachable host is listed by `dujiang db copies`.
-pub(crate) async fn delete_copies(app: &App, replicas: &[(UnitId, DcId)], copy: &str) {
-    let cache = app.cache();
+pub(crate) async fn delete_copies(cluster: &Cluster, replicas: &[(UnitId, DcId)], copy: &str) {
+    let cache = cluster.unguarded_snapshot();
     let mut calls = Vec::new();
     for (id, dc) in replicas {
         if let Some(unit) = cache.units.get(id) {
@@ -338,7 +341,7 @@ pub(crate) async fn delete_copies(app: &App, replicas: &[(UnitId, DcId)], copy: 
                 copy: copy.to_owned(),
                 only_incomplete: false,
             };
-            calls.push(Box::pin(agents::try_call::<()>(app, unit, dc, command)));
+            calls.push(Box::pin(agents::try_call::<()>(cluster, unit, dc, command)));
         }
     }
 
@@ -346,17 +349,17 @@ pub(crate) async fn delete_copies(app: &App, replicas: &[(UnitId, DcId)], copy: 
 }
 
 /// Deletes the copies that took the place of lost primaries.
-pub(super) async fn delete_archived(app: &App, recovery: &Recovery) {
+pub(super) async fn delete_archived(cluster: &Cluster, recovery: &Recovery) {
     let mut replicas = locations(recovery);
     replicas.retain(|(id, _)| recovery.units[id].archived.is_some());
-    delete_copies(app, &replicas, &recovery.archived_copy()).await;
+    delete_copies(cluster, &replicas, &recovery.archived_copy()).await;
 }
 
 /// Deletes all copies of a recovery that is being undone, and looks for damage in the backups that were not restored.
 pub(crate) async fn undo_restore(ctx: &mut Context) {
     if let Some(recovery) = Recovery::of_undo(ctx) {
-        delete_copies(&ctx.app, &locations(&recovery), &recovery.copy).await;
-        delete_archived(&ctx.app, &recovery).await;
+        delete_copies(&ctx.cluster, &locations(&recovery), &recovery.copy).await;
+        delete_archived(&ctx.cluster, &recovery).await;
 
         // A test restore verifies the repository even if the application's check has failed.
         let is_failed_test = recovery.purpose == Purpose::Test && !recovery.has_passed;
@@ -364,7 +367,12 @@ pub(crate) async fn undo_restore(ctx: &mut Context) {
             .units
             .values()
             .filter(|restored| is_failed_test || restored.copy.is_none())
-            .map(|restored| Box::pin(sources::request_verification(&ctx.app, &restored.source)));
+            .map(|restored| {
+                Box::pin(sources::request_verification(
+                    &ctx.cluster,
+                    &restored.source,
+                ))
+            });
         join_all(verifications).await;
     }
 }

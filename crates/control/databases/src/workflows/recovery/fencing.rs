@@ -3,8 +3,8 @@
 //! Every message passes a gateway, which stops sending those of a unit as soon as it routes by a table in which that unit is closed.
 
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::state::App;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::error::ApiResult;
 use dujiang_database::operation::{FORMER_HOSTS, RestoreApplication};
 use dujiang_types::validation::join;
 use dujiang_types::{HostId, Revision};
@@ -14,9 +14,12 @@ use crate::lineage;
 
 /// The reason to wait, if a gateway that is not fenced is silent, or does not know that a unit of the application is closed.
 /// No timeout replaces its report, because a frozen host can resume at any time.
-pub(crate) fn unconfirmed_gateways(app: &App, params: &RestoreApplication) -> Option<String> {
-    let cache = app.cache();
-    let alive_ms = app.timing().gateway_alive_ms();
+pub(crate) fn unconfirmed_gateways(
+    cluster: &Cluster,
+    params: &RestoreApplication,
+) -> Option<String> {
+    let cache = cluster.unguarded_snapshot();
+    let alive_ms = cluster.timing().gateway_alive_ms();
     let closed_at = lineage::units(&cache, params.application.as_str())
         .iter()
         .filter(|unit| unit.status.closed.is_some())
@@ -24,12 +27,12 @@ pub(crate) fn unconfirmed_gateways(app: &App, params: &RestoreApplication) -> Op
         .max()
         .unwrap_or(Revision(0));
 
-    let observed = app.observed();
+    let observed = cluster.observed();
     let is_confirmed = |name: &HostId| {
         let live = observed
             .gateways
             .get(name)
-            .filter(|seen| app.age_ms(seen.at) <= alive_ms);
+            .filter(|seen| cluster.age_ms(seen.at) <= alive_ms);
         match live {
             Some(seen) => seen.report.table >= closed_at,
             None => is_fenced(params, name.as_str()),
@@ -53,13 +56,13 @@ pub(crate) fn unconfirmed_gateways(app: &App, params: &RestoreApplication) -> Op
 
 /// Fails if a host that no longer reports could hold a message of `unit` about which the reconciliation cannot learn.
 pub(crate) fn check_former_hosts(
-    app: &App,
+    cluster: &Cluster,
     params: &RestoreApplication,
     unit: &Unit,
 ) -> ApiResult<()> {
     let is_incomplete = params.without_replaced || is_lost(unit);
-    let is_exposed =
-        unit.status.awaits_restore || is_incomplete && !app.cache().revoked_hosts.is_empty();
+    let is_exposed = unit.status.awaits_restore
+        || is_incomplete && !cluster.unguarded_snapshot().revoked_hosts.is_empty();
 
     if is_exposed && params.source.is_none() && !is_fenced(params, FORMER_HOSTS) {
         return Err(rejected(format!(

@@ -3,7 +3,7 @@
 //! A copy has the pages of the primary's last backup with all later WAL, so it has the primary's corruption too.
 
 use dujiang_api::unit::{DATA_INTACT, Unit, UnitSpec};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_control_core::error::ApiResult;
 use dujiang_database::command::Command;
 use dujiang_types::validation::join;
 use dujiang_workflow::Progress;
@@ -17,7 +17,7 @@ use crate::workflows::steps::{CALL_INTERVAL, is_platform_upgrading};
 impl Attempt<'_> {
     /// Checks the tables and indexes of all copies. Fails if one is corrupt, once the unit's condition says so.
     pub(crate) async fn check_integrity(&mut self) -> ApiResult<Progress> {
-        if is_platform_upgrading(&self.ctx.app) {
+        if is_platform_upgrading(&self.ctx.cluster) {
             let reason = "tables and indexes were not checked, because the platform's upgrade is not finalized";
             self.log("warning", reason.to_owned());
             return Ok(Progress::Done);
@@ -43,13 +43,13 @@ impl Attempt<'_> {
                 )
             });
 
-            let app = &self.ctx.app;
-            let mut unit = app.require::<UnitSpec>(job.unit.as_str()).await?;
+            let cluster = &self.ctx.cluster;
+            let mut unit = cluster.require::<UnitSpec>(job.unit.as_str()).await?;
             if let Some(reason) = &reason {
                 failure = Some(format!("{}: {reason}", unit.name()));
             }
             if conditions::fault(&unit, DATA_INTACT) != reason.as_deref() {
-                conditions::replace_fault(&mut unit, DATA_INTACT, reason.as_deref(), app.now());
+                conditions::replace_fault(&mut unit, DATA_INTACT, reason.as_deref(), cluster.now());
                 changed.push(unit);
             }
         }

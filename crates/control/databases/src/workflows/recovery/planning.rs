@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use dujiang_api::operation::Operation;
 use dujiang_api::parameters::major_version;
 use dujiang_api::unit::Unit;
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::state::App;
-use dujiang_cache::ResourceCache;
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::operations::Context;
 use dujiang_database::command::Command;
 use dujiang_database::lineage::Lineage;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
@@ -50,10 +50,10 @@ pub(crate) struct Request {
 
 impl Request {
     /// Plans each unit's part from the store and the reports, without asking a host.
-    fn place(&self, app: &App) -> ApiResult<BTreeMap<UnitId, RestoredUnit>> {
+    fn place(&self, cluster: &Cluster) -> ApiResult<BTreeMap<UnitId, RestoredUnit>> {
         self.units
             .iter()
-            .map(|(id, unit)| Ok((id.clone(), self.place_unit(app, unit)?)))
+            .map(|(id, unit)| Ok((id.clone(), self.place_unit(cluster, unit)?)))
             .collect()
     }
 
@@ -63,10 +63,10 @@ impl Request {
     }
 
     /// Fails if a unit cannot be placed, or if reported damage makes its target unreachable. It asks no host.
-    pub(crate) fn check_reports(&self, app: &App) -> ApiResult<()> {
+    pub(crate) fn check_reports(&self, cluster: &Cluster) -> ApiResult<()> {
         for unit in self.units.values() {
-            let restored = self.place_unit(app, unit)?;
-            sources::check_reported_damage(app, &restored.source, &self.target())
+            let restored = self.place_unit(cluster, unit)?;
+            sources::check_reported_damage(cluster, &restored.source, &self.target())
                 .map_err(|error| name_unit(unit, error))?;
         }
 
@@ -74,13 +74,13 @@ impl Request {
     }
 
     /// Fails unless the repository has a backup for each unit's target. It changes nothing.
-    pub(crate) async fn check_repositories(&self, app: &App) -> ApiResult<()> {
-        let placed = self.place(app)?;
+    pub(crate) async fn check_repositories(&self, cluster: &Cluster) -> ApiResult<()> {
+        let placed = self.place(cluster)?;
         let target = self.target();
         let mut checks = Vec::new();
         for (unit, restored) in self.units.values().zip(placed.values()) {
             let replica = (unit, &restored.dc);
-            let check = sources::check_repository(app, replica, &restored.source, &target);
+            let check = sources::check_repository(cluster, replica, &restored.source, &target);
             checks.push(Box::pin(check));
         }
 
@@ -92,7 +92,7 @@ impl Request {
         Ok(())
     }
 
-    fn place_unit(&self, app: &App, unit: &Unit) -> ApiResult<RestoredUnit> {
+    fn place_unit(&self, cluster: &Cluster, unit: &Unit) -> ApiResult<RestoredUnit> {
         let name = unit.name();
         let status = &unit.status;
         let slots = &unit.spec.slots;
@@ -100,7 +100,7 @@ impl Request {
         let source = source.map_err(|error| rejected(format!("{name}: {error}")))?;
 
         // The copy becomes the primary, so the unit keeps its home unless that has failed.
-        let view = agents::view(app, unit);
+        let view = agents::view(cluster, unit);
         let is_test = self.purpose == Purpose::Test;
         let is_lost = is_lost(unit);
         let has_home =
@@ -111,7 +111,7 @@ impl Request {
             agents::worker(unit, &view)?
         };
         if !is_test {
-            check_replaceable(app, unit, &dc)?;
+            check_replaceable(cluster, unit, &dc)?;
         }
 
         let host = status.host_in(&dc).cloned();
@@ -147,7 +147,7 @@ impl Request {
             time: self.time,
             copy,
             reads_replaced: self.reads_replaced,
-            units: self.place(&ctx.app)?,
+            units: self.place(&ctx.cluster)?,
             live: self.live.clone(),
             sealed: BTreeMap::new(),
             blocked_since: None,
@@ -159,7 +159,7 @@ impl Request {
         let target = recovery.target();
         let mut checks = Vec::new();
         for (unit, restored) in self.units.values().zip(recovery.units.values_mut()) {
-            let check = self.check_hosts(&ctx.app, operation.clone(), unit, restored, &target);
+            let check = self.check_hosts(&ctx.cluster, operation.clone(), unit, restored, &target);
             checks.push(Box::pin(check));
         }
 
@@ -188,7 +188,7 @@ impl Request {
     /// Completes a unit's plan with what only hosts know, and describes it. `None` means that the step must wait.
     async fn check_hosts(
         &self,
-        app: &App,
+        cluster: &Cluster,
         mut operation: Operation,
         unit: &Unit,
         restored: &mut RestoredUnit,
@@ -197,14 +197,14 @@ impl Request {
         let replica = (unit, &restored.dc);
         let known_events = operation.status.events.len();
         let Some(backup) =
-            sources::check_reachable(app, &mut operation, replica, &restored.source, target)
+            sources::check_reachable(cluster, &mut operation, replica, &restored.source, target)
                 .await?
         else {
             return Ok(None);
         };
 
         if self.purpose != Purpose::Test {
-            restored.version = choose_version(app, unit, &restored.source.version).await?;
+            restored.version = choose_version(cluster, unit, &restored.source.version).await?;
         }
 
         let mut parts = vec![format!(
@@ -230,24 +230,30 @@ fn name_unit(unit: &Unit, mut error: ApiError) -> ApiError {
 }
 
 /// Fails unless a copy in `dc` may replace the unit's database now.
-pub(super) fn check_replaceable(app: &App, unit: &Unit, dc: &DcId) -> ApiResult<()> {
-    check_activation(&ObservedState::of(app, unit).view(unit, None), dc)
+pub(super) fn check_replaceable(cluster: &Cluster, unit: &Unit, dc: &DcId) -> ApiResult<()> {
+    check_activation(&ObservedState::of(cluster, unit).view(unit, None), dc)
         .map_err(|error| rejected(format!("{}: {error}", unit.name())))
 }
 
 /// The release for data that `written` has written: one that all reporting hosts have. `None` if the unit's own suits it.
-async fn choose_version(app: &App, unit: &Unit, written: &str) -> ApiResult<Option<String>> {
+async fn choose_version(
+    cluster: &Cluster,
+    unit: &Unit,
+    written: &str,
+) -> ApiResult<Option<String>> {
     let major = major_version(written).map_err(rejected)?;
-    let running = lineage::current(&app.cache(), unit).status.version;
+    let running = lineage::current(&cluster.unguarded_snapshot(), unit)
+        .status
+        .version;
     let own = unit.version().or(running.as_deref());
     if !unit.status.awaits_restore && own.map(major_version) == Some(Ok(major)) {
         return Ok(None);
     }
 
     let mut common: Option<Vec<String>> = None;
-    for dc in agents::view(app, unit).replicas.into_keys() {
+    for dc in agents::view(cluster, unit).replicas.into_keys() {
         let mut installed: Vec<String> =
-            agents::call(app, unit, &dc, Command::ListVersions).await?;
+            agents::call(cluster, unit, &dc, Command::ListVersions).await?;
         installed.retain(|version| {
             major_version(version) == Ok(major)
                 && common

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dujiang_apiserver::operations::Context;
+use dujiang_control_core::operations::Context;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
 use dujiang_database::report::DatabaseCopy;

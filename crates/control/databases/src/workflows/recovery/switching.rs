@@ -2,8 +2,8 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{Phase, RECONCILED, Unit};
-use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_cluster::unit_state::ObservedState;
+use dujiang_control_core::cluster::unit_state::ObservedState;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::RestoreRecord;
@@ -43,7 +43,7 @@ impl Attempt<'_> {
                 )));
             }
 
-            let cache = self.ctx.app.cache();
+            let cache = self.ctx.cluster.unguarded_snapshot();
             let source = cache.get::<DatabaseSpec>(&restored.source.database);
             if source.is_none_or(|database| database.status.series.is_none()) {
                 return Err(rejected(format!(
@@ -53,10 +53,10 @@ impl Attempt<'_> {
             }
 
             // A new leader may not have the agents' reports yet.
-            if let Err(error) = check_replaceable(&self.ctx.app, &unit, &restored.dc) {
+            if let Err(error) = check_replaceable(&self.ctx.cluster, &unit, &restored.dc) {
                 return Ok(self.wait(error.0.detail));
             }
-            switched_at = switched_at.max(Some(lineage::next_start(&self.ctx.app, &unit)));
+            switched_at = switched_at.max(Some(lineage::next_start(&self.ctx.cluster, &unit)));
         }
 
         self.recovery.switched_at = switched_at;
@@ -91,8 +91,8 @@ impl Attempt<'_> {
     }
 
     fn switch_unit(&mut self, id: &UnitId, mut unit: Unit) -> ApiResult<()> {
-        let now = self.ctx.app.now();
-        let cache = self.ctx.app.cache();
+        let now = self.ctx.cluster.now();
+        let cache = self.ctx.cluster.unguarded_snapshot();
         let recovery = &self.recovery;
         let restored = &recovery.units[id];
         let copy = restored.copy.as_ref();
@@ -154,12 +154,12 @@ impl Attempt<'_> {
                 let reason = "a later restore has replaced this one";
                 self.operation
                     .status
-                    .fail("superseded", reason, self.ctx.app.now());
+                    .fail("superseded", reason, self.ctx.cluster.now());
                 return Ok(None);
             }
 
             if unit.status.phase != Phase::Serving {
-                let cause = ObservedState::of(&self.ctx.app, &unit)
+                let cause = ObservedState::of(&self.ctx.cluster, &unit)
                     .fresh_report(&unit.status.home)
                     .and_then(|report| report.error.as_ref())
                     .map(|error| format!(": {error}"))
@@ -185,7 +185,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         }
 
-        let now = self.ctx.app.now();
+        let now = self.ctx.cluster.now();
         let outage = now.duration_since(self.recovery.closed_at.unwrap_or(now));
         let name = name_of(self.recovery.application.as_str());
         let reason = format!("{name} was closed for {} ms", outage.as_millis());
@@ -205,7 +205,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         }
 
-        delete_archived(&self.ctx.app, &self.recovery).await;
+        delete_archived(&self.ctx.cluster, &self.recovery).await;
         Ok(Progress::Done)
     }
 
@@ -214,11 +214,11 @@ impl Attempt<'_> {
         let ids: Vec<UnitId> = self.recovery.units.keys().cloned().collect();
         for id in &ids {
             let unit = self.unit(id)?;
-            let Some(cause) = Box::pin(recorder::pending(&self.ctx.app, &unit)).await else {
+            let Some(cause) = Box::pin(recorder::pending(&self.ctx.cluster, &unit)).await else {
                 continue;
             };
 
-            if self.ctx.app.now() < self.step_started_at() + RECORD_MAX {
+            if self.ctx.cluster.now() < self.step_started_at() + RECORD_MAX {
                 self.ctx.retry_after = Some(CALL_INTERVAL);
                 return Ok(Progress::Waiting);
             }

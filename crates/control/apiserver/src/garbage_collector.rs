@@ -1,0 +1,206 @@
+//! The garbage collector: purges a deleted application, pipeline or scope with its parts and the roles in it.
+
+use std::time::Duration;
+
+use dujiang_access::member::tenant_of;
+use dujiang_api::Document;
+use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
+use dujiang_control_core::accounts::users;
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::controller::{Action, Controller, Event, Queue};
+use dujiang_control_core::deletion::{
+    DependencyGraph, PURGE_FINALIZER, defined_scope, reserve_name,
+};
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::{Cluster, codec};
+use dujiang_store::{Txn, resources};
+use dujiang_types::Scope;
+
+use crate::audit::{self, AuditContext};
+use crate::authn::factors;
+
+/// How soon the collector notices a shorter retention period, or that a resource is no longer in use.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Its keys are store keys.
+pub(crate) struct GarbageCollector;
+
+impl Controller for GarbageCollector {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        let is_marked = |document: &Document| document.metadata.deleted_at.is_some();
+        let kinds = cluster.kinds.iter().filter(|kind| kind.cascades);
+        let queue_all = |queue: &mut Queue| {
+            let cache = cluster.unguarded_snapshot();
+            for kind in kinds.clone() {
+                let marked = cache
+                    .documents(&kind.info.plural)
+                    .filter(|document| is_marked(document));
+                queue.add_all(marked.map(|document| kind.key(document.id())));
+            }
+        };
+
+        match event {
+            Event::Resync => queue_all(queue),
+            Event::Changed(change) if change.plural() == "zones" => queue_all(queue),
+            Event::Changed(change) => match (&change.old, &change.new) {
+                // The enclosing scope may have waited for this removal.
+                (Some(old), None) => {
+                    queue.add_all(old.document().and_then(|old| old.scope().key()));
+                }
+                (_, Some(new))
+                    if kinds
+                        .clone()
+                        .any(|kind| kind.info.plural == change.plural())
+                        && new.document().is_some_and(is_marked) =>
+                {
+                    queue.add(&change.key);
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        // One transaction per record keeps each within the store's limits.
+        loop {
+            if let Some(action) =
+                dujiang_control_core::cache::transaction(|| purge_next(cluster, key)).await?
+            {
+                return Ok(action);
+            }
+        }
+    }
+}
+
+/// Commits the next step of a purge and returns `None`, or else returns when to look again.
+async fn purge_next(cluster: &Cluster, key: &str) -> ApiResult<Option<Action>> {
+    let graph = DependencyGraph::new(cluster);
+    let Some(target) = graph
+        .get(key)
+        .filter(|target| graph.cascades(target) && target.metadata.deleted_at.is_some())
+    else {
+        return Ok(Some(Action::Done));
+    };
+    let Some(txn) = next_step(cluster, &graph, target)? else {
+        return Ok(Some(Action::RequeueAfter(RECHECK_INTERVAL)));
+    };
+
+    let caller = Caller::requester("controller");
+    let action = dujiang_access::Action::ResourcesDelete;
+    let mut event = audit::event(&caller.name, caller.via, caller.from, action, key);
+    // The purge of a scope changes users, whose other roles its tenant must not see.
+    if defined_scope(target).is_none() {
+        event.scope = target.scope().clone();
+    }
+
+    let (result, _) = AuditContext::scope(event, cluster.commit(txn)).await;
+
+    result.map(|_| None)
+}
+
+/// Whether anything but the garbage collector keeps the resource.
+fn has_other_finalizers(document: &Document) -> bool {
+    let mut finalizers = document.metadata.finalizers.iter();
+    finalizers
+        .any(|finalizer| ![RETENTION_FINALIZER, PURGE_FINALIZER].contains(&finalizer.as_str()))
+}
+
+/// The next write of a purge; `None` while it must wait.
+fn next_step(
+    cluster: &Cluster,
+    graph: &DependencyGraph<'_>,
+    target: &Document,
+) -> ApiResult<Option<Txn>> {
+    let finalizers = &target.metadata.finalizers;
+    let impact = graph.impact(target);
+    if has_other_finalizers(target) || !impact.blockers.is_empty() || !impact.retained.is_empty() {
+        return Ok(None);
+    }
+
+    if !finalizers.contains(PURGE_FINALIZER) {
+        let is_expired = graph.purge_at(target).is_some_and(|at| at <= cluster.now());
+        if !is_expired && !impact.parts.is_empty() {
+            return Ok(None);
+        }
+
+        let key = graph.key(target);
+        let mut purging = target.clone();
+        purging
+            .metadata
+            .finalizers
+            .insert(PURGE_FINALIZER.to_owned());
+        let txn = Txn::new().check(&*key, target.metadata.revision);
+
+        return Ok(Some(txn.put(key, resources::encode(&purging)?)));
+    }
+
+    if !impact.parts.is_empty() {
+        // A part with a finalizer has engine objects, and its own controller removes it. Only on a kind that cascades
+        // is the retention finalizer this collector's.
+        let part = impact.parts.iter().rfind(|part| {
+            part.metadata.finalizers.is_empty()
+                || graph.cascades(part) && !has_other_finalizers(part)
+        });
+        return part.map(|part| removal(cluster, graph, part)).transpose();
+    }
+
+    let cleanup = match defined_scope(target) {
+        Some(scope) => revoke_next_user(graph, &scope)?,
+        None => erase_next_unit(graph, target)?,
+    };
+
+    cleanup
+        .map_or_else(|| removal(cluster, graph, target), Ok)
+        .map(Some)
+}
+
+fn removal(cluster: &Cluster, graph: &DependencyGraph<'_>, document: &Document) -> ApiResult<Txn> {
+    let key = graph.key(document);
+    let mut txn = Txn::new()
+        .check(&*key, document.metadata.revision)
+        .delete(key);
+    reserve_name(cluster, document, &mut txn)?;
+
+    Ok(txn)
+}
+
+/// Has the hosts erase one of the units that an application ever had.
+fn erase_next_unit(graph: &DependencyGraph<'_>, application: &Document) -> ApiResult<Option<Txn>> {
+    let uid = Some(&application.metadata.uid);
+    let mut tombstones = graph.resources.list::<TombstoneSpec>();
+    let Some(mut tombstone) = tombstones
+        .find(|tombstone| tombstone.spec.application_uid.as_ref() == uid)
+        .cloned()
+    else {
+        return Ok(None);
+    };
+
+    tombstone.spec.application_uid = None;
+    let mut txn = Txn::new();
+    txn.save(&tombstone)?;
+
+    Ok(Some(txn))
+}
+
+/// Takes one user's roles within a scope, which would otherwise apply to a later scope with its name. A tenant's own
+/// accounts end with it.
+fn revoke_next_user(graph: &DependencyGraph<'_>, scope: &Scope) -> ApiResult<Option<Txn>> {
+    for record in graph.resources.records(users::PREFIX) {
+        let key = record.entry.key.as_str();
+        let name = &key[users::PREFIX.len()..];
+        let txn = Txn::new().check(key, record.entry.revision);
+        if tenant_of(name) == Some(scope.as_str()) {
+            return Ok(Some(txn.delete(key).delete(factors::key(name))));
+        }
+
+        let mut user = codec::decode::<users::User>(&record.entry)?.value;
+        let granted = user.roles.len();
+        user.roles.retain(|grant| !scope.contains(&grant.scope));
+        if user.roles.len() < granted {
+            return Ok(Some(txn.put(key, codec::encode(&user)?)));
+        }
+    }
+
+    Ok(None)
+}

@@ -1,0 +1,51 @@
+//! Everything that this service can do with the root keys.
+
+use std::time::Duration;
+
+use dujiang_control_core::caller::Caller;
+use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::{Cluster, database_certificates};
+use dujiang_pki::{ApplicationKeys, KeyStore, Keyring, SpiffeId};
+use dujiang_types::ObjectMeta;
+use dujiang_types::keys::KeyName;
+
+/// The capability to seal and open an application's secrets, and to give a developer the application's credentials.
+#[derive(Debug, Clone)]
+pub struct ApplicationCredentials(KeyStore);
+
+impl ApplicationCredentials {
+    /// Follows the rotations of `keys`.
+    pub fn new(keys: KeyStore) -> Self {
+        Self(keys)
+    }
+
+    pub(crate) fn of(cluster: &Cluster) -> &Self {
+        cluster.extension()
+    }
+
+    /// See [`database_certificates::issue`].
+    pub(crate) async fn issue_certificate(
+        &self,
+        cluster: &Cluster,
+        caller: &Caller,
+        request: &str,
+        name: &SpiffeId,
+        lifetime: Duration,
+    ) -> ApiResult<String> {
+        let ca = self.0.platform_ca();
+        database_certificates::issue(cluster, &ca, caller, request, name, lifetime).await
+    }
+
+    /// Derives the passwords of databases.
+    pub(crate) fn keyring(&self) -> Keyring {
+        self.0.current().keyring()
+    }
+
+    /// The keys of one application.
+    pub(crate) fn application_keys(&self, application: &ObjectMeta) -> ApplicationKeys {
+        ApplicationKeys::of(
+            &self.0.current().secret(KeyName::PlatformSecret),
+            application,
+        )
+    }
+}

@@ -1,0 +1,29 @@
+//! Everything that this service can do with the root keys.
+
+use dujiang_control_core::Cluster;
+use dujiang_control_core::keys::RepositoryCipher;
+use dujiang_pki::{EngineIdentity, KeyStore};
+
+/// The capability to authenticate to Incus, and to encrypt the backups of disks.
+#[derive(Debug, Clone)]
+pub struct CloudKeys(KeyStore);
+
+impl CloudKeys {
+    /// Follows the rotations of `keys`.
+    pub fn new(keys: KeyStore) -> Self {
+        Self(keys)
+    }
+
+    pub(crate) fn of(cluster: &Cluster) -> &Self {
+        cluster.extension()
+    }
+
+    /// A version of the client certificate for Incus, unless it is retired.
+    pub(crate) fn engine_identity(&self, version: u32) -> Option<EngineIdentity> {
+        self.0.current().engine_identity(version)
+    }
+
+    pub(crate) fn repository_cipher(&self) -> RepositoryCipher {
+        RepositoryCipher::new(&self.0)
+    }
+}

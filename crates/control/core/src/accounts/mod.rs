@@ -1,0 +1,11 @@
+//! The stored accounts of users, and the persons behind credentials and requests. Signing in is the API server's part.
+
+pub mod persons;
+pub mod users;
+
+/// Key prefix of the tokens with which hosts join.
+pub const JOIN_TOKENS_PREFIX: &str = "tokens/";
+/// Key prefix of login sessions and API tokens.
+pub const SESSIONS_PREFIX: &str = "sessions/";
+/// Key prefixes that a restore must drop, because used or revoked credentials would work again.
+pub const CREDENTIAL_PREFIXES: [&str; 2] = [JOIN_TOKENS_PREFIX, SESSIONS_PREFIX];

@@ -1,0 +1,102 @@
+//! Looks up the [`Person`] whom a credential or a request names, and remembers deleted users.
+
+use dujiang_access::member;
+use dujiang_access::person::{AccessEnded, Account, Person};
+use dujiang_api::operation::Operation;
+use dujiang_store::{Entry, Result, Store, Txn};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::accounts::users::{self, User};
+use crate::cache::ResourceCache;
+use crate::codec;
+
+/// Key prefix of [`DeletedUser`] records.
+pub const DELETED_PREFIX: &str = crate::cache::DELETED_USERS_PREFIX;
+/// A deletion is remembered for longer than any credential lasts: a service account's token, for 366 days.
+const RETENTION: SignedDuration = SignedDuration::from_hours(367 * 24);
+/// Maximum number of outdated records that one deletion removes.
+const PRUNE_MAX: usize = 32;
+
+/// The record of a deleted user. Without it, the user's certificates would pass as break-glass certificates.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeletedUser {
+    at: Timestamp,
+}
+
+fn deleted_key(name: &str) -> String {
+    format!("{DELETED_PREFIX}{name}")
+}
+
+/// Reads a person from the store.
+pub async fn read(store: &dyn Store, name: &str) -> Result<Person> {
+    // In this order, a concurrent deletion is seen in at least one of the two records.
+    let user = store.get(&users::key(name)).await?;
+    let deleted = store.get(&deleted_key(name)).await?;
+    decode(name, user.as_ref(), deleted.as_ref())
+}
+
+/// Reads a person from the cache, which also works while the store is unavailable.
+pub fn cached(cache: &ResourceCache, name: &str) -> Result<Person> {
+    let entry = |key: String| cache.record(&key).map(|record| &record.entry);
+    decode(name, entry(users::key(name)), entry(deleted_key(name)))
+}
+
+fn decode(name: &str, user: Option<&Entry>, deleted: Option<&Entry>) -> Result<Person> {
+    let user = user.map(codec::decode::<User>).transpose()?;
+    let user = user.map(|stored| stored.value);
+    let deleted = deleted.map(codec::decode::<DeletedUser>).transpose()?;
+    let deleted_at = deleted.map(|stored| stored.value.at);
+
+    Ok(Person {
+        name: name.to_owned(),
+        revoked_at: deleted_at.max(user.as_ref().and_then(|user| user.revoked_at)),
+        account: user.map(|user| Account {
+            roles: user.roles,
+            is_disabled: user.disabled,
+            is_service: user.service,
+            created_at: user.created_at,
+            demoted_at: user.demoted_at,
+        }),
+    })
+}
+
+/// When an operation was requested.
+pub fn requested_at(operation: &Operation) -> Timestamp {
+    let first = operation.status.events.first();
+    first.map(|event| event.at).unwrap_or_default()
+}
+
+/// Why the requester no longer stands behind an operation; `None` if the request is still valid.
+pub async fn ended_request(
+    store: &dyn Store,
+    operation: &Operation,
+) -> Result<Option<AccessEnded>> {
+    let requester = read(store, &operation.spec.requested_by).await?;
+    Ok(requester.check_request(requested_at(operation)).err())
+}
+
+/// Adds the record of a user's deletion to `txn`, and removes outdated records.
+pub async fn record_deletion(
+    store: &dyn Store,
+    mut txn: Txn,
+    name: &str,
+    now: Timestamp,
+) -> Result<Txn> {
+    // A member without an account has no access anyway, and tenants must not be able to accumulate records.
+    if member::tenant_of(name).is_some() {
+        return Ok(txn);
+    }
+
+    let key = deleted_key(name);
+    let is_outdated = |entry: &&Entry| {
+        let record = codec::decode::<DeletedUser>(entry);
+        entry.key != key && record.is_ok_and(|record| record.value.at + RETENTION < now)
+    };
+    let listing = store.list(DELETED_PREFIX).await?;
+    for entry in listing.entries.iter().filter(is_outdated).take(PRUNE_MAX) {
+        txn = txn.delete(&*entry.key);
+    }
+
+    Ok(txn.put(key, codec::encode(&DeletedUser { at: now })?))
+}

@@ -1,0 +1,190 @@
+//! A write under admission, and what follows from it: its approval, its diff and its transaction.
+
+use dujiang_api::diff::{Diff, FieldChange};
+use dujiang_api::{Document, DynKind};
+use dujiang_store::Txn;
+use dujiang_types::Code;
+use serde_json::{Value, json};
+
+use crate::approval::{self, Requirement};
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::{Cluster, deletion};
+
+/// A write under admission.
+#[derive(Debug)]
+pub struct AdmissionRequest<'a> {
+    /// The sender.
+    pub caller: &'a Caller,
+    /// The resource's kind.
+    pub kind: &'a DynKind,
+    /// The resource's id.
+    pub name: &'a str,
+    /// The stored resource; `None` for a creation.
+    pub old: Option<Document>,
+    /// The resource to store; `None` for a deletion.
+    pub new: Option<Document>,
+    /// Further writes that commit with it.
+    pub txn: Txn,
+    /// The approval that steps require in addition to the default.
+    requirement: Requirement,
+    /// Set when an approved write is admitted again. It is not authorized a second time.
+    pub approved: bool,
+    /// Who approved it.
+    pub approver: Option<String>,
+    /// Set for the write of a controller or workflow, which is also `approved`.
+    pub by_controller: bool,
+    /// Messages for the caller, sent in `Warning` headers.
+    pub warnings: Vec<String>,
+    /// The body of a `PUT`, from which the first step builds `new`.
+    pub input: Option<&'a Value>,
+    /// For a deletion, the resource as validation has marked it.
+    pub marked: Option<Document>,
+}
+
+impl<'a> AdmissionRequest<'a> {
+    /// A put of `input`, or a deletion if there is none. Reads the stored resource.
+    pub async fn load(
+        cluster: &Cluster,
+        caller: &'a Caller,
+        kind: &'a DynKind,
+        name: &'a str,
+        input: Option<&'a Value>,
+    ) -> ApiResult<Self> {
+        let old = cluster.document(kind, name).await?;
+        if old.is_none() && input.is_none() {
+            return Err(ApiError::not_found(&kind.info.kind, name));
+        }
+
+        Ok(Self {
+            old,
+            input,
+            ..Self::empty(caller, kind, name)
+        })
+    }
+
+    pub(super) fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
+        let old = None;
+        let new = None;
+        let txn = Txn::new();
+        Self {
+            caller,
+            kind,
+            name,
+            old,
+            new,
+            txn,
+            requirement: Requirement::Never,
+            approved: false,
+            approver: None,
+            by_controller: false,
+            warnings: Vec::new(),
+            input: None,
+            marked: None,
+        }
+    }
+
+    /// Requires approval where the default would not. No step can waive it.
+    pub fn require(&mut self, requirement: Requirement) {
+        self.requirement = self.requirement.max(requirement);
+    }
+
+    /// Whether the write changes only what its kind declares harmless, or nothing.
+    pub fn is_harmless(&self) -> bool {
+        self.kind.is_harmless(self.old.as_ref(), self.new.as_ref())
+    }
+
+    /// Whether the admitted write must wait for approval.
+    pub async fn needs_approval(&self, cluster: &Cluster) -> ApiResult<bool> {
+        if self.is_harmless() && self.deleted_parts(cluster).is_empty() {
+            return self.requirement.applies(cluster, self.caller, false).await;
+        }
+
+        // Both versions count, so that a resource can neither enter nor leave protection unseen.
+        let mut is_protected = false;
+        for version in self.old.iter().chain(&self.new) {
+            is_protected |= approval::protects(cluster, self.kind, version).await?;
+        }
+
+        // What all zones share is not deleted by one person, even outside production.
+        if let (Some(old), None) = (&self.old, &self.new) {
+            is_protected |= approval::placement(cluster, self.kind, old)
+                .await?
+                .is_none();
+        }
+
+        let requirement = self.requirement.max(Requirement::IfProtected);
+        requirement
+            .applies(cluster, self.caller, is_protected)
+            .await
+    }
+
+    /// What the admitted write changes, with secrets redacted.
+    pub fn diff(&self) -> Diff {
+        self.kind.diff(self.old.as_ref(), self.new.as_ref())
+    }
+
+    /// The resources that an admitted deletion takes with it, as `parts.KIND.NAME` with their UIDs.
+    pub fn deleted_parts(&self, cluster: &Cluster) -> Diff {
+        let Some(marked) = &self.marked else {
+            return Diff::new();
+        };
+
+        let graph = deletion::DependencyGraph::new(cluster);
+        let mut parts = Diff::new();
+        for part in graph.impact(marked).parts {
+            // The platform adds records such as backups at any time, which must not outdate the request.
+            if cluster
+                .kinds
+                .find(&part.kind)
+                .is_some_and(|kind| !kind.info.writable)
+            {
+                continue;
+            }
+
+            let removal = FieldChange {
+                old: Some(part.metadata.uid.as_str().into()),
+                new: None,
+            };
+            parts.insert(format!("parts.{}.{}", part.kind, part.name()), removal);
+        }
+
+        parts
+    }
+
+    /// The input with which to repeat an admitted put; `None` for a deletion. It has the admitted spec, in which secrets
+    /// are encrypted.
+    pub fn storable_input(&self) -> Option<Value> {
+        let mut input = json!({"spec": self.new.as_ref()?.spec});
+        if let Some(metadata) = self.input.and_then(|input| input.get("metadata")) {
+            input["metadata"] = metadata.clone();
+        }
+
+        Some(input)
+    }
+
+    /// Identifies the version of the stored spec, which unlike the revision ignores status updates.
+    pub fn base(&self) -> Option<String> {
+        self.old
+            .as_ref()
+            .map(|old| format!("{}/{}", old.metadata.uid, old.metadata.generation))
+    }
+
+    /// Fails with 409 if the request deletes other resources too.
+    pub fn require_no_parts(&self, cluster: &Cluster) -> ApiResult<()> {
+        self.marked
+            .as_ref()
+            .map_or(Ok(()), |marked| deletion::require_no_parts(cluster, marked))
+    }
+
+    /// The admitted resource and the transaction that stores or removes it.
+    pub fn into_txn(self) -> ApiResult<(Document, Txn)> {
+        let new = self.new.or(self.marked);
+        let new =
+            new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
+        let mut txn = deletion::store_or_remove(self.kind, &new)?;
+        txn.checks.extend(self.txn.checks);
+        txn.writes.extend(self.txn.writes);
+        Ok((new, txn))
+    }
+}

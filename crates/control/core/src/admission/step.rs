@@ -1,0 +1,90 @@
+//! The [`AdmissionStep`] trait, and what a step may read.
+
+use async_trait::async_trait;
+use dujiang_api::Registry;
+use jiff::Timestamp;
+
+use super::request::AdmissionRequest;
+use crate::Cluster;
+use crate::cache::Reader;
+use crate::error::ApiResult;
+use crate::keys::PublicKeys;
+
+/// The environment of one admission step.
+///
+/// It does not dereference to the [`Cluster`], so a read that the transaction does not guard must name [`Self::unguarded`].
+pub struct AdmissionContext<'a> {
+    /// The stored resources. The write commits only if no other transaction has changed what the step has read here.
+    pub reader: Reader,
+    cluster: &'a Cluster,
+}
+
+impl<'a> AdmissionContext<'a> {
+    /// Must be called within the transaction of the write.
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        Self {
+            reader: cluster.cache.reader(),
+            cluster,
+        }
+    }
+
+    /// Wall-clock time.
+    pub fn now(&self) -> Timestamp {
+        self.cluster.now()
+    }
+
+    /// The registered kinds.
+    pub fn kinds(&self) -> &'a Registry {
+        &self.cluster.kinds
+    }
+
+    /// See [`Cluster::extension`].
+    pub fn extension<T: Send + Sync + 'static>(&self) -> &'a T {
+        self.cluster.extension()
+    }
+
+    /// See [`Cluster::public_keys`].
+    pub fn public_keys(&self) -> PublicKeys {
+        self.cluster.public_keys()
+    }
+
+    /// The whole cluster, for example to ask which hosts are reporting or to count resources for a warning.
+    ///
+    /// Snapshots and reports can change before the write commits, and that causes no conflict. A rule that must hold, such
+    /// as a quota, therefore reads [`Self::reader`].
+    pub fn unguarded(&self) -> &'a Cluster {
+        self.cluster
+    }
+}
+
+/// One step of the chain. It also runs for dry runs and retries, so it must have no side effects.
+pub trait AdmissionStep: Send + Sync {
+    /// Accepts the request, or rejects it with an error.
+    fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> impl Future<Output = ApiResult<()>> + Send;
+}
+
+/// The dyn-compatible form of [`AdmissionStep`]. Boxing here, and not in each step, saves compile time (ADR 0125).
+#[async_trait]
+pub trait DynAdmissionStep: Send + Sync {
+    /// See [`AdmissionStep::admit`].
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()>;
+}
+
+#[async_trait]
+impl<S: AdmissionStep> DynAdmissionStep for S {
+    async fn admit(
+        &self,
+        context: &AdmissionContext<'_>,
+        request: &mut AdmissionRequest<'_>,
+    ) -> ApiResult<()> {
+        AdmissionStep::admit(self, context, request).await
+    }
+}

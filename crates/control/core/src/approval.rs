@@ -1,0 +1,179 @@
+//! Decides which requests need four-eyes approval (ADR 0077).
+//!
+//! A resource is *protected* if its zone requires approval or, outside any zone, if the platform is in production. Every
+//! change of a protected resource, and every operation on it, needs approval unless it is declared harmless.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dujiang_access::{Grant, Role};
+use dujiang_api::{Document, DynKind};
+use dujiang_types::scope::ScopeLevel;
+
+use crate::accounts::users;
+use crate::cache::Reader;
+use crate::caller::Caller;
+use crate::error::ApiResult;
+use crate::{Cluster, codec};
+
+/// Gives an approver one working day.
+pub const APPROVAL_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+// The cloud service registers these kinds.
+const ENVIRONMENTS: &str = "environments";
+const ZONES: &str = "zones";
+/// The zone of the built-in environment.
+const DEFAULT_ZONE: &str = "internal";
+
+/// When a request needs approval, from the weakest requirement to the strongest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Requirement {
+    /// Never, because it is harmless.
+    Never,
+    /// If its resource is protected, unless the caller [works alone](works_alone).
+    #[default]
+    IfProtected,
+    /// Anywhere, unless the caller [works alone](works_alone).
+    UnlessAlone,
+    /// Even for an administrator who works alone.
+    Always,
+}
+
+impl Requirement {
+    /// Whether `caller` needs approval for a request on a resource that is, or is not, protected.
+    pub async fn applies(
+        self,
+        cluster: &Cluster,
+        caller: &Caller,
+        is_protected: bool,
+    ) -> ApiResult<bool> {
+        Ok(match self {
+            Self::Never => false,
+            Self::IfProtected if !is_protected => false,
+            Self::IfProtected | Self::UnlessAlone => !works_alone(cluster, caller).await?,
+            Self::Always => true,
+        })
+    }
+}
+
+/// Whether the stored resource `plural/id` is protected. Anything else counts as a setting of the platform.
+pub async fn is_protected(cluster: &Cluster, plural: &str, id: &str) -> ApiResult<bool> {
+    match cluster
+        .kinds
+        .get(plural)
+        .zip(read(cluster, plural, id).await?)
+    {
+        Some((kind, document)) => protects(cluster, kind, &document).await,
+        None => Ok(cluster.unguarded_snapshot().settings().production),
+    }
+}
+
+/// Whether this version of a resource is protected.
+pub(crate) async fn protects(
+    cluster: &Cluster,
+    kind: &DynKind,
+    document: &Document,
+) -> ApiResult<bool> {
+    let is_production = cluster.unguarded_snapshot().settings().production;
+
+    // Otherwise one person could turn a zone's approval off.
+    if kind.info.plural == ZONES {
+        return Ok(is_production || zone_has_approval(&cluster.cache.read().await?, document.id()));
+    }
+
+    match placement(cluster, kind, document).await? {
+        Some(zone) => Ok(zone_has_approval(&cluster.cache.read().await?, &zone)),
+        None => Ok(is_production),
+    }
+}
+
+/// Whether a zone requires approval. One that is missing or corrupt does.
+pub fn zone_has_approval(reader: &Reader, zone: &str) -> bool {
+    let zone = reader.document(ZONES, zone);
+    zone.and_then(|zone| zone.spec["approval"].as_bool())
+        .unwrap_or(true)
+}
+
+fn zone_of(environment: Option<&Document>) -> String {
+    let zone = environment.and_then(|environment| environment.spec["zone"].as_str());
+    zone.unwrap_or(DEFAULT_ZONE).to_owned()
+}
+
+/// The zone of the stored resource `plural/id`; `None` if it does not exist or is in no environment.
+pub async fn zone_of_resource(
+    cluster: &Cluster,
+    plural: &str,
+    id: &str,
+) -> ApiResult<Option<String>> {
+    match cluster
+        .kinds
+        .get(plural)
+        .zip(read(cluster, plural, id).await?)
+    {
+        Some((kind, document)) => placement(cluster, kind, &document).await,
+        None => Ok(None),
+    }
+}
+
+/// The zone of a resource; `None` if it is in no environment.
+pub(crate) async fn placement(
+    cluster: &Cluster,
+    kind: &DynKind,
+    document: &Document,
+) -> ApiResult<Option<String>> {
+    if kind.info.plural == ENVIRONMENTS {
+        return Ok(Some(zone_of(Some(document))));
+    }
+
+    let scope = document.scope();
+    if scope.level() != ScopeLevel::Environment {
+        return Ok(None);
+    }
+
+    let environment = read(cluster, ENVIRONMENTS, &scope.id()).await?;
+    Ok(Some(zone_of(
+        environment.as_ref().filter(|_| !scope.is_built_in()),
+    )))
+}
+
+async fn read(cluster: &Cluster, plural: &str, id: &str) -> ApiResult<Option<Document>> {
+    match cluster.kinds.get(plural) {
+        Some(kind) => cluster.document(kind, id).await,
+        None => Ok(None),
+    }
+}
+
+/// Whether the caller administers a platform that has no approver yet, and so must be able to set it up alone.
+pub async fn works_alone(cluster: &Cluster, caller: &Caller) -> ApiResult<bool> {
+    Ok(caller.is_administrator() && !has_approver(cluster, &caller.name).await?)
+}
+
+/// Whether an activated, unscoped approver exists who differs from the caller or from some administrator.
+async fn has_approver(cluster: &Cluster, caller: &str) -> ApiResult<bool> {
+    let listing = cluster.store().list(users::PREFIX).await?;
+    let production = cluster.unguarded_snapshot().settings().production;
+    let mut requesters = BTreeSet::from([caller]);
+    let mut approvers = BTreeSet::new();
+    for entry in &listing.entries {
+        let name = &entry.key[users::PREFIX.len()..];
+        let user = codec::decode::<users::User>(entry)?.value;
+        let has_role =
+            |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
+        if has_role(&Role::Administrator) {
+            requesters.insert(name);
+        }
+
+        // Outside production the first user has every role, and must still be able to work alone.
+        let has_all = Role::ALL
+            .iter()
+            .filter(|role| !role.is_tenant_role())
+            .all(has_role);
+        if has_role(&Role::Approver) && (production || !has_all) {
+            approvers.insert(name);
+        }
+    }
+
+    Ok(approvers
+        .iter()
+        .any(|approver| requesters.iter().any(|requester| requester != approver)))
+}

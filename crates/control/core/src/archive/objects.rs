@@ -1,0 +1,238 @@
+//! The encrypted objects of an archive, below `_control/PLATFORM-ID/` in the repository.
+//!
+//! ```text
+//! COLLECTION/PARTITION/DAY-REVISION-NUMBER    a segment: records of one day, written once
+//! index/SHARD/COLLECTION/ID                   a copy of one record
+//! ```
+//!
+//! A partition is a month, or a block of a numbered log. A crash or a restore can leave a record in several segments.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::archive::{ARCHIVE_REPOSITORY, Period};
+use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
+use dujiang_api::{Kind as _, Object};
+use dujiang_backup::{Error, Repository, cipher};
+use dujiang_pki::KeyStore;
+use dujiang_store::resources;
+use dujiang_types::keys::{KeyName, KeyVersion};
+use dujiang_types::{Code, Secret, tolerant};
+use futures_util::future::try_join_all;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+
+use super::collection::{Collection, Record};
+use super::state::ArchiveState;
+use crate::Cluster;
+use crate::error::{ApiError, ApiResult, chain};
+
+/// Segments that one search fetches at a time.
+const PARALLEL_READS: usize = 16;
+/// Such batches in the whole server.
+const BATCHES_MAX: usize = 4;
+
+/// An extension of every server.
+#[derive(Debug, Clone)]
+pub struct Configuration {
+    keys: KeyStore,
+    collections: Vec<Collection>,
+    batches: Arc<Semaphore>,
+}
+
+impl Configuration {
+    /// Archives `collections`, encrypted under the platform secret in `keys`.
+    pub fn new(keys: KeyStore, collections: Vec<Collection>) -> Self {
+        Self {
+            keys,
+            collections,
+            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+        }
+    }
+}
+
+/// The registered collections.
+pub fn collections(cluster: &Cluster) -> &[Collection] {
+    &cluster.extension::<Configuration>().collections
+}
+
+/// The control plane's repository. An unreadable one is an error, because the next choice would have another retention.
+pub fn repository_of(cluster: &Cluster) -> ApiResult<Option<Object<BackupRepositorySpec>>> {
+    let cache = cluster.unguarded_snapshot();
+    for name in [ARCHIVE_REPOSITORY, DEFAULT_REPOSITORY] {
+        if let Some(record) = cache.record(&BackupRepositorySpec::key(name)) {
+            return Ok(Some(resources::decode(&record.entry)?));
+        }
+    }
+
+    Ok(None)
+}
+
+/// The API's error for a failure of the repository.
+pub fn unavailable(error: impl std::error::Error) -> ApiError {
+    ApiError::new(Code::ArchiveUnavailable, chain(&error))
+}
+
+/// An open archive.
+#[derive(Debug)]
+pub struct Archive {
+    /// The repository's definition.
+    pub resource: Object<BackupRepositorySpec>,
+    /// The repository.
+    pub repository: Repository,
+    root: String,
+    segment_counts: BTreeMap<String, usize>,
+    configuration: Configuration,
+}
+
+impl Archive {
+    /// Fails if there is no repository, or if this host lacks its credentials.
+    pub fn open(cluster: &Cluster, state: &ArchiveState) -> ApiResult<Self> {
+        let resource = repository_of(cluster)?.ok_or_else(|| {
+            let detail = format!("there is no repository; apply a BackupRepository named {ARCHIVE_REPOSITORY} or {DEFAULT_REPOSITORY}");
+            ApiError::new(Code::ArchiveUnavailable, detail)
+        })?;
+        let configuration = cluster.extension::<Configuration>().clone();
+
+        // No unit's directory starts with an underscore.
+        let root = format!(
+            "_control/{}-{}",
+            configuration.keys.current().platform,
+            state.id
+        );
+        Ok(Self {
+            repository: Repository::open(&resource.spec).map_err(unavailable)?,
+            resource,
+            root,
+            segment_counts: state.segment_counts.clone(),
+            configuration,
+        })
+    }
+
+    /// The repository's key of one of the archive's objects.
+    pub fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.root)
+    }
+
+    /// The name of the copy of the record with this store key.
+    pub fn index_name(key: &str) -> String {
+        let shard = key.bytes().fold(0, u8::wrapping_add);
+        format!("index/{shard:02x}/{key}")
+    }
+
+    /// The sorted names below a collection or a partition.
+    pub async fn list(&self, dir: &str) -> ApiResult<Vec<String>> {
+        self.repository
+            .list(&self.key(dir))
+            .await
+            .map_err(unavailable)
+    }
+
+    /// Writes an object, and reads it back.
+    pub async fn write(
+        &self,
+        name: &str,
+        records: &[Record],
+        retain_until: Timestamp,
+    ) -> ApiResult<()> {
+        let key = self.key(name);
+        let keys = self.configuration.keys.current();
+        let content = serde_json::to_vec(records).map_err(ApiError::internal)?;
+        let object = cipher::encrypt(keys.active_private(KeyName::PlatformSecret), &key, &content)
+            .map_err(unavailable)?;
+
+        self.repository
+            .put(&key, object.clone(), Some(retain_until))
+            .await
+            .map_err(unavailable)?;
+        if self.repository.get(&key).await.map_err(unavailable)? != Some(object) {
+            return Err(unavailable(Error::Damaged(key)));
+        }
+        Ok(())
+    }
+
+    /// Reads an object, or its original version if somebody may have overwritten or hidden it.
+    pub async fn read(&self, name: &str) -> Result<Option<Vec<Record>>, Error> {
+        let key = self.key(name);
+
+        // A removed control host can write a newer version under an exposed secret.
+        if let Some(object) = self.repository.get(&key).await?
+            && let Ok(records) = self.decode(&key, &object, |version| !version.exposed)
+        {
+            return Ok(Some(records));
+        }
+
+        let original = self.repository.get_original(&key).await?;
+        original
+            .map(|object| self.decode(&key, &object, |_| true))
+            .transpose()
+    }
+
+    /// Decrypts the JSON object at `key` with a version of the platform secret that `accepts` selects.
+    ///
+    /// Fails with [`Error::Damaged`] if none fits.
+    pub fn decode<T: DeserializeOwned>(
+        &self,
+        key: &str,
+        object: &[u8],
+        accepts: fn(&KeyVersion) -> bool,
+    ) -> Result<T, Error> {
+        let keys = self.configuration.keys.current();
+        let secrets: Vec<Secret> = keys
+            .versions(KeyName::PlatformSecret)
+            .iter()
+            .rev()
+            .filter(|version| accepts(version))
+            .filter_map(|version| {
+                keys.private(KeyName::PlatformSecret, version.number)
+                    .cloned()
+            })
+            .collect();
+
+        let content = cipher::decrypt(&secrets, key, object)?;
+        Ok(tolerant::from_slice(&content)?)
+    }
+
+    /// Passes the records of `COLLECTION/PARTITION` to `visit`, optionally only those of a period.
+    pub async fn scan(
+        &self,
+        partition: &str,
+        period: Option<&Period>,
+        visit: &mut (dyn FnMut(Record) -> ApiResult<()> + Send),
+    ) -> ApiResult<()> {
+        let names = self.list(partition).await?;
+        if let Some(written) = self
+            .segment_counts
+            .get(partition)
+            .filter(|count| **count > names.len())
+        {
+            let detail = format!(
+                "{partition} has only {} of its {written} segments; an operator must copy the others back to the repository",
+                names.len()
+            );
+            return Err(ApiError::new(Code::ArchiveUnavailable, detail));
+        }
+
+        let mut segments = Vec::new();
+        for name in names {
+            if period.is_none_or(|period| name.starts_with(period.as_str())) {
+                segments.push(format!("{partition}/{name}"));
+            }
+        }
+
+        for batch in segments.chunks(PARALLEL_READS) {
+            let _permit = self.configuration.batches.acquire().await;
+            let reads: Vec<_> = batch.iter().map(|name| self.read(name)).collect();
+            let contents = try_join_all(reads).await.map_err(unavailable)?;
+
+            for (name, records) in batch.iter().zip(contents) {
+                for record in records.ok_or_else(|| unavailable(Error::Missing(self.key(name))))? {
+                    visit(record)?;
+                }
+            }
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! Conflict detection: compares what a transaction has read with what others have written since.
+//!
+//! This is backward validation (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). It can run
+//! in memory because only the leader commits transactions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_types::Revision;
+
+use super::record::{Change, Record};
+
+/// Commits that are remembered. A transaction that outlasts as many others is retried.
+const COMMITS_MAX: usize = 1_024;
+
+/// Identifies one attempt at a transaction.
+pub(super) type TransactionId = u64;
+/// Identifies a commit that the store has not answered yet.
+pub(super) type Ticket = u64;
+/// Selects unfinished operations.
+pub(super) type OperationFilter = Box<dyn Fn(&Operation) -> bool + Send>;
+
+/// The queries of a transaction, each with the revision at which it first ran.
+#[derive(Default)]
+pub(super) struct ReadSet {
+    pub(super) keys: BTreeMap<String, Revision>,
+    /// Prefixes of store keys or of index keys. They also cover records that did not exist.
+    pub(super) prefixes: BTreeMap<String, Revision>,
+    pub(super) operations: Vec<(OperationFilter, Revision)>,
+}
+
+impl ReadSet {
+    fn oldest(&self) -> Option<Revision> {
+        let operations = self.operations.iter().map(|(_, revision)| revision);
+        self.keys
+            .values()
+            .chain(self.prefixes.values())
+            .chain(operations)
+            .min()
+            .copied()
+    }
+
+    /// Whether a write at revision `written` changes the result of a query that ran before it.
+    fn is_invalidated_by(&self, write: &Footprint, written: Revision) -> bool {
+        let has_prefix = |prefix: &str| {
+            write.key.starts_with(prefix)
+                || write.index_keys.iter().any(|key| key.starts_with(prefix))
+        };
+
+        self.keys
+            .get(&write.key)
+            .is_some_and(|read| *read < written)
+            || self
+                .prefixes
+                .iter()
+                .any(|(prefix, read)| *read < written && has_prefix(prefix))
+            || self
+                .operations
+                .iter()
+                .any(|(filter, read)| *read < written && write.operations.iter().any(filter))
+    }
+}
+
+/// Everything by which a query could have found a record, before or after a write.
+#[derive(Debug)]
+pub(super) struct Footprint {
+    key: String,
+    index_keys: Vec<String>,
+    /// The versions of an operation whose state changes. Progress within a state affects no exclusion.
+    operations: Vec<Operation>,
+}
+
+impl Footprint {
+    pub(super) fn of(change: &Change) -> Self {
+        let versions = || change.old.iter().chain(&change.new);
+        let state =
+            |record: Option<&Arc<Record>>| Some(record?.object::<OperationSpec>()?.status.state);
+
+        let mut operations = Vec::new();
+        if state(change.old.as_ref()) != state(change.new.as_ref()) {
+            operations.extend(
+                versions()
+                    .filter_map(|record| record.object::<OperationSpec>())
+                    .cloned(),
+            );
+        }
+
+        Self {
+            key: change.key.clone(),
+            index_keys: versions()
+                .flat_map(|record| record.index_keys.clone())
+                .collect(),
+            operations,
+        }
+    }
+}
+
+/// The writes of one commit.
+#[derive(Debug)]
+pub(super) struct Commit {
+    pub(super) transaction: TransactionId,
+    pub(super) writes: Vec<Footprint>,
+}
+
+/// Why a transaction must be repeated.
+#[derive(Debug)]
+pub(super) struct Conflict {
+    /// The other commit, if it is in flight. A retry before its end would conflict again.
+    pub(super) in_flight: Option<Ticket>,
+}
+
+/// The commits in flight, and the latest completed ones.
+#[derive(Debug, Default)]
+pub(super) struct CommitLog {
+    in_flight: BTreeMap<Ticket, Commit>,
+    completed: VecDeque<(Revision, Commit)>,
+    /// The highest revision that has left `completed`.
+    horizon: Revision,
+    last_ticket: Ticket,
+}
+
+impl CommitLog {
+    /// Validates a commit and registers it as in flight. The order of these calls is the serialization order.
+    pub(super) fn begin(&mut self, reads: &ReadSet, commit: Commit) -> Result<Ticket, Conflict> {
+        let after_all_reads = Revision(u64::MAX);
+        let oldest = reads.oldest().unwrap_or(after_all_reads);
+        let invalidates = |other: &Commit, revision: Revision| {
+            revision > oldest
+                && other.transaction != commit.transaction
+                && other
+                    .writes
+                    .iter()
+                    .any(|write| reads.is_invalidated_by(write, revision))
+        };
+
+        for (ticket, other) in &self.in_flight {
+            if invalidates(other, after_all_reads) {
+                return Err(Conflict {
+                    in_flight: Some(*ticket),
+                });
+            }
+        }
+
+        if oldest < self.horizon
+            || self
+                .completed
+                .iter()
+                .any(|(revision, other)| invalidates(other, *revision))
+        {
+            return Err(Conflict { in_flight: None });
+        }
+
+        self.last_ticket += 1;
+        self.in_flight.insert(self.last_ticket, commit);
+        Ok(self.last_ticket)
+    }
+
+    /// Records the store's answer: the revision, if the commit succeeded.
+    pub(super) fn end(&mut self, ticket: Ticket, revision: Option<Revision>) {
+        let commit = self.in_flight.remove(&ticket);
+        self.completed.extend(revision.zip(commit));
+
+        if self.completed.len() > COMMITS_MAX
+            && let Some((forgotten, _)) = self.completed.pop_front()
+        {
+            self.horizon = self.horizon.max(forgotten);
+        }
+    }
+
+    pub(super) fn is_in_flight(&self, ticket: Ticket) -> bool {
+        self.in_flight.contains_key(&ticket)
+    }
+
+    /// Forgets all revisions, after the store was replaced by one that counts from a lower number.
+    pub(super) fn rewind(&mut self) {
+        self.completed.clear();
+        self.horizon = Revision(0);
+    }
+}

@@ -1,0 +1,271 @@
+//! The live cache: follows the store, and knows which of this server's writes a snapshot must contain.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use dujiang_api::Registry;
+use dujiang_service::lock;
+use dujiang_store::{Error, Listing, Result, Store, Txn};
+use dujiang_types::Revision;
+use dujiang_types::error::chain;
+use futures_util::FutureExt as _;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::conflicts::CommitLog;
+use super::reader::Reader;
+use super::snapshot::{BARRIER_KEY, ResourceCache};
+use super::subscription::Subscription;
+use super::transaction::Transaction;
+
+const RELIST_DELAY: Duration = Duration::from_millis(200);
+/// The process exits after a store outage this long, because redb must be reopened after a failed write. It exceeds an etcd election.
+const STORE_OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for the watch to deliver a revision: the timeout of a store request.
+const LAG_MAX: Duration = Duration::from_secs(5);
+/// Batches per snapshot, so that a steady stream of writes cannot postpone it.
+const BATCHES_MAX: usize = 64;
+
+/// Called with the old and the new snapshot, before the new one becomes visible.
+type Observer<'a> = &'a (dyn Fn(&ResourceCache, &ResourceCache) + Send + Sync);
+
+/// A handle to a server's cache.
+#[derive(Clone)]
+pub struct Cache(pub(super) Arc<Shared>);
+
+pub(super) struct Shared {
+    pub(super) kinds: Registry,
+    /// Signalled whenever the store has answered a commit.
+    pub(super) commit_ended: Notify,
+    store: Arc<dyn Store>,
+    term: Box<dyn Fn() -> Option<Revision> + Send + Sync>,
+    snapshots: watch::Sender<Arc<ResourceCache>>,
+    /// Unlike `snapshots`, this also signals revisions that change no cached record.
+    applied: watch::Sender<Revision>,
+    writes: Mutex<Writes>,
+    /// Lets concurrent readers share one barrier.
+    barrier: tokio::sync::Mutex<()>,
+}
+
+/// What this server knows about its own writes.
+#[derive(Default)]
+pub(super) struct Writes {
+    pub(super) log: CommitLog,
+    /// The highest revision that the store has acknowledged.
+    pub(super) revision: Revision,
+    /// The number of writes whose outcome is unknown.
+    pub(super) unknown: u64,
+    /// The number of commits that were refused because of a concurrent write.
+    pub(super) conflicts: u64,
+    /// The term and the value of `unknown` at the last barrier.
+    settled: (Revision, u64),
+}
+
+impl Writes {
+    /// Whether there may be writes that `log` lacks: those of another leader, or one with an unknown outcome.
+    pub(super) fn needs_barrier(&self, term: Option<Revision>) -> bool {
+        term.is_some_and(|term| self.settled != (term, self.unknown))
+    }
+}
+
+impl fmt::Debug for Cache {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Cache").finish_non_exhaustive()
+    }
+}
+
+impl Cache {
+    /// Lists the store. `term` returns this server's term while it leads, which is 0 for the only server of a store.
+    pub async fn load(
+        store: Arc<dyn Store>,
+        kinds: Registry,
+        term: Box<dyn Fn() -> Option<Revision> + Send + Sync>,
+    ) -> Result<Self> {
+        let snapshot = ResourceCache::of(&kinds, &store.list("").await?);
+
+        Ok(Self(Arc::new(Shared {
+            kinds,
+            store,
+            term,
+            applied: watch::Sender::new(snapshot.revision),
+            snapshots: watch::Sender::new(Arc::new(snapshot)),
+            commit_ended: Notify::new(),
+            writes: Mutex::default(),
+            barrier: tokio::sync::Mutex::default(),
+        })))
+    }
+
+    /// The latest snapshot, which may lag behind the store. No transaction records its queries.
+    pub fn unguarded_snapshot(&self) -> Arc<ResourceCache> {
+        Arc::clone(&self.0.snapshots.borrow())
+    }
+
+    /// Signals each snapshot in which a record has changed.
+    pub fn watch(&self) -> watch::Receiver<Arc<ResourceCache>> {
+        self.0.snapshots.subscribe()
+    }
+
+    /// Follows the changes after the latest snapshot.
+    pub fn subscribe(&self) -> Subscription {
+        Subscription::new(self.watch())
+    }
+
+    /// Like [`Self::subscribe`], but starts with the creation of every existing record.
+    pub fn replay(&self) -> Subscription {
+        self.subscribe().rewound()
+    }
+
+    /// Recorded queries of [`Self::current`]. Outside a transaction, as on a follower, they are [`Self::linearizable`].
+    pub async fn read(&self) -> Result<Reader> {
+        if Transaction::current().is_none() {
+            return self.linearizable().await.map(Reader::new);
+        }
+        self.current().await.map(Reader::new)
+    }
+
+    /// Recorded queries of [`Self::unguarded_snapshot`]. If it lacks a transaction that matters, the commit conflicts.
+    pub fn reader(&self) -> Reader {
+        Reader::new(self.unguarded_snapshot())
+    }
+
+    /// Waits for a snapshot that includes `revision`. Fails with [`Error::Unavailable`] after five seconds.
+    pub async fn reach(&self, revision: Revision) -> Result<Arc<ResourceCache>> {
+        let mut applied = self.0.applied.subscribe();
+        let reached = applied.wait_for(|applied| *applied >= revision).map(drop);
+        timeout(LAG_MAX, reached)
+            .await
+            .map_err(|elapsed| Error::Unavailable {
+                action: "follow its changes",
+                source: Arc::new(elapsed),
+            })?;
+
+        Ok(self.unguarded_snapshot())
+    }
+
+    /// A linearizable snapshot on any server, at the cost of one round trip to the store.
+    pub async fn linearizable(&self) -> Result<Arc<ResourceCache>> {
+        self.reach(self.0.store.revision().await?).await
+    }
+
+    /// A snapshot with all acknowledged writes of this server and, if it leads, of its predecessors.
+    ///
+    /// It sends no request, except for one barrier per term and after a write with an unknown outcome.
+    pub async fn current(&self) -> Result<Arc<ResourceCache>> {
+        let term = self.term();
+        if self.writes().needs_barrier(term) {
+            self.write_barrier().await?;
+        }
+
+        let mut revision = self.writes().revision;
+        if !self.0.store.is_shared() {
+            // An embedded store knows its revision without I/O.
+            revision = revision.max(self.0.store.revision().await?);
+        }
+        self.reach(revision).await
+    }
+
+    /// The number of commits that were refused because of a concurrent write.
+    pub fn conflicts(&self) -> u64 {
+        self.writes().conflicts
+    }
+
+    pub(super) fn term(&self) -> Option<Revision> {
+        (self.0.term)()
+    }
+
+    pub(super) fn writes(&self) -> MutexGuard<'_, Writes> {
+        lock(&self.0.writes)
+    }
+
+    /// Rewrites the record whose revision every transaction checks. An earlier one has then either committed, and
+    /// precedes the barrier in the watch, or never will.
+    async fn write_barrier(&self) -> Result<()> {
+        let _only_writer = self.0.barrier.lock().await;
+        let term = self.term();
+        if !self.writes().needs_barrier(term) {
+            return Ok(());
+        }
+
+        let unknown = self.writes().unknown;
+        let outcome = self
+            .0
+            .store
+            .transact(Txn::new().put(BARRIER_KEY, "{}"))
+            .await?;
+
+        if let Some((term, revision)) = term.zip(outcome.committed()) {
+            let mut writes = self.writes();
+            writes.revision = writes.revision.max(revision);
+            writes.settled = (term, unknown);
+        }
+        Ok(())
+    }
+
+    /// Keeps the cache current, and returns only after a lasting store failure.
+    ///
+    /// `observer` gets the old and the new snapshot of every change, before the new one becomes visible.
+    pub async fn follow(&self, observer: Observer<'_>) -> Error {
+        loop {
+            let Err(error) = self.apply_watch(observer).await;
+            tracing::warn!(error = chain(&error), "store watch failed; relisting");
+
+            let failed_at = Instant::now();
+            loop {
+                sleep(RELIST_DELAY).await;
+                match self.0.store.list("").await {
+                    Ok(listing) => break self.apply_listing(&listing, observer),
+                    Err(error) if failed_at.elapsed() > STORE_OUTAGE_MAX => return error,
+                    Err(_) => {}
+                }
+            }
+        }
+    }
+
+    async fn apply_watch(&self, observer: Observer<'_>) -> Result<Infallible> {
+        let mut watch = self
+            .0
+            .store
+            .watch("", self.unguarded_snapshot().revision)
+            .await?;
+        loop {
+            let first = watch.next().await?;
+            let mut next = ResourceCache::clone(&self.unguarded_snapshot());
+            next.apply(&self.0.kinds, &first);
+
+            for batch in std::iter::from_fn(|| watch.next().now_or_never()).take(BATCHES_MAX) {
+                next.apply(&self.0.kinds, &batch?);
+            }
+            self.publish(next, observer);
+        }
+    }
+
+    fn apply_listing(&self, listing: &Listing, observer: Observer<'_>) {
+        let mut next = ResourceCache::clone(&self.unguarded_snapshot());
+        if listing.revision < next.revision {
+            let mut writes = self.writes();
+            writes.log.rewind();
+            writes.revision = listing.revision;
+            writes.unknown += 1;
+        }
+
+        next.replace_all(&self.0.kinds, listing);
+        self.publish(next, observer);
+    }
+
+    fn publish(&self, next: ResourceCache, observer: Observer<'_>) {
+        let previous = self.unguarded_snapshot();
+        let revision = next.revision;
+        let is_changed = !next.has_same_records(&previous);
+        if is_changed {
+            observer(&previous, &next);
+        }
+
+        self.0.snapshots.send_if_modified(|snapshot| {
+            *snapshot = Arc::new(next);
+            is_changed
+        });
+        self.0.applied.send_replace(revision);
+    }
+}

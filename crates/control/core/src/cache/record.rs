@@ -1,0 +1,104 @@
+//! One version of a cached store entry, and the change from one version to another.
+
+use std::sync::{Arc, OnceLock};
+
+use dujiang_api::{Decoded, Document, Kind, Object, Registry};
+use dujiang_store::Entry;
+
+use super::index;
+
+/// A store entry with its index keys.
+#[derive(Debug)]
+pub struct Record {
+    /// The key, value and revision as stored.
+    pub entry: Entry,
+    pub(super) index_keys: Vec<String>,
+    /// Why a resource cannot be decoded.
+    pub(super) error: Option<String>,
+    /// Filled on first use: a document is several times larger than its JSON, and many are never read.
+    decoded: OnceLock<Option<Decoded>>,
+}
+
+impl Record {
+    pub(super) fn new(kinds: &Registry, entry: Entry) -> Arc<Self> {
+        let mut index_keys = Vec::new();
+        let mut error = None;
+        if let Some(kind) = kinds.get(split_key(&entry.key).0) {
+            let checked = parse(&entry).and_then(|document| {
+                let terms = index::terms(kinds, kind, &document);
+                index_keys.extend(terms.into_iter().map(|term| term + &entry.key));
+
+                if document.kind != kind.info.kind {
+                    return Err(serde::de::Error::custom("it has another kind"));
+                }
+                (kind.check_readable)(&document)
+            });
+            error = checked.err().map(|error| error.to_string());
+        }
+
+        Arc::new(Self {
+            entry,
+            index_keys,
+            error,
+            decoded: OnceLock::new(),
+        })
+    }
+
+    /// The resource in both forms; `None` if the entry is corrupt or not a resource.
+    pub fn decoded(&self) -> Option<&Decoded> {
+        self.decoded
+            .get_or_init(|| parse(&self.entry).ok().map(Decoded::new))
+            .as_ref()
+    }
+
+    /// The resource; `None` if the entry is corrupt or not a resource.
+    pub fn document(&self) -> Option<&Document> {
+        self.decoded().map(Decoded::document)
+    }
+
+    /// The resource; `None` if the entry is corrupt or not of kind `K`.
+    pub fn object<K: Kind>(&self) -> Option<&Object<K>> {
+        if split_key(&self.entry.key).0 != K::PLURAL {
+            return None;
+        }
+        self.decoded()?.object()
+    }
+}
+
+/// Two versions of one store key.
+#[derive(Debug, Clone)]
+pub struct Change {
+    /// The store key, such as `units/unit-1`.
+    pub key: String,
+    /// `None` for a creation.
+    pub old: Option<Arc<Record>>,
+    /// `None` for a removal.
+    pub new: Option<Arc<Record>>,
+}
+
+impl Change {
+    /// The resource as it was written; `None` if it was removed or is corrupt.
+    pub fn document(&self) -> Option<&Document> {
+        self.new.as_ref()?.document()
+    }
+
+    /// The part of the key before its first slash.
+    pub fn plural(&self) -> &str {
+        split_key(&self.key).0
+    }
+
+    /// The part of the key after its first slash.
+    pub fn id(&self) -> &str {
+        split_key(&self.key).1
+    }
+}
+
+/// Splits `PLURAL/ID`. The id is empty if there is no slash.
+pub(super) fn split_key(key: &str) -> (&str, &str) {
+    key.split_once('/').unwrap_or((key, ""))
+}
+
+fn parse(entry: &Entry) -> serde_json::Result<Document> {
+    let document: Document = serde_json::from_slice(&entry.value)?;
+    Ok(document.with_revision(entry.revision))
+}

@@ -1,0 +1,130 @@
+//! What wakes controllers, and the mailbox through which events other than store changes reach their runtime.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use dujiang_api::{Kind, Object};
+use dujiang_service::lock;
+use dujiang_types::HostId;
+use tokio::sync::{Notify, oneshot};
+
+use crate::cache::Change;
+
+/// A reason to reconcile. Events coalesce, so a controller acts on the current state and never counts them.
+#[derive(Debug)]
+pub enum Event {
+    /// The controller has just started, and must queue all its objects.
+    Resync,
+    /// A record was written or deleted. The cache already contains the change.
+    Changed(Change),
+    /// A host's agent has reported.
+    AgentReport(HostId),
+    /// A host's gateway has reported.
+    GatewayReport(HostId),
+}
+
+impl Event {
+    /// Whether this is [`Self::Resync`].
+    pub fn is_resync(&self) -> bool {
+        matches!(self, Self::Resync)
+    }
+
+    /// Whether this is a resync, or a change of one of these kinds.
+    pub fn affects(&self, plurals: &[&str]) -> bool {
+        match self {
+            Self::Resync => true,
+            Self::Changed(change) => plurals.contains(&change.plural()),
+            Self::AgentReport(_) | Self::GatewayReport(_) => false,
+        }
+    }
+
+    /// The id of the written or deleted resource, if it is a `K`.
+    pub fn changed<K: Kind>(&self) -> Option<&str> {
+        self.change_of(K::PLURAL).map(Change::id)
+    }
+
+    /// The resource as it was written, if it is a `K`.
+    pub fn written<K: Kind>(&self) -> Option<&Object<K>> {
+        self.change_of(K::PLURAL)?.new.as_ref()?.object::<K>()
+    }
+
+    /// The resource before the change, if it is a `K` and existed.
+    pub fn previous<K: Kind>(&self) -> Option<&Object<K>> {
+        self.change_of(K::PLURAL)?.old.as_ref()?.object::<K>()
+    }
+
+    /// [`Self::previous`] and [`Self::written`], as far as they exist.
+    pub fn versions<K: Kind>(&self) -> impl Iterator<Item = &Object<K>> {
+        self.previous::<K>().into_iter().chain(self.written::<K>())
+    }
+
+    fn change_of(&self, plural: &str) -> Option<&Change> {
+        match self {
+            Self::Changed(change) if change.plural() == plural => Some(change),
+            _ => None,
+        }
+    }
+}
+
+/// The runtime's mailbox. Sending only inserts into a set, so it is safe on the lease thread.
+#[derive(Debug, Default)]
+pub struct Events {
+    pending: Mutex<Pending>,
+    arrived: Notify,
+}
+
+/// The contents of the mailbox. Pairs are the name of a controller and a key.
+#[derive(Debug, Default)]
+pub(crate) struct Pending {
+    pub(crate) agents: BTreeSet<HostId>,
+    pub(crate) gateways: BTreeSet<HostId>,
+    pub(crate) triggered: BTreeSet<(&'static str, String)>,
+    pub(crate) excluded: Vec<(&'static str, String)>,
+    pub(crate) idle_waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl Events {
+    /// Raises [`Event::AgentReport`].
+    pub fn agent_reported(&self, host: &HostId) {
+        lock(&self.pending).agents.insert(host.clone());
+        self.arrived.notify_one();
+    }
+
+    /// Raises [`Event::GatewayReport`].
+    pub fn gateway_reported(&self, host: &HostId) {
+        lock(&self.pending).gateways.insert(host.clone());
+        self.arrived.notify_one();
+    }
+
+    /// Queues a key of the named controller, if that runs on this server.
+    pub fn trigger(&self, controller: &'static str, key: impl AsRef<str>) {
+        let entry = (controller, key.as_ref().to_owned());
+        lock(&self.pending).triggered.insert(entry);
+        self.arrived.notify_one();
+    }
+
+    /// Keeps the named controller away from a key for the rest of the term, so that a test can take its place.
+    pub fn exclude(&self, controller: &'static str, key: &str) {
+        let entry = (controller, key.to_owned());
+        lock(&self.pending).excluded.push(entry);
+        self.arrived.notify_one();
+    }
+
+    /// Waits until no event is pending, and no reconciliation is running or due.
+    pub(crate) async fn idle(&self) {
+        let (sender, receiver) = oneshot::channel();
+        lock(&self.pending).idle_waiters.push(sender);
+        self.arrived.notify_one();
+
+        // A runtime that has stopped is idle too.
+        let _ = receiver.await;
+    }
+
+    pub(crate) async fn arrived(&self) {
+        self.arrived.notified().await;
+    }
+
+    pub(crate) fn take(&self) -> Pending {
+        std::mem::take(&mut lock(&self.pending))
+    }
+}

@@ -1,0 +1,104 @@
+//! Grants the leases of primaries, in reply to their agents' reports. It runs on the lease thread, and waits for no controller.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::protocol::{AgentReply, AgentReport, Lease};
+use dujiang_api::unit::UnitSpec;
+use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
+use futures_util::future::join_all;
+
+use super::state::Cluster;
+use crate::error::ApiResult;
+
+/// Records a report and renews its leases. The caller has checked that `host` exists in the report's data center.
+///
+/// Fails only if the store cannot be read for a unit's first grant of a term.
+pub async fn record_agent_report(
+    cluster: &Cluster,
+    host: &HostId,
+    report: AgentReport,
+) -> ApiResult<AgentReply> {
+    let dc = report.dc.clone();
+    let renew = report.renew.clone();
+    let term = cluster.leader.term();
+    let needs_work_report = cluster.observed().work_sessions.get(host) != Some(&report.session);
+
+    // A reordered report is stale and renews no lease.
+    let current = {
+        let mut observed = cluster.observed();
+        let current = observed.agent(host, report, &cluster.clock);
+        if current {
+            observed.update_progress(host, &cluster.unguarded_snapshot(), cluster.now_ms());
+        }
+        current
+    };
+
+    let mut leases = BTreeMap::new();
+    if current {
+        cluster.events.agent_reported(host);
+        // Followers record reports but grant nothing. Grants run concurrently, so that no unit delays
+        // another.
+        let renewals = renew.into_iter().filter(|_| term.is_some());
+        let grants = renewals.map(|(unit, epoch)| grant(cluster, term, host, &dc, unit, epoch));
+        for granted in join_all(grants).await {
+            leases.extend(granted?);
+        }
+    }
+
+    let revision = cluster.unguarded_snapshot().revision;
+    Ok(AgentReply {
+        is_leader: term.is_some(),
+        leases,
+        revision,
+        needs_work_report,
+    })
+}
+
+/// Grants a lease if the committed unit allows it. The grant is recorded before the response, so that no
+/// other replica is promoted until it expires.
+///
+/// Only the first grant of a term reads the store: afterwards only this server changes the lease holder, and
+/// a slow store must not cost a lease.
+async fn grant(
+    cluster: &Cluster,
+    term: Option<Revision>,
+    host: &HostId,
+    dc: &DcId,
+    unit: UnitId,
+    epoch: Epoch,
+) -> ApiResult<Option<(UnitId, Lease)>> {
+    let cache = cluster.unguarded_snapshot();
+    let Some(watched) = cache
+        .units
+        .get(&unit)
+        .filter(|unit| unit.status.host_in(dc) == Some(host))
+    else {
+        return Ok(None);
+    };
+
+    let cell = cluster.unit(&unit);
+    if let Some(token) = cell.start_read() {
+        let read = cluster.resources.get::<UnitSpec>(unit.as_str()).await?;
+        let Some(record) = read else { return Ok(None) };
+        cell.finish_read(&record, token);
+    }
+
+    cell.follow(watched);
+    // Recheck after the store read: the next leader does not account for leases granted after this term.
+    if cluster.leader.term() != term {
+        return Ok(None);
+    }
+
+    let Some(lease_ms) = cell.grant(dc, epoch, cluster.now_ms()) else {
+        return Ok(None);
+    };
+
+    cluster.metrics.leases_granted.inc();
+    Ok(Some((
+        unit,
+        Lease {
+            epoch,
+            ttl_ms: cluster.leader.lease_ms(dc, lease_ms),
+        },
+    )))
+}

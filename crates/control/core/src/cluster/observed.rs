@@ -1,0 +1,250 @@
+//! The latest reports of agents and gateways. They are in memory only: after a restart everything is unknown.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Instant;
+
+use dujiang_api::protocol::AgentReport;
+use dujiang_api::report::GatewayReport;
+use dujiang_types::validation::join;
+use dujiang_types::version::COMPONENT;
+use dujiang_types::{DcId, HostId, UnitId};
+use dujiang_unit::path::Responses;
+use dujiang_unit::rpo::LagTracker;
+
+use super::clock::Clock;
+use super::transitions::Transitions;
+use crate::cache::ResourceCache;
+
+/// Ended sessions remembered per agent, so that their delayed reports are ignored.
+const ENDED_SESSIONS_MAX: usize = 8;
+
+/// The latest reports, and the history derived from them.
+#[derive(Debug, Default)]
+pub struct Observed {
+    /// Agents by host.
+    pub agents: BTreeMap<HostId, AgentObservation>,
+    /// The agent session of each host's latest work report.
+    pub work_sessions: BTreeMap<HostId, String>,
+    /// Gateways by host.
+    pub gateways: BTreeMap<HostId, GatewayObservation>,
+    /// When any agent of a data center last reported.
+    pub(crate) data_centers: BTreeMap<DcId, Instant>,
+    /// WAL progress by unit.
+    progress: BTreeMap<UnitId, LagTracker>,
+    /// What each unit's clients have received from all gateways.
+    pub(crate) responses: BTreeMap<UnitId, Responses>,
+    /// Replica state transitions, used only for evidence.
+    pub transitions: Transitions,
+}
+
+/// An agent's latest report.
+#[derive(Debug)]
+pub struct AgentObservation {
+    /// The latest one received.
+    pub report: AgentReport,
+    /// When it arrived.
+    pub at: Instant,
+    ended_sessions: VecDeque<String>,
+}
+
+/// A gateway's latest report.
+#[derive(Debug)]
+pub struct GatewayObservation {
+    /// The latest one received.
+    pub report: GatewayReport,
+    /// When it arrived.
+    pub at: Instant,
+}
+
+impl Observed {
+    /// Records an agent's report. Returns `false` if it is stale.
+    pub(crate) fn agent(&mut self, host: &HostId, report: AgentReport, clock: &Clock) -> bool {
+        let at = clock.instant();
+        self.data_centers.insert(report.dc.clone(), at);
+        let Some(latest) = self.agents.get_mut(host) else {
+            let ended_sessions = VecDeque::new();
+            self.transitions.record(None, &report, clock.now());
+            self.agents.insert(
+                host.clone(),
+                AgentObservation {
+                    report,
+                    at,
+                    ended_sessions,
+                },
+            );
+            return true;
+        };
+
+        let same = latest.report.session == report.session;
+        if same && report.sequence <= latest.report.sequence
+            || latest.ended_sessions.contains(&report.session)
+        {
+            return false;
+        }
+
+        if !same {
+            latest
+                .ended_sessions
+                .push_back(latest.report.session.clone());
+            if latest.ended_sessions.len() > ENDED_SESSIONS_MAX {
+                latest.ended_sessions.pop_front();
+            }
+        }
+
+        self.transitions
+            .record(Some(&latest.report), &report, clock.now());
+        latest.report = report;
+        latest.at = at;
+        true
+    }
+
+    /// The WAL progress of a unit's replicas.
+    pub fn progress(&self, unit: &UnitId) -> LagTracker {
+        self.progress.get(unit).cloned().unwrap_or_default()
+    }
+
+    /// Updates the WAL progress of placed replicas from an agent's latest report.
+    pub(crate) fn update_progress(&mut self, host: &HostId, cache: &ResourceCache, now_ms: u64) {
+        let Some(latest) = self.agents.get(host) else {
+            return;
+        };
+
+        let is_placed = |unit| {
+            cache
+                .units
+                .get(unit)
+                .is_some_and(|unit| unit.status.placement_on(host).is_some())
+        };
+
+        for (unit, report) in latest
+            .report
+            .units
+            .iter()
+            .filter(|(unit, _)| is_placed(*unit))
+        {
+            let stats = latest
+                .report
+                .replica_stats
+                .get(unit)
+                .copied()
+                .unwrap_or_default();
+            self.progress.entry(unit.clone()).or_default().observe(
+                &latest.report.dc,
+                report,
+                &stats,
+                now_ms,
+            );
+        }
+    }
+
+    /// The version of Dujiang that a host's agent has last reported.
+    pub fn version_of(&self, host: &HostId) -> Option<String> {
+        self.agents
+            .get(host)?
+            .report
+            .versions
+            .get(COMPONENT)
+            .cloned()
+    }
+
+    /// The distinct reported software versions, keyed by `COMPONENT@DC`.
+    pub fn versions(&self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::<String, BTreeSet<&str>>::new();
+        for AgentObservation { report, .. } in self.agents.values() {
+            for (component, version) in &report.versions {
+                all.entry(format!("{component}@{}", report.dc))
+                    .or_default()
+                    .insert(version);
+            }
+        }
+
+        all.into_iter()
+            .map(|(key, versions)| (key, join(versions)))
+            .collect()
+    }
+
+    /// Records a gateway's report.
+    pub(crate) fn gateway(&mut self, host: HostId, report: GatewayReport, at: Instant) {
+        self.gateways
+            .insert(host, GatewayObservation { report, at });
+    }
+
+    /// Records the responses that a gateway has sent since its previous report. Call it before [`Self::gateway`].
+    pub(crate) fn count_responses(
+        &mut self,
+        host: &HostId,
+        report: &GatewayReport,
+        cache: &ResourceCache,
+        now_ms: u64,
+    ) {
+        // The counters of a first report cover an unknown time.
+        let Some(previous) = self.gateways.get(host) else {
+            return;
+        };
+
+        for (unit, totals) in &report.requests {
+            let before = previous
+                .report
+                .requests
+                .get(unit)
+                .copied()
+                .unwrap_or_default();
+
+            // Counters that have decreased belong to a restarted gateway, or to a report that was overtaken.
+            if totals.total >= before.total && cache.units.contains_key(unit) {
+                let succeeded = totals.succeeded().saturating_sub(before.succeeded());
+
+                // A request that waits for a lock is retried until its hold ends. Its 5xx response would come too late.
+                let retried = totals.retried.saturating_sub(before.retried);
+                let failed = totals.failed.saturating_sub(before.failed);
+                self.responses.entry(unit.clone()).or_default().record(
+                    succeeded,
+                    failed.saturating_add(retried),
+                    now_ms,
+                );
+            }
+        }
+    }
+
+    /// Drops deleted hosts, data centers and units.
+    pub fn retain(&mut self, cache: &ResourceCache) {
+        self.progress
+            .retain(|unit, _| cache.units.contains_key(unit));
+        self.responses
+            .retain(|unit, _| cache.units.contains_key(unit));
+        self.work_sessions
+            .retain(|host, _| cache.hosts.contains_key(host));
+        self.agents.retain(|host, _| cache.hosts.contains_key(host));
+        self.gateways
+            .retain(|host, _| cache.hosts.contains_key(host));
+        self.data_centers
+            .retain(|dc, _| cache.datacenters.contains_key(dc));
+        self.transitions
+            .retain(|unit| cache.units.contains_key(unit));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::fixture::report;
+
+    #[test]
+    fn ignores_stale_reports() {
+        let mut observed = Observed::default();
+        let mut take = |session, sequence| {
+            observed.agent(
+                &"a".parse().unwrap(),
+                report(session, sequence),
+                &Clock::default(),
+            )
+        };
+        assert!(take("s1", 1));
+        assert!(take("s1", 3));
+        assert!(!take("s1", 2), "reordered");
+        assert!(!take("s1", 3), "sent twice");
+        assert!(take("s2", 1), "the agent was restarted");
+        assert!(!take("s1", 9), "the session has ended");
+        assert!(take("s2", 2));
+    }
+}

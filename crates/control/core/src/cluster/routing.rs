@@ -1,0 +1,535 @@
+//! Derives the routing table from the cached resources.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dujiang_api::Kind as _;
+use dujiang_api::backend::EXTERNAL_SYSTEMS;
+use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::dns::{DnsEndpoint, DnsTable};
+use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
+use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DataCenterSpec};
+use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
+use dujiang_routing::{Mode, RoutingTable, UnitRoute};
+use dujiang_types::{AppId, HostId, UnitId};
+
+use crate::cache::ResourceCache;
+
+/// The kinds that the table is derived from.
+const ROUTED_KINDS: &[&str] = &[
+    ApiSpec::PLURAL,
+    ApplicationSpec::PLURAL,
+    DataCenterSpec::PLURAL,
+    DurableCacheSpec::PLURAL,
+    "environments",
+    EXTERNAL_SYSTEMS,
+    HostSpec::PLURAL,
+    SubscriptionSpec::PLURAL,
+    UnitSpec::PLURAL,
+];
+
+/// Builds the table, with the cache's revision as its version. [`Outdated::between`] must cover all that it reads.
+pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
+    let units = cache
+        .units
+        .keys()
+        .filter_map(|name| unit_route(cache, name));
+    let applications = cache
+        .applications
+        .iter()
+        .map(|(name, application)| (name.clone(), application_route(cache, application)));
+    RoutingTable {
+        version: cache.revision,
+        units: units.collect(),
+        mesh: cache
+            .hosts
+            .iter()
+            .filter(|(_, host)| !host.spec.witness)
+            .map(|(name, host)| (name.clone(), host.spec.mesh_address()))
+            .collect(),
+        data_centers: cache
+            .hosts
+            .iter()
+            .filter(|(_, host)| !host.spec.witness)
+            .map(|(name, host)| (name.clone(), host.spec.dc.clone()))
+            .collect(),
+        applications: applications.collect(),
+        revoked: cache.revoked_hosts.clone(),
+        backends: cache.backends.values().cloned().collect(),
+        dns: dns_table(cache),
+        restarting: cache.restarting_host(),
+        is_incomplete: cache.unreadable_of(ROUTED_KINDS).next().is_some(),
+    }
+}
+
+/// `None` if the unit does not exist or has no slots.
+fn unit_route(cache: &ResourceCache, name: &UnitId) -> Option<UnitRoute> {
+    let unit = cache
+        .units
+        .get(name)
+        .filter(|unit| !unit.spec.slots.is_empty())?;
+    let status = &unit.status;
+
+    Some(UnitRoute {
+        unit: name.clone(),
+        application: unit.spec.application.clone(),
+        epoch: status.epoch,
+        // A unit whose home has no host yet is not serving, so the substitute is never used.
+        home: status
+            .host_in(&status.home)
+            .cloned()
+            .unwrap_or_else(|| HostId::from(&status.home)),
+        mode: if status.closed.is_some() {
+            Mode::Closed
+        } else if status.holds() {
+            Mode::Hold
+        } else {
+            Mode::Forward
+        },
+        slots: unit.spec.slots.clone(),
+        database: database_route(cache, unit),
+    })
+}
+
+/// Sidecars keep the primary while gateways drain, because the requests in flight still need it.
+fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
+    let status = &unit.status;
+    let has_sidecars = !cache.applications.get(&unit.spec.application)?.spec.sdk;
+    let placement = status.placement.get(&status.home)?;
+    let address = cache
+        .hosts
+        .get(&placement.host)?
+        .spec
+        .socket(placement.port);
+    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. })
+        && !status.is_fenced()
+        && status.closed.is_none();
+
+    (has_sidecars && is_open).then(|| DatabaseRoute {
+        dc: status.home.clone(),
+        address,
+        slots: unit.spec.slots.clone(),
+    })
+}
+
+fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
+    let name = application.id();
+    let spec = &application.spec;
+    let hosts = application
+        .status
+        .placement
+        .keys()
+        .filter(|host| application.runs_on(host))
+        .filter_map(|host| cache.hosts.get_key_value(host));
+    let apis = cache
+        .referring::<ApiSpec>(&application.key())
+        .filter(|api| api.spec.application.as_str() == name);
+
+    let canary_instances = hosts.clone().filter_map(|(name, host)| {
+        Some((
+            name.clone(),
+            instance_addresses(
+                application,
+                application.status.canary_in(&host.spec.dc)?,
+                host,
+            ),
+        ))
+    });
+
+    let canary = application.status.canary.as_ref();
+    let route = ApplicationRoute {
+        uid: application.metadata.uid.clone(),
+        routes: spec.routes.clone(),
+        canary: canary.map(|canary| CanaryRoute {
+            traffic: canary.traffic.clone(),
+            instances: canary_instances.collect(),
+        }),
+        instances: hosts
+            .map(|(name, host)| (name.clone(), serving_addresses(application, host)))
+            .collect(),
+        hostnames: spec
+            .hostnames
+            .iter()
+            .filter(|name| *name != ANY_HOST)
+            .cloned()
+            .collect(),
+        api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
+        is_private: !spec.shares_default_host(),
+        has_sidecars: !spec.sdk,
+        has_local_cache: spec.cache.is_some_and(|cache| !cache.durable),
+        is_in_dmz: cache.is_in_dmz(application.scope()),
+        metrics: spec.metrics.clone(),
+        grants: grants(cache, application),
+        cache: cache
+            .get::<DurableCacheSpec>(name)
+            .and_then(|durable| durable.status.route()),
+    };
+    if application.metadata.deleted_at.is_none() {
+        return route;
+    }
+
+    // Its certificates match no UID any more. It keeps its hostnames, whose requests must not reach another application.
+    ApplicationRoute {
+        hostnames: route.hostnames,
+        api_hostnames: route.api_hostnames,
+        is_private: true,
+        ..ApplicationRoute::default()
+    }
+}
+
+/// The subscribers of the application's APIs, the applications of its environment that declare it as a service, and those
+/// that a flow rule admits.
+fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
+    let name = application.id();
+    let environment = application.scope();
+    let subscriptions = cache
+        .referring::<ApiSpec>(&application.key())
+        .flat_map(|api| cache.referring::<SubscriptionSpec>(&api.key()));
+    let subscribers = subscriptions.filter_map(|subscription| {
+        let SubscriptionSpec {
+            application,
+            key_sha256,
+            requests_per_second,
+            ..
+        } = &subscription.spec;
+        let api = subscription.api_id();
+        let spec = &cache
+            .apis
+            .get(&api)
+            .filter(|api| api.spec.application.as_str() == name)?
+            .spec;
+
+        Some(Grant {
+            caller: application
+                .as_ref()
+                .map_or(subscription.id(), AppId::as_str)
+                .to_owned(),
+            key_sha256: key_sha256.clone(),
+            api,
+            prefixes: spec.prefixes.clone(),
+            requests_per_second: Some(*requests_per_second),
+            sunset: spec
+                .sunset
+                .map(|at| at.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()),
+        })
+    });
+
+    // The built-in environment is the default of unrelated teams, so calls within it need a subscription too.
+    let mut neighbors = Vec::new();
+    if !environment.is_built_in() {
+        let is_this = |service: &AppId| service.as_str() == application.name();
+        neighbors.extend(
+            cache
+                .list_in::<ApplicationSpec>(environment)
+                .filter(|other| other.spec.services.iter().any(is_this)),
+        );
+    }
+
+    let everything = |caller: &str| Grant {
+        caller: caller.to_owned(),
+        prefixes: vec!["/".to_owned()],
+        ..Grant::default()
+    };
+    let admitted = application.status.flows.callers.iter().map(String::as_str);
+    let callers = neighbors.into_iter().map(Application::id).chain(admitted);
+
+    subscribers.chain(callers.map(everything)).collect()
+}
+
+/// Builds the DNS table. Validation allows only one application to have DNS names.
+fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
+    let application = cache
+        .applications
+        .values()
+        .find(|application| application.spec.dns.is_some())?;
+    let spec = application.spec.dns.clone()?;
+    let restarting = cache.restarting_host();
+    let endpoint = |(name, host): (&HostId, &Host)| {
+        let dc = cache.datacenters.get(&host.spec.dc)?;
+        let endpoint = DnsEndpoint {
+            dc: host.spec.dc.clone(),
+            region: dc.spec.region.clone(),
+            address: host.spec.address,
+            health: host.spec.gateway_admin_address(),
+            drained: dc.status.drained.is_some()
+                || !host.status.phase.accepts_clients()
+                || restarting.as_ref() == Some(name),
+        };
+
+        Some((name.clone(), endpoint))
+    };
+
+    let gateways = cache.hosts.iter().filter_map(endpoint).collect();
+    Some(DnsTable {
+        spec,
+        gateways,
+        serial: application.metadata.revision,
+    })
+}
+
+/// The routes that can differ between two snapshots.
+#[derive(Default)]
+struct Outdated {
+    applications: BTreeSet<AppId>,
+    units: BTreeSet<UnitId>,
+}
+
+impl Outdated {
+    /// `None` if any part of the table can differ.
+    fn between(old: &ResourceCache, new: &ResourceCache) -> Option<Self> {
+        let keeps_shared_inputs = new.datacenters.is_same(&old.datacenters)
+            && new.hosts.is_same(&old.hosts)
+            && new.apis.is_same(&old.apis)
+            && new.subscriptions.is_same(&old.subscriptions)
+            && new.backends.is_same(&old.backends)
+            && new.revoked_hosts == old.revoked_hosts
+            && new.unreadable == old.unreadable
+            && new.restarting_host() == old.restarting_host();
+        if !keeps_shared_inputs {
+            return None;
+        }
+
+        let mut outdated = Self::default();
+        for id in new.units.changed_keys(&old.units) {
+            outdated.units.insert(id.clone());
+        }
+
+        for id in new.caches.changed_keys(&old.caches) {
+            outdated.applications.insert(id.clone());
+        }
+
+        for id in new.applications.changed_keys(&old.applications) {
+            outdated.applications.insert(id.clone());
+
+            let units = new.referring::<UnitSpec>(&ApplicationSpec::key(id.as_str()));
+            outdated
+                .units
+                .extend(units.filter_map(|unit| UnitId::new(unit.id()).ok()));
+
+            for application in [old, new]
+                .iter()
+                .filter_map(|cache| cache.applications.get(id))
+            {
+                // Its revision is the serial of the DNS zone.
+                if application.spec.dns.is_some() {
+                    return None;
+                }
+
+                // The routes of its services have grants for it.
+                for service in &application.spec.services {
+                    let callee = application.scope().id_of(service.as_str());
+                    outdated.applications.extend(AppId::new(callee).ok());
+                }
+            }
+        }
+
+        Some(outdated)
+    }
+}
+
+/// Turns the table of `old` into that of `new`, and returns whether its version has risen, as in [`next_table`].
+///
+/// A write of an application or a unit rebuilds only its own routes. The table is copied only if a watcher still holds it.
+pub(crate) fn update_table(
+    table: &mut Arc<RoutingTable>,
+    old: &ResourceCache,
+    new: &ResourceCache,
+) -> bool {
+    let Some(outdated) = Outdated::between(old, new) else {
+        let Some(next) = next_table(table, new) else {
+            return false;
+        };
+        *table = Arc::new(next);
+        return true;
+    };
+
+    let mut is_changed = false;
+    for id in outdated.applications {
+        let route = new
+            .applications
+            .get(&id)
+            .map(|application| application_route(new, application));
+        if route.as_ref() == table.applications.get(&id) {
+            continue;
+        }
+
+        let routes = &mut Arc::make_mut(table).applications;
+        match route {
+            Some(route) => routes.insert(id, route),
+            None => routes.remove(&id),
+        };
+        is_changed = true;
+    }
+
+    for id in outdated.units {
+        let route = unit_route(new, &id);
+        let position = match table.units.binary_search_by(|route| route.unit.cmp(&id)) {
+            Ok(index) => index..index + 1,
+            Err(index) => index..index,
+        };
+
+        if table.units[position.clone()] != *route.as_slice() {
+            Arc::make_mut(table).units.splice(position, route);
+            is_changed = true;
+        }
+        is_changed |= new
+            .units
+            .get(&id)
+            .is_some_and(|unit| is_held_after(unit, table));
+    }
+
+    if is_changed {
+        Arc::make_mut(table).version = new.revision;
+    }
+    is_changed
+}
+
+fn is_held_after(unit: &Unit, table: &RoutingTable) -> bool {
+    unit.status.holds() && unit.metadata.revision > table.version
+}
+
+/// The table to publish after a change, if a new one is needed.
+///
+/// The version rises only when the content changes, or when a held unit is newer than the table: a move waits
+/// for every gateway to reach the unit's revision.
+fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTable> {
+    let next = routing_table(cache);
+    let same = RoutingTable {
+        version: current.version,
+        ..next.clone()
+    } == *current;
+    let held_newer = cache
+        .units
+        .values()
+        .any(|unit| is_held_after(unit, current));
+
+    (!same || held_newer).then_some(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::unit::Phase;
+    use dujiang_types::{Epoch, Revision};
+
+    use super::*;
+    use crate::cluster::fixture;
+
+    #[test]
+    fn forwards_only_while_serving() {
+        let mut cache = fixture::cache();
+        let id = UnitId::new("unit-1").unwrap();
+        for (phase, mode) in [
+            (Phase::Initializing, Mode::Hold),
+            (Phase::Serving, Mode::Forward),
+            (
+                Phase::Holding {
+                    to: fixture::dc("b"),
+                },
+                Mode::Hold,
+            ),
+            (Phase::Electing, Mode::Hold),
+        ] {
+            cache.units.get_mut(&id).unwrap().status.phase = phase;
+            assert_eq!(routing_table(&cache).units[0].mode, mode);
+        }
+    }
+
+    #[test]
+    fn routes_to_current_home() {
+        let mut cache = fixture::cache();
+        let unit = cache
+            .units
+            .get_mut(&UnitId::new("unit-1").unwrap())
+            .unwrap();
+        unit.status.home = fixture::dc("b");
+        unit.status.epoch = Epoch(7);
+
+        let table = routing_table(&cache);
+        assert_eq!(
+            (table.units[0].home.as_str(), table.units[0].epoch),
+            ("b", Epoch(7))
+        );
+    }
+
+    #[test]
+    fn derives_addresses_from_networks() {
+        let table = routing_table(&fixture::cache());
+        assert_eq!(
+            table.mesh[&fixture::host("b")],
+            "127.0.12.1:7200".parse().unwrap()
+        );
+
+        let application = table.applications.values().next().unwrap();
+        let expected: Vec<std::net::SocketAddr> = vec![
+            "127.0.11.1:9000".parse().unwrap(),
+            "127.0.11.1:9001".parse().unwrap(),
+        ];
+        assert_eq!(application.instances[&fixture::host("a")], expected);
+    }
+
+    #[test]
+    fn version_rises_only_on_change() {
+        let mut cache = fixture::cache();
+        let table = routing_table(&cache);
+        cache.revision = Revision(table.version.0 + 5);
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.status.reason = "another".to_owned());
+        assert_eq!(next_table(&table, &cache), None);
+
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.status.phase = Phase::Serving);
+        assert_eq!(next_table(&table, &cache).unwrap().version, cache.revision);
+    }
+
+    #[test]
+    fn updates_equal_rebuilds() {
+        let first = UnitId::new("unit-1").unwrap();
+        let second = UnitId::new("unit-0").unwrap();
+        let shop = AppId::new("shop").unwrap();
+        let mut cache = fixture::cache();
+        let mut table = Arc::new(routing_table(&cache));
+
+        let mut check = |change: &dyn Fn(&mut ResourceCache)| {
+            let old = cache.clone();
+            cache.revision.0 += 1;
+            change(&mut cache);
+
+            let expected = next_table(&table, &cache);
+            let is_changed = update_table(&mut table, &old, &cache);
+            assert_eq!(is_changed.then_some(&*table), expected.as_ref());
+        };
+
+        check(&|cache| cache.units.get_mut(&first).unwrap().status.reason.push('.'));
+        check(&|cache| cache.units.get_mut(&first).unwrap().metadata.revision = cache.revision);
+        check(&|cache| cache.units.get_mut(&first).unwrap().status.phase = Phase::Serving);
+        check(&|cache| {
+            let copy = cache.units[&first].clone();
+            cache.units.insert(second.clone(), copy);
+        });
+        check(&|cache| cache.units.get_mut(&first).unwrap().spec.slots.clear());
+        check(&|cache| cache.applications.get_mut(&shop).unwrap().spec.instances = 1);
+        check(&|cache| {
+            cache.units.remove(&second);
+            cache.applications.remove(&shop);
+        });
+    }
+
+    #[test]
+    fn version_covers_held_units() {
+        let mut cache = fixture::cache();
+        let table = routing_table(&cache);
+        cache.revision = Revision(table.version.0 + 1);
+        cache
+            .units
+            .values_mut()
+            .for_each(|unit| unit.metadata.revision = cache.revision);
+        assert_eq!(next_table(&table, &cache).unwrap().version, cache.revision);
+    }
+}

@@ -1,0 +1,382 @@
+//! [`Cluster`]: the context of every controller.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+
+use axum::http::Extensions;
+use dujiang_api::host::Host;
+use dujiang_api::report::GatewayReport;
+use dujiang_api::{Document, DynKind, Kind, Object, Registry};
+use dujiang_routing::RoutingTable;
+use dujiang_service::{build, lock};
+use dujiang_store::fenced::Fenced;
+use dujiang_store::versioned::{RecordTypes, VersionedStore};
+use dujiang_store::{Entry, Resources, Store, Txn, TxnOutcome, resources};
+use dujiang_types::ids::check_name;
+use dujiang_types::version::Build;
+use dujiang_types::{Code, DcId, HostId, Revision, UnitId};
+use dujiang_unit::Timing;
+use dujiang_unit::controller::ControllerState;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::cell::UnitCell;
+use super::clock::Clock;
+use super::events::Events;
+use super::leader::{Leader, ms_between};
+use super::metrics::Metrics;
+use super::observed::Observed;
+use super::routing::{routing_table, update_table};
+use crate::cache::{Cache, ResourceCache, TransactionalStore};
+use crate::codec;
+use crate::error::{ApiError, ApiResult};
+
+/// How long a gateway that watches another server can appear to have outdated routes.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Wraps the fenced store, for example to audit its writes.
+type Layer<'a> = &'a (dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Sync);
+
+/// The store without the leader's fence, transactions and auditing. Every server has it as an extension.
+///
+/// Its records are as stored, which suits backups. Read and write resources through `Cluster::versioned` instead.
+#[derive(Debug, Clone)]
+pub struct UnfencedStore(pub Arc<dyn Store>);
+
+/// Where this control server runs. Every server has it as an extension.
+#[derive(Debug, Clone)]
+pub struct LocalServer {
+    /// Address of the mTLS listener.
+    pub address: SocketAddr,
+    /// `None` for the only server of an embedded store.
+    pub dc: Option<DcId>,
+}
+
+/// What a control server knows about the platform, and its means to change that.
+#[derive(Debug)]
+pub struct Cluster {
+    /// Typed access to the store. Writes are fenced by the leader's term, and audited within a request.
+    pub resources: Resources,
+    /// The lowest layer of that store, which converts between formats.
+    pub versioned: Arc<VersionedStore>,
+    /// The registered kinds.
+    pub kinds: Registry,
+    /// Wakes controllers.
+    pub events: Events,
+    /// The time source.
+    pub clock: Clock,
+    /// The indexed cache of all resources.
+    pub cache: Cache,
+    /// Process metrics.
+    pub metrics: Metrics,
+    /// Leader election.
+    pub leader: Arc<Leader>,
+    table: watch::Sender<Arc<RoutingTable>>,
+    /// The table's version at its last change, without later bookmarks.
+    routes_changed: Mutex<Revision>,
+    started: Instant,
+    observed: Mutex<Observed>,
+    units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
+    extensions: Extensions,
+    this: Weak<Self>,
+}
+
+impl Cluster {
+    /// Fills the cache. `name` identifies this server in the election, and a [`Clock`] among `extensions` replaces the system's.
+    /// Likewise, a `Build` replaces that of the process, and `RecordTypes` are versioned along with the resources.
+    pub async fn load(
+        store: Arc<dyn Store>,
+        election_store: Arc<dyn Store>,
+        layer: Layer<'_>,
+        name: String,
+        kinds: Registry,
+        extensions: Extensions,
+    ) -> dujiang_store::Result<Arc<Self>> {
+        let clock = extensions.get::<Clock>().cloned().unwrap_or_default();
+        assert!(
+            !(clock.is_paused() && store.is_shared()),
+            "an election needs the system clock"
+        );
+
+        let build = *extensions.get::<Build>().unwrap_or(build::current());
+        let record_types = extensions.get::<RecordTypes>().cloned().unwrap_or_default();
+        let versioned = Arc::new(VersionedStore::open(store, build, &kinds, record_types).await?);
+
+        let started = clock.instant();
+        let leader = Leader::new(election_store, name, started);
+        let election = Arc::clone(&leader);
+        let fenced: Arc<dyn Store> = Arc::new(Fenced::new(versioned.clone(), move || {
+            election.fencing_token()
+        }));
+
+        let election = Arc::clone(&leader);
+        let term = Box::new(move || election.term());
+        let cache = Cache::load(Arc::clone(&fenced), kinds.clone(), term).await?;
+        let store = TransactionalStore::new(layer(fenced), cache.clone());
+
+        Ok(Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            resources: Resources::new(Arc::new(store)),
+            table: watch::Sender::new(Arc::new(routing_table(&cache.unguarded_snapshot()))),
+            routes_changed: Mutex::new(cache.unguarded_snapshot().revision),
+            events: Events::default(),
+            metrics: Metrics::default(),
+            observed: Mutex::default(),
+            units: Mutex::default(),
+            versioned,
+            kinds,
+            clock,
+            cache,
+            leader,
+            started,
+            extensions,
+        }))
+    }
+
+    /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
+    pub async fn follow_store(self: Arc<Self>) -> dujiang_store::Error {
+        let update_routes = |old: &ResourceCache, new: &ResourceCache| {
+            self.table.send_if_modified(|table| {
+                let is_changed = update_table(table, old, new);
+                if is_changed {
+                    *lock(&self.routes_changed) = table.version;
+                }
+                is_changed
+            });
+        };
+
+        tokio::select! {
+            error = self.cache.follow(&update_routes) => error,
+            never = self.send_bookmarks(), if self.store().is_shared() => match never {},
+        }
+    }
+
+    /// Advances the version of an unchanged table to the cache's revision, like the bookmark of a Kubernetes watch.
+    ///
+    /// Servers start at different revisions and apply changes in different batches, so they give the same routes different
+    /// versions. Without bookmarks, a gateway that watches one server might never reach the version that another waits for.
+    async fn send_bookmarks(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(BOOKMARK_INTERVAL).await;
+
+            let revision = self.cache.unguarded_snapshot().revision;
+            self.table.send_if_modified(|table| {
+                let is_behind = table.version < revision;
+                if is_behind {
+                    Arc::make_mut(table).version = revision;
+                }
+                is_behind
+            });
+        }
+    }
+
+    /// A value added with `Extensions::state`. Panics if there is none.
+    pub fn extension<T: Send + Sync + 'static>(&self) -> &T {
+        self.extensions
+            .get()
+            .unwrap_or_else(|| panic!("{} is not registered", std::any::type_name::<T>()))
+    }
+
+    /// An owned reference, for work that outlives the current call.
+    pub fn handle(&self) -> Arc<Self> {
+        self.this
+            .upgrade()
+            .expect("a cluster is only ever borrowed from its Arc")
+    }
+
+    /// Where this server runs.
+    pub fn local_server(&self) -> &LocalServer {
+        self.extension()
+    }
+
+    /// The store behind [`Self::resources`].
+    pub fn store(&self) -> &Arc<dyn Store> {
+        self.resources.store()
+    }
+
+    /// The kind with this plural, or a 404 error.
+    pub fn kind(&self, plural: &str) -> ApiResult<&DynKind> {
+        let unknown = || format!("{plural:?} is not a resource kind; see /v1/api-resources");
+        self.kinds
+            .get(plural)
+            .ok_or_else(|| ApiError::new(Code::RouteUnknown, unknown()))
+    }
+
+    /// Reads a resource's store entry. An invalid name has none.
+    pub async fn entry(&self, plural: &str, name: &str) -> ApiResult<Option<Entry>> {
+        if check_name(name).is_err() {
+            return Ok(None);
+        }
+        Ok(self.store().get(&format!("{plural}/{name}")).await?)
+    }
+
+    /// Reads a resource. A corrupt one becomes a placeholder, so that it can still be authorized and deleted.
+    pub async fn document(&self, kind: &DynKind, name: &str) -> ApiResult<Option<Document>> {
+        let decode = |entry: Entry| {
+            codec::document(&entry)
+                .unwrap_or_else(|_| kind.placeholder(name).with_revision(entry.revision))
+        };
+        Ok(self.entry(&kind.info.plural, name).await?.map(decode))
+    }
+
+    /// Reads all resources of some kinds, except corrupt ones and, given a `tenant`, those of other tenants.
+    pub async fn documents(
+        &self,
+        plurals: &[&str],
+        tenant: Option<&str>,
+    ) -> ApiResult<Vec<Document>> {
+        let reader = self.cache.read().await?;
+        let is_selected = |document: &&Document| {
+            tenant.is_none_or(|tenant| {
+                document
+                    .inner_scope()
+                    .tenant()
+                    .is_none_or(|owner| owner == tenant)
+            })
+        };
+
+        let documents = plurals.iter().flat_map(|plural| reader.documents(plural));
+        Ok(documents.filter(is_selected).cloned().collect())
+    }
+
+    /// Reads a resource, or fails with 404.
+    pub async fn require<K: Kind>(&self, name: &str) -> ApiResult<Object<K>> {
+        let entry = self.entry(K::PLURAL, name).await?;
+        Ok(resources::decode(
+            &entry.ok_or_else(|| ApiError::not_found(K::KIND, name))?,
+        )?)
+    }
+
+    /// Commits a transaction, or fails with 412 if one of its checks fails. The cache then has the write.
+    pub async fn commit(&self, txn: Txn) -> ApiResult<Revision> {
+        match self
+            .store()
+            .transact(txn)
+            .await
+            .map_err(|error| ApiError::of_write(&error))?
+        {
+            TxnOutcome::Committed(revision) => {
+                // The write is durable even if the watch lags, and transactions wait for it themselves.
+                let _ = self.cache.reach(revision).await;
+                Ok(revision)
+            }
+            TxnOutcome::Conflict { key, .. } => Err(ApiError::new(
+                Code::RevisionConflict,
+                format!("{key} was modified concurrently; try again"),
+            )),
+        }
+    }
+
+    /// Writes a resource that is unchanged since it was read, and returns it with its new revision.
+    pub async fn save<K: Kind>(&self, resource: Object<K>) -> ApiResult<Object<K>> {
+        let mut txn = Txn::new();
+        txn.save(&resource)?;
+        Ok(resource.with_revision(self.commit(txn).await?))
+    }
+
+    /// Wall-clock time by [`Self::clock`].
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Milliseconds since startup. The clock may stop during suspend, which only lengthens waits for lease expiry.
+    pub fn now_ms(&self) -> u64 {
+        ms_between(self.started, self.clock.instant())
+    }
+
+    /// Milliseconds since `at`.
+    pub fn age_ms(&self, at: Instant) -> u64 {
+        self.now_ms().saturating_sub(ms_between(self.started, at))
+    }
+
+    /// The cached resources. They may be stale, and no transaction records what is read from them, so a write that is
+    /// based on them must check revisions. [`Cache::read`] and [`Cache::reader`] give the guarded form.
+    pub fn unguarded_snapshot(&self) -> Arc<ResourceCache> {
+        self.cache.unguarded_snapshot()
+    }
+
+    /// The timeouts of the platform's timing profile. A unit's own are those of the profile in its status.
+    pub fn timing(&self) -> Timing {
+        Timing::of(self.unguarded_snapshot().timing())
+    }
+
+    /// Whether the latest report of a host's agent is fresh.
+    pub fn is_reporting(&self, host: &HostId) -> bool {
+        self.observed()
+            .agents
+            .get(host)
+            .is_some_and(|seen| self.age_ms(seen.at) <= self.timing().fresh_ms)
+    }
+
+    /// All hosts with a gateway, starting with the reporting ones in this server's data center.
+    pub fn hosts_nearest_first(&self) -> Vec<Host> {
+        let cache = self.unguarded_snapshot();
+        let mut all = Vec::from_iter(&cache.hosts);
+        all.retain(|(_, host)| !host.spec.witness);
+        all.sort_by_key(|(name, host)| {
+            (
+                !self.is_reporting(name),
+                Some(&host.spec.dc) != self.local_server().dc.as_ref(),
+            )
+        });
+
+        all.into_iter().map(|(_, host)| host.clone()).collect()
+    }
+
+    /// The latest reports.
+    pub fn observed(&self) -> MutexGuard<'_, Observed> {
+        lock(&self.observed)
+    }
+
+    /// A unit's in-memory state. Call it only for existing units, to bound memory.
+    pub fn unit(&self, unit: &UnitId) -> Arc<UnitCell> {
+        let create = || Arc::new(UnitCell::new(ControllerState::new(self.now_ms())));
+        Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
+    }
+
+    /// Records the report of an existing host's gateway.
+    pub fn record_gateway_report(&self, host: &HostId, report: GatewayReport) {
+        let cache = self.unguarded_snapshot();
+        let mut observed = self.observed();
+        observed.count_responses(host, &report, &cache, self.now_ms());
+        observed.gateway(host.clone(), report, self.clock.instant());
+        drop(observed);
+
+        self.events.gateway_reported(host);
+    }
+
+    /// The current routing table and its successors.
+    pub fn routing_tables(&self) -> watch::Receiver<Arc<RoutingTable>> {
+        self.table.subscribe()
+    }
+
+    /// A gateway with this table version or a later one has the routes of [`Self::unguarded_snapshot`].
+    pub fn routing_version(&self) -> Revision {
+        *lock(&self.routes_changed)
+    }
+
+    /// Drops the state of deleted units.
+    pub fn retain_units(&self, cache: &ResourceCache) {
+        lock(&self.units).retain(|unit, _| cache.units.contains_key(unit));
+    }
+
+    /// Resets all unit state for a new term, accounting for the previous leader's leases.
+    pub(crate) fn reset_units(&self) {
+        let previous = self.leader.previous_term();
+        let create = || {
+            Arc::new(UnitCell::new(ControllerState::after(
+                previous.clone(),
+                self.now_ms(),
+            )))
+        };
+        *lock(&self.units) = self
+            .unguarded_snapshot()
+            .units
+            .keys()
+            .map(|unit| (unit.clone(), create()))
+            .collect();
+    }
+}

@@ -1,0 +1,100 @@
+//! The interface through which services add kinds, routes, admission steps, workflows and tasks to a server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::Registry;
+use dujiang_api::unknown_fields::{KnownPart, known_part};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::Cluster;
+use crate::admission::DynAdmissionStep;
+use crate::archive::Collection;
+use crate::controller::{Controller, DynController, Settings};
+use crate::keys::KeyConsumer;
+use crate::operations::Workflows;
+use crate::router::Routes;
+
+type Task = Box<dyn FnOnce(Arc<Cluster>) -> BoxFuture<'static, ()> + Send>;
+type Constructor = Box<dyn Fn(&Cluster) -> Arc<dyn DynController> + Send>;
+
+/// Everything that a server runs. Start with `dujiang_apiserver::extensions()`, which has the built-in parts.
+pub struct Extensions {
+    /// Resource kinds.
+    pub kinds: Registry,
+    /// The types of the durable records that are not resources, by key prefix. Later versions must read them.
+    pub records: BTreeMap<&'static str, KnownPart>,
+    /// The HTTP routes of services.
+    pub routes: Routes,
+    /// Steps between validation and approval, in order.
+    pub admission: Vec<Box<dyn DynAdmissionStep>>,
+    /// Operation types.
+    pub workflows: Workflows,
+    /// The records that move to the archive.
+    pub collections: Vec<Collection>,
+    /// What a rotation of root keys waits for.
+    pub key_consumers: Vec<Arc<dyn KeyConsumer>>,
+    /// See [`Self::task`].
+    pub tasks: Vec<(&'static str, Task)>,
+    /// See [`Self::controller`].
+    pub controllers: Vec<(Settings, Constructor)>,
+    /// See [`Self::state()`].
+    pub state: axum::http::Extensions,
+}
+
+impl Extensions {
+    /// Nothing but these kinds.
+    pub fn new(kinds: Registry) -> Self {
+        Self {
+            kinds,
+            records: BTreeMap::new(),
+            routes: Routes::default(),
+            admission: Vec::new(),
+            workflows: Workflows::default(),
+            collections: Vec::new(),
+            key_consumers: Vec::new(),
+            tasks: Vec::new(),
+            controllers: Vec::new(),
+            state: axum::http::Extensions::new(),
+        }
+    }
+
+    /// Declares the type of the records whose keys start with `prefix`.
+    pub fn record<T: Serialize + DeserializeOwned>(&mut self, prefix: &'static str) -> &mut Self {
+        self.records.insert(prefix, known_part::<T>);
+        self
+    }
+
+    /// Adds a task that runs on every server and must never return.
+    pub fn task<F>(
+        &mut self,
+        name: &'static str,
+        run: impl FnOnce(Arc<Cluster>) -> F + Send + 'static,
+    ) -> &mut Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.tasks
+            .push((name, Box::new(|cluster| Box::pin(run(cluster)))));
+        self
+    }
+
+    /// Adds a controller. `create` runs at the start of each term.
+    pub fn controller<C: Controller>(
+        &mut self,
+        settings: Settings,
+        create: impl Fn(&Cluster) -> C + Send + 'static,
+    ) -> &mut Self {
+        let create: Constructor = Box::new(move |cluster| Arc::new(create(cluster)));
+        self.controllers.push((settings, create));
+        self
+    }
+
+    /// Adds a value that handlers and tasks get from [`Cluster::extension`].
+    pub fn state<T: Clone + Send + Sync + 'static>(&mut self, value: T) -> &mut Self {
+        self.state.insert(value);
+        self
+    }
+}

@@ -1,0 +1,61 @@
+//! Encrypts objects for a backup repository under the platform secret, without disclosing that secret.
+
+use dujiang_backup::{Error, cipher};
+use dujiang_pki::KeyStore;
+use dujiang_types::Secret;
+use dujiang_types::keys::KeyName;
+
+/// The versions of the platform secret at one time. One of them encrypts, and all of them decrypt.
+#[derive(Clone)]
+pub struct RepositoryCipher {
+    encrypting: (u32, Secret),
+    versions: Vec<(u32, Secret)>,
+}
+
+impl RepositoryCipher {
+    /// Encrypts with the version that is active now.
+    pub fn new(keys: &KeyStore) -> Self {
+        let secret = keys.current().secret(KeyName::PlatformSecret);
+        let active = secret.active();
+        let versions = secret.0.into_iter();
+
+        Self {
+            encrypting: (active.number, active.value),
+            versions: versions
+                .map(|version| (version.number, version.value))
+                .collect(),
+        }
+    }
+
+    /// The number of the version that encrypts.
+    pub fn version(&self) -> u32 {
+        self.encrypting.0
+    }
+
+    /// A cipher that encrypts and decrypts with only that version; `None` if there is no such version.
+    pub fn only(&self, version: u32) -> Option<Self> {
+        let found = self
+            .versions
+            .iter()
+            .find(|(number, _)| *number == version)?;
+        Some(Self {
+            encrypting: found.clone(),
+            versions: vec![found.clone()],
+        })
+    }
+
+    /// Encrypts the content of the object `name`. The result cannot be decrypted under another name.
+    pub fn encrypt(&self, name: &str, content: &[u8]) -> Result<Vec<u8>, Error> {
+        cipher::encrypt(&self.encrypting.1, name, content)
+    }
+
+    /// Reverses [`Self::encrypt`]. Fails with [`Error::Damaged`] if no version fits.
+    pub fn decrypt(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+        let secrets: Vec<Secret> = self
+            .versions
+            .iter()
+            .map(|(_, secret)| secret.clone())
+            .collect();
+        cipher::decrypt(&secrets, name, object)
+    }
+}

@@ -1,0 +1,111 @@
+//! What a rotation waits for: the hosts, and the services that depend on a key.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dujiang_pki::KeyMaterial;
+use dujiang_types::HostId;
+use dujiang_types::keys::{KeyName, KeyReport, RotateKeys};
+
+use crate::Cluster;
+use crate::error::ApiResult;
+use crate::operations::Context;
+
+/// A state that everything must reach before a rotation continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// The pending version is accepted.
+    Trust,
+    /// Nothing depends on a previous version any more.
+    Use,
+    /// The retired versions are rejected.
+    Distrust,
+}
+
+/// Something that depends on a root key. Add it to `Extensions::key_consumers`.
+#[async_trait]
+pub trait KeyConsumer: Send + Sync + 'static {
+    /// The key.
+    fn key(&self) -> KeyName;
+
+    /// The next version, if it is not of the key's default type.
+    fn generate(&self, _app: &Cluster) -> ApiResult<Option<KeyMaterial>> {
+        Ok(None)
+    }
+
+    /// Makes one short, idempotent attempt to reach a stage, and describes what has not reached it yet.
+    ///
+    /// It is called once all control servers have the stage's keys, and repeated until no consumer has anything left.
+    async fn converge(
+        &self,
+        ctx: &mut Context,
+        stage: Stage,
+        rotation: &RotateKeys,
+    ) -> ApiResult<Vec<String>>;
+}
+
+/// The consumers of a server.
+#[derive(Clone)]
+pub struct KeyConsumers(pub Vec<Arc<dyn KeyConsumer>>);
+
+/// The hosts for which a rotation waits. One that is only declared has no keys yet.
+pub fn participants(cluster: &Cluster, rotation: &RotateKeys) -> Vec<HostId> {
+    let cache = cluster.unguarded_snapshot();
+    let mut participants = Vec::new();
+    for (id, host) in &cache.hosts {
+        let is_installed = host.status.host_key.is_some()
+            || host.status.joined_at.is_some()
+            || cluster.observed().agents.contains_key(id);
+        if is_installed && !rotation.without.contains(id) {
+            participants.push(id.clone());
+        }
+    }
+
+    participants
+}
+
+/// Describes the hosts that have not reported the current stamp of a key.
+pub fn pending_hosts(cluster: &Cluster, name: KeyName, rotation: &RotateKeys) -> Vec<String> {
+    let stamp = cluster.public_keys().stamp(name);
+    pending(cluster, &participants(cluster, rotation), &|report| {
+        report.loaded.get(&name) == Some(&stamp)
+    })
+}
+
+/// Describes the control hosts whose copy of the root keys is outdated or unusable.
+pub fn pending_control_hosts(cluster: &Cluster, rotation: &RotateKeys) -> Vec<String> {
+    if !cluster.store().is_shared() {
+        return Vec::new();
+    }
+
+    let cache = cluster.unguarded_snapshot();
+    let mut hosts = participants(cluster, rotation);
+    hosts.retain(|id| cache.hosts.get(id).is_some_and(|host| host.spec.control));
+
+    let keys = cluster.public_keys();
+    pending(cluster, &hosts, &|report| {
+        report.root_keys.as_deref() == Some(keys.id())
+    })
+}
+
+fn pending(
+    cluster: &Cluster,
+    hosts: &[HostId],
+    is_current: &dyn Fn(&KeyReport) -> bool,
+) -> Vec<String> {
+    let describe = |id: &HostId| {
+        if !cluster.is_reporting(id) {
+            return Some(format!("{id} (not reporting)"));
+        }
+
+        let observed = cluster.observed();
+        let report = &observed.agents.get(id)?.report.keys;
+        match &report.obstacle {
+            _ if is_current(report) => None,
+            Some(obstacle) => Some(format!("{id} ({obstacle})")),
+            None => Some(id.to_string()),
+        }
+    };
+
+    hosts.iter().filter_map(describe).collect()
+}

@@ -1,0 +1,367 @@
+//! The [`Workflow`] trait that each operation type implements, and the registry of workflows.
+
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::diff::Diff;
+use dujiang_api::kind::{collect_schemas, json_schema};
+use dujiang_api::operation::{
+    Operation, OperationSpec, OperationState, Params, StepInfo, WorkflowInfo,
+};
+use dujiang_api::rpo::PotentialDataLoss;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_store::Txn;
+use dujiang_types::rule::Verdict;
+use dujiang_types::{UnitId, tolerant, validation};
+use dujiang_workflow::{Progress, Step};
+use serde_json::Value;
+use utoipa::ToSchema as _;
+
+use crate::Cluster;
+use crate::approval::Requirement;
+use crate::caller::Caller;
+use crate::cluster::cell::WriteGuard;
+use crate::error::{ApiError, ApiResult};
+
+/// An operation type. Register it with [`Workflows::register`].
+pub trait Workflow: Send + Sync + 'static {
+    /// Its parameters, which also give its name and target.
+    type Params: Params;
+    /// Its step enum; `()` for a single step.
+    type Step: Copy + Send + Sync;
+
+    /// Its steps, in order.
+    const STEPS: &'static [Step<Self::Step>];
+    /// Where its steps run.
+    const EXECUTION: Execution;
+    /// The permission to request it with `POST /v1/operations`; `None` if only the server starts it.
+    const ACTION: Option<Action>;
+    /// Whether the server signs a report when an operation finishes.
+    const EVIDENCE: bool = true;
+
+    /// Validates a request and decides whether it needs approval. Runs again after a conflict, and on approval.
+    fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Self::Params,
+    ) -> impl Future<Output = ApiResult<Admission>> + Send;
+
+    /// Runs the workflow's preflight for a dry run that was admitted, and returns notes for the requester. Unlike
+    /// [`Self::admit`], it runs outside a transaction and may ask hosts. It changes nothing.
+    fn dry_run(
+        _app: &Cluster,
+        _params: &Self::Params,
+    ) -> impl Future<Output = ApiResult<Vec<String>>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
+    /// Makes one short, idempotent attempt at a step. A 5xx error is retried; any other error fails the step.
+    fn run(
+        ctx: &mut Context,
+        params: &Self::Params,
+        step: Self::Step,
+        operation: &mut Operation,
+    ) -> impl Future<Output = ApiResult<Progress>> + Send;
+
+    /// Reverts a step, idempotently. Not needed for the uncommitted [`Context::txn`] of a failed step.
+    fn undo(
+        _ctx: &mut Context,
+        _params: &Self::Params,
+        _step: Self::Step,
+    ) -> impl Future<Output = ApiResult<()>> + Send {
+        async { Ok(()) }
+    }
+}
+
+/// Where the steps of a workflow run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Execution {
+    /// The first step commits with the request or its approval, and its error fails that call. The leader runs the rest.
+    Inline,
+    /// The leader runs all steps.
+    Background,
+    /// Another process drives the operation and reports with `PUT /v1/operations/{name}/status`.
+    Remote,
+}
+
+/// A workflow's acceptance of a request.
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// What the operation will do, for its approver.
+    pub summary: String,
+    /// The fields that it will change, for its approver.
+    pub changes: Diff,
+    /// When it needs four-eyes approval.
+    pub requirement: Requirement,
+    /// How long an approval may take; one day by default.
+    pub approval_ttl: Option<Duration>,
+    /// The data that the operation may lose.
+    pub data_loss: Option<PotentialDataLoss>,
+    /// Verdicts of the safety rules that it overrides.
+    pub rules: Vec<Verdict>,
+}
+
+impl Admission {
+    /// Accepts a request, which needs approval if its target is [protected](crate::approval).
+    pub fn new(summary: impl Into<String>) -> Self {
+        Self {
+            summary: summary.into(),
+            ..Self::default()
+        }
+    }
+
+    /// Accepts a request that needs no approval: it loses no data, weakens no control, and runs no new code.
+    pub fn harmless(summary: impl Into<String>) -> Self {
+        Self {
+            requirement: Requirement::Never,
+            ..Self::new(summary)
+        }
+    }
+
+    /// If `ttl` is given, requires approval within it for any target and any caller.
+    #[must_use]
+    pub fn approval(mut self, ttl: impl Into<Option<Duration>>) -> Self {
+        if let Some(ttl) = ttl.into() {
+            self.requirement = Requirement::Always;
+            self.approval_ttl = Some(ttl);
+        }
+        self
+    }
+}
+
+/// The environment of one admission or step.
+pub struct Context {
+    /// The state of the platform. It gives no access to the root keys.
+    pub cluster: Arc<Cluster>,
+    /// Writes that commit atomically with the operation's progress.
+    pub txn: Txn,
+    /// Set by a step that waits for something outside the cluster: it runs again after this time, and not on events.
+    pub retry_after: Option<Duration>,
+    /// A secret for the caller. On approval, the step first finds the requester's here.
+    pub password_share: Option<String>,
+    /// During an undo, the operation's UID.
+    pub operation_uid: String,
+    /// During an undo, the result that the operation's steps have recorded.
+    pub operation_result: Option<Value>,
+    /// Set while an operation is admitted again for its approval.
+    pub is_approval: bool,
+    unit_lock: Option<WriteGuard>,
+}
+
+impl Context {
+    /// The context of an attempt that has staged nothing yet.
+    pub fn new(cluster: &Cluster) -> Self {
+        Self {
+            cluster: cluster.handle(),
+            txn: Txn::new(),
+            is_approval: false,
+            retry_after: None,
+            password_share: None,
+            operation_uid: String::new(),
+            operation_result: None,
+            unit_lock: None,
+        }
+    }
+
+    /// The unfinished operations that `filter` selects by their metadata, spec or state. The commit conflicts if
+    /// another one appears meanwhile. On approval, those that still await theirs are omitted.
+    pub fn active(&self, filter: impl Fn(&Operation) -> bool + Send + 'static) -> Vec<Operation> {
+        let reader = self.cluster.cache.reader();
+        let mut active: Vec<Operation> = reader.unfinished(filter).into_iter().cloned().collect();
+
+        active.retain_mut(|operation| {
+            dujiang_workflow::expire(&mut operation.status, self.cluster.now());
+            match operation.status.state {
+                OperationState::Awaiting => !self.is_approval,
+                state => !state.is_finished(),
+            }
+        });
+        active
+    }
+
+    /// The [`Self::active`] operations that concern a unit.
+    pub fn active_on(&self, unit: &UnitId) -> Vec<Operation> {
+        let unit = Some(unit.clone());
+        self.active(move |other| other.spec.unit() == unit)
+    }
+
+    /// Reads a unit and blocks its controller until the step commits. At most one unit is locked at a time.
+    pub async fn lock_unit(&mut self, id: &UnitId) -> ApiResult<Unit> {
+        self.unit_lock = None;
+        self.unit_lock = Some(self.cluster.unit(id).lock().await);
+        self.cluster.require::<UnitSpec>(id.as_str()).await
+    }
+
+    /// Commits the staged writes with `operation`, whose revision is checked and updated.
+    pub async fn commit(&mut self, operation: &mut Operation) -> ApiResult<()> {
+        let mut txn = std::mem::take(&mut self.txn);
+        let _lock = self.unit_lock.take();
+        txn.save(operation)?;
+        operation.metadata.revision = self.cluster.commit(txn).await?;
+        Ok(())
+    }
+}
+
+/// A [`Workflow`] with JSON parameters and step indexes.
+#[async_trait]
+pub trait DynWorkflow: Send + Sync {
+    /// Validates and defaults the parameters.
+    fn decode(&self, params: &Value) -> ApiResult<OperationSpec>;
+    /// See [`Workflow::admit`].
+    async fn admit(
+        &self,
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Value,
+    ) -> ApiResult<Admission>;
+    /// See [`Workflow::dry_run`].
+    async fn dry_run(&self, cluster: &Cluster, params: &Value) -> ApiResult<Vec<String>>;
+    /// See [`Workflow::run`].
+    async fn run(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress>;
+    /// See [`Workflow::undo`].
+    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()>;
+}
+
+fn decode<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
+    validation::decode("params", params).map_err(|error| ApiError::from(vec![error]))
+}
+
+/// Decodes parameters that have been admitted, perhaps by another version.
+fn admitted<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
+    tolerant::from_value(params).map_err(|error| ApiError::invalid(format!("params: {error}")))
+}
+
+#[async_trait]
+impl<W: Workflow> DynWorkflow for PhantomData<W> {
+    fn decode(&self, params: &Value) -> ApiResult<OperationSpec> {
+        Ok(OperationSpec::new(&decode::<W>(params)?))
+    }
+
+    async fn admit(
+        &self,
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Value,
+    ) -> ApiResult<Admission> {
+        W::admit(ctx, caller, &decode::<W>(params)?).await
+    }
+
+    async fn dry_run(&self, cluster: &Cluster, params: &Value) -> ApiResult<Vec<String>> {
+        W::dry_run(cluster, &decode::<W>(params)?).await
+    }
+
+    async fn run(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        W::run(
+            ctx,
+            &admitted::<W>(&operation.spec.params)?,
+            W::STEPS[step].id,
+            operation,
+        )
+        .await
+    }
+
+    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()> {
+        W::undo(ctx, &admitted::<W>(params)?, W::STEPS[step].id).await
+    }
+}
+
+/// An entry of the registry.
+#[derive(Clone)]
+pub struct Registration {
+    /// The workflow.
+    pub workflow: Arc<dyn DynWorkflow>,
+    /// See [`Workflow::STEPS`].
+    pub steps: Vec<Step<usize>>,
+    /// See [`Workflow::EXECUTION`].
+    pub execution: Execution,
+    /// See [`Workflow::ACTION`].
+    pub action: Option<Action>,
+    evidence: bool,
+    schema: fn() -> Value,
+}
+
+/// The workflows of a server, by operation type.
+#[derive(Clone, Default)]
+pub struct Workflows(BTreeMap<&'static str, Registration>);
+
+impl Workflows {
+    /// Adds a workflow. Panics if its type is taken.
+    pub fn register<W: Workflow>(&mut self) {
+        let indexed = |(id, step): (usize, &Step<W::Step>)| Step {
+            id,
+            name: step.name,
+            timeout: step.timeout,
+            irreversible: step.irreversible,
+            runs_while_paused: step.runs_while_paused,
+        };
+        let registration = Registration {
+            workflow: Arc::new(PhantomData::<W>),
+            steps: W::STEPS.iter().enumerate().map(indexed).collect(),
+            execution: W::EXECUTION,
+            action: W::ACTION,
+            evidence: W::EVIDENCE,
+            schema: || json_schema(&W::Params::name(), collect_schemas::<W::Params>),
+        };
+
+        let kind = W::Params::TYPE;
+        assert!(
+            self.0.insert(kind, registration).is_none(),
+            "workflow {kind} is registered twice"
+        );
+    }
+
+    /// Describes all workflows.
+    pub fn describe(&self) -> Vec<WorkflowInfo> {
+        let step = |step: &Step<usize>| StepInfo {
+            name: step.name.to_owned(),
+            timeout_s: step.timeout.map(|timeout| timeout.as_secs()),
+            irreversible: step.irreversible,
+        };
+        let info = |(kind, entry): (&&str, &Registration)| WorkflowInfo {
+            kind: (*kind).to_owned(),
+            requestable: entry.action.is_some(),
+            action: entry.action.map(|action| action.to_string()),
+            schema: (entry.schema)(),
+            steps: entry.steps.iter().map(step).collect(),
+        };
+
+        self.0.iter().map(info).collect()
+    }
+
+    /// True if an operation's type is registered, and accepts its parameters.
+    pub fn accepts(&self, spec: &OperationSpec) -> bool {
+        let entry = self.0.get(spec.kind.as_str());
+        entry.is_some_and(|entry| entry.workflow.decode(&spec.params).is_ok())
+    }
+
+    /// True if the server signs a report for operations of this type.
+    pub fn yields_evidence(&self, kind: &str) -> bool {
+        self.0.get(kind).is_some_and(|entry| entry.evidence)
+    }
+}
+
+/// Finds a workflow, or fails with the list of types.
+pub fn lookup<'a>(cluster: &'a Cluster, kind: &str) -> ApiResult<&'a Registration> {
+    let Workflows(all) = cluster.extension();
+    all.get(kind).ok_or_else(|| {
+        let kinds: Vec<&str> = all.keys().copied().collect();
+        ApiError::invalid(format!(
+            "type: unknown workflow {kind:?}; expected one of {}",
+            kinds.join(", ")
+        ))
+    })
+}

@@ -1,0 +1,90 @@
+//! The Cedar policies in effect: the built-in ones and those of the platform's settings.
+//!
+//! Admission rejects invalid policies, but stored ones can still be corrupt or written for another version.
+//! Authorization then fails closed, except for operators who repair the settings.
+
+use std::sync::{Arc, LazyLock, Mutex};
+
+use dujiang_access::Policies;
+use dujiang_api::config::SettingsSpec;
+use dujiang_service::lock;
+
+use crate::Cluster;
+use crate::cache::ResourceCache;
+
+/// The text of the custom policies, which may be empty; `None` if the settings are corrupt.
+fn source(cache: &ResourceCache) -> Option<&str> {
+    let Some(record) = cache.settings_record() else {
+        return Some("");
+    };
+
+    let settings = record.object::<SettingsSpec>()?;
+    Some(settings.spec.policies.as_deref().unwrap_or_default())
+}
+
+/// The policies for one value of [`source`].
+#[derive(Debug)]
+struct Compiled {
+    source: Option<String>,
+    policies: Arc<Policies>,
+    is_valid: bool,
+}
+
+impl Compiled {
+    fn new(source: Option<&str>) -> Self {
+        let fail_closed = |reason: String| {
+            tracing::error!(
+                reason,
+                "cannot load the custom policies; denying user requests"
+            );
+            Policies::fail_closed(format!(
+                "{reason}; repair the settings with an operator certificate"
+            ))
+        };
+
+        let parsed = source.map(Policies::with_custom);
+        let is_valid = matches!(parsed, Some(Ok(_)));
+        let policies = match parsed {
+            Some(Ok(policies)) => policies,
+            Some(Err(error)) => fail_closed(format!("spec.policies: {error}")),
+            None => fail_closed("the platform's settings are corrupt".to_owned()),
+        };
+
+        Self {
+            source: source.map(str::to_owned),
+            policies: Arc::new(policies),
+            is_valid,
+        }
+    }
+}
+
+/// Compiles the policies on their first use after a change, so that they are never older than the cache. Every server has
+/// it as an extension.
+#[derive(Debug, Clone, Default)]
+pub struct PolicyLoader(Arc<Mutex<Option<Arc<Compiled>>>>);
+
+fn compiled(cluster: &Cluster) -> Arc<Compiled> {
+    let mut latest = lock(&cluster.extension::<PolicyLoader>().0);
+    let cache = cluster.unguarded_snapshot();
+    let text = source(&cache);
+
+    latest.take_if(|compiled| compiled.source.as_deref() != text);
+    Arc::clone(latest.get_or_insert_with(|| Arc::new(Compiled::new(text))))
+}
+
+/// The current policies. Platform processes are not subject to them, so no lease renewal waits for a compilation.
+pub fn current(cluster: &Cluster) -> Arc<Policies> {
+    Arc::clone(&compiled(cluster).policies)
+}
+
+/// Like [`current`], but with the built-in policies in place of invalid ones.
+pub(crate) fn for_repair(cluster: &Cluster) -> Arc<Policies> {
+    static BUILT_IN: LazyLock<Arc<Policies>> = LazyLock::new(|| Arc::new(Policies::built_in()));
+
+    let compiled = compiled(cluster);
+    if compiled.is_valid {
+        Arc::clone(&compiled.policies)
+    } else {
+        Arc::clone(&BUILT_IN)
+    }
+}

@@ -1,0 +1,326 @@
+//! Reverse proxy to other platform services: the leader, telemetry collectors and agents.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::extract::{MatchedPath, Request};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use dujiang_api::host::{self, Host, HostSpec};
+use dujiang_api::protocol::LEADER_HINT;
+use dujiang_service::lock;
+use dujiang_types::{Code, Problem};
+use reqwest::ClientBuilder;
+
+use crate::error::{ApiError, ApiResult, chain, not_leader};
+use crate::router::{UPLOAD_SUFFIX, UPLOAD_TIME_MAX};
+use crate::{Cluster, body};
+
+/// Header with the client address of a request forwarded to the leader.
+pub const FROM: &str = "dujiang-from";
+/// Time to a collector's response headers. It leaves time to try a second collector.
+const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(9);
+/// How long a collector that has failed a request is tried last.
+const DEMOTION_TIME: Duration = Duration::from_secs(30);
+/// Longest wait for the next bytes of an agent's response.
+const AGENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request forwarded to the leader; longer than the leader's own.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
+/// Connect timeout for collectors and gateways; short, because each data center has one.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const LEADER_HEADERS: &[&str] = &[
+    "authorization",
+    "content-type",
+    "cookie",
+    "if-match",
+    "if-none-match",
+    "idempotency-key",
+    "x-csrf-token",
+    "x-hub-signature-256",
+];
+const COLLECTOR_HEADERS: &[&str] = &["content-type", "accept-encoding"];
+const RESPONSE_HEADERS: &[&str] = &[
+    "content-type",
+    "content-encoding",
+    "cache-control",
+    "etag",
+    "retry-after",
+    "idempotency-replayed",
+];
+
+/// The clients with which a server calls other platform processes in its own name. Every server has them as an extension.
+#[derive(Debug, Clone)]
+pub struct Clients {
+    peers: reqwest::Client,
+    collectors: reqwest::Client,
+    agents: reqwest::Client,
+    failed_collectors: FailedCollectors,
+}
+
+impl Clients {
+    /// Each builder must present the server's certificate, and accept only the role of its peers.
+    pub fn new(
+        peers: ClientBuilder,
+        collectors: ClientBuilder,
+        agents: ClientBuilder,
+    ) -> reqwest::Result<Self> {
+        Ok(Self {
+            peers: peers.timeout(FORWARD_TIMEOUT).build()?,
+            collectors: collectors.connect_timeout(CONNECT_TIMEOUT).build()?,
+            agents: agents
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(AGENT_READ_TIMEOUT)
+                .pool_max_idle_per_host(0)
+                .build()?,
+            failed_collectors: FailedCollectors::default(),
+        })
+    }
+}
+
+/// Why a download from an agent failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum AgentError {
+    #[error("the agent is unreachable: {}", chain(.0))]
+    Unreachable(reqwest::Error),
+    #[error("{}", chain(.0))]
+    InvalidResponse(reqwest::Error),
+    #[error("{}", .0.detail)]
+    Rejected(Problem),
+}
+
+/// In a replicated control plane each server is named after its data center.
+fn leader_url(cluster: &Cluster) -> Option<String> {
+    let cache = cluster.unguarded_snapshot();
+    let name = cluster.leader.name();
+    let leader = cache
+        .control_hosts()
+        .find(|host| host.dc.as_str() == name)?;
+    Some(format!("https://{}", leader.control_address()))
+}
+
+/// The response to a request that cannot be forwarded. It names the leader if that is known.
+pub fn redirect(cluster: &Cluster) -> ApiError {
+    let hint = |url| ApiError::retry_after(1, Code::NotLeader, format!("{LEADER_HINT}{url}"));
+    leader_url(cluster).map_or_else(not_leader, hint)
+}
+
+/// Forwards a request that its handler authenticates, unless it was already forwarded.
+pub async fn anonymously_to_leader(cluster: &Cluster, request: Request) -> ApiResult<Response> {
+    if request.headers().contains_key(FROM) {
+        return Err(not_leader());
+    }
+    to_leader(cluster, Ipv4Addr::UNSPECIFIED.into(), request).await
+}
+
+/// Forwards a request to the leader, which authenticates the session again.
+pub async fn to_leader(cluster: &Cluster, from: IpAddr, request: Request) -> ApiResult<Response> {
+    let leader = leader_url(cluster).ok_or_else(not_leader)?;
+    let failed = |error: reqwest::Error| {
+        tracing::warn!(
+            error = chain(&error),
+            "cannot forward a request to the leader"
+        );
+        if error.is_connect() {
+            return not_leader();
+        }
+
+        ApiError::new(
+            Code::OutcomeUnknown,
+            "the leader did not respond; check whether the change took effect",
+        )
+    };
+
+    let (parts, body) = request.into_parts();
+    let request = cluster
+        .extension::<Clients>()
+        .peers
+        .request(parts.method, format!("{leader}{}", parts.uri));
+    let request = request
+        .headers(select(&parts.headers, LEADER_HEADERS))
+        .header(FROM, from.to_string());
+
+    let route = parts.extensions.get::<MatchedPath>();
+    let request = if route.is_some_and(|route| route.as_str().ends_with(UPLOAD_SUFFIX)) {
+        request
+            .timeout(UPLOAD_TIME_MAX)
+            .body(reqwest::Body::wrap_stream(body.into_data_stream()))
+    } else {
+        request.body(body::read(body).await?)
+    };
+    let response = request.send().await.map_err(failed)?;
+
+    let status = response.status();
+    let headers = select(response.headers(), RESPONSE_HEADERS);
+    Ok((
+        status,
+        headers,
+        Body::from(response.bytes().await.map_err(failed)?),
+    )
+        .into_response())
+}
+
+/// When each collector has last failed a request that it had received, by the name of its host.
+#[derive(Debug, Clone, Default)]
+struct FailedCollectors(Arc<Mutex<BTreeMap<String, Instant>>>);
+
+impl FailedCollectors {
+    fn record(&self, host: &str) {
+        lock(&self.0).insert(host.to_owned(), Instant::now());
+    }
+
+    fn contains(&self, host: &str) -> bool {
+        let mut failures = lock(&self.0);
+        failures.retain(|_, failed_at| failed_at.elapsed() < DEMOTION_TIME);
+        failures.contains_key(host)
+    }
+}
+
+/// Why a collector has not served a request.
+enum CollectorFailure {
+    /// The request has not reached a running engine.
+    NotDelivered,
+    /// The engine has timed out or crashed, possibly because of this request.
+    Aborted,
+}
+
+/// Forwards a request to the first collector that can serve it. Every collector has all data.
+///
+/// A request that has reached one Prometheus is never sent to another, because it may be the reason why the first has failed.
+pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Response> {
+    let (parts, body) = request.into_parts();
+    let body = body::read(body).await?;
+    let cache = cluster.unguarded_snapshot();
+    let mut hosts = cluster.hosts_nearest_first();
+    let collectors = cache
+        .datacenters
+        .keys()
+        .filter_map(|dc| host::collector(cache.hosts.values(), dc));
+    let collectors: Vec<&str> = collectors.map(Host::name).collect();
+    hosts.retain(|host| collectors.contains(&host.name()));
+
+    let failed = &cluster.extension::<Clients>().failed_collectors;
+    hosts.sort_by_cached_key(|host| failed.contains(host.name()));
+
+    for host in hosts {
+        let address = host.spec.telemetry_address();
+        let request = cluster.extension::<Clients>().collectors.request(
+            parts.method.clone(),
+            format!("https://{address}{}", parts.uri),
+        );
+        let request = request
+            .headers(select(&parts.headers, COLLECTOR_HEADERS))
+            .body(body.clone());
+
+        match ask_collector(request).await {
+            Ok(response) => return Ok(response),
+            Err(CollectorFailure::NotDelivered) => continue,
+            Err(CollectorFailure::Aborted) => failed.record(host.name()),
+        }
+
+        tracing::warn!(%address, "telemetry collector failed or timed out");
+        if parts.uri.path().starts_with("/api/v1/") {
+            // The status is not 503, at which clients would try the next control server.
+            return Err(ApiError::new(
+                Code::EngineFailed,
+                "Prometheus timed out or failed during the query; narrow the query, or try again later",
+            ));
+        }
+    }
+
+    Err(ApiError::new(
+        Code::MetricsUnavailable,
+        "no telemetry collector is reachable; see `dujiang logs telemetry`",
+    ))
+}
+
+async fn ask_collector(request: reqwest::RequestBuilder) -> Result<Response, CollectorFailure> {
+    let response = match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(error)) if error.is_connect() => {
+            tracing::debug!(error = chain(&error), "telemetry collector unreachable");
+            return Err(CollectorFailure::NotDelivered);
+        }
+        Ok(Err(_)) | Err(_) => return Err(CollectorFailure::Aborted),
+    };
+
+    // Prometheus reports a query's timeout as 503 with plain JSON. A collector without Prometheus responds with problem
+    // details, and a Prometheus that is still starting with text.
+    let media_type = response.headers().get(header::CONTENT_TYPE);
+    let is_json = media_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
+    match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE if !is_json => Err(CollectorFailure::NotDelivered),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY => Err(CollectorFailure::Aborted),
+        status => {
+            let headers = select(response.headers(), RESPONSE_HEADERS);
+            Ok((status, headers, Body::from_stream(response.bytes_stream())).into_response())
+        }
+    }
+}
+
+/// Evaluates a PromQL expression. Returns the values of its series; `None` if no collector has responded with any.
+pub async fn query(cluster: &Cluster, promql: &str) -> Option<Vec<f64>> {
+    let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)])
+        .ok()?;
+    let request = Request::get(format!("{}?{}", url.path(), url.query()?))
+        .body(Body::empty())
+        .ok()?;
+    let body = body::read(to_collector(cluster, request).await.ok()?.into_body())
+        .await
+        .ok()?;
+    let response: serde_json::Value = serde_json::from_slice(&body).ok()?;
+
+    let series = response
+        .pointer("/data/result")?
+        .as_array()
+        .filter(|series| !series.is_empty())?;
+    series
+        .iter()
+        .map(|sample| sample.pointer("/value/1")?.as_str()?.parse().ok())
+        .collect()
+}
+
+/// Starts a request to the control server of another host, in this server's own name.
+pub fn to_peer(
+    cluster: &Cluster,
+    host: &HostSpec,
+    method: Method,
+    path: &str,
+) -> reqwest::RequestBuilder {
+    cluster
+        .extension::<Clients>()
+        .peers
+        .request(method, format!("https://{}{path}", host.control_address()))
+}
+
+/// Downloads a file from a host's agent. Any failure, including an error status, is returned as its cause.
+pub async fn from_agent(
+    cluster: &Cluster,
+    host: &HostSpec,
+    path: &str,
+) -> Result<reqwest::Response, AgentError> {
+    let request = cluster
+        .extension::<Clients>()
+        .agents
+        .get(format!("https://{}{path}", host.agent_address()));
+    let response = request.send().await.map_err(AgentError::Unreachable)?;
+    if response.status().is_success() {
+        return Ok(response);
+    }
+
+    Err(response
+        .json::<Problem>()
+        .await
+        .map_or_else(AgentError::InvalidResponse, AgentError::Rejected))
+}
+
+/// Copies the named headers.
+pub fn select(headers: &HeaderMap, names: &[&'static str]) -> HeaderMap {
+    names
+        .iter()
+        .filter_map(|name| Some((HeaderName::from_static(name), headers.get(*name)?.clone())))
+        .collect()
+}

@@ -1,0 +1,111 @@
+//! Route registration. Every route declares the action under which it is authorized and audited.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use dujiang_access::Action;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+
+use crate::Cluster;
+
+/// How a route is authorized.
+#[derive(Debug, Clone, Copy)]
+pub struct Endpoint {
+    /// The action under which a request is authorized and audited.
+    pub action: Action,
+    pub mode: Mode,
+}
+
+/// Where the target of a request is named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// In the path.
+    Path,
+    /// In the body, so that the handler completes the authorization.
+    Deferred,
+    /// Nowhere: the handler returns only what the caller's `Visibility` includes.
+    Filtered,
+}
+
+/// The suffix of routes that stream a large body.
+pub const UPLOAD_SUFFIX: &str = "/content";
+/// The timeout of those routes. It allows for a disk image.
+pub const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
+
+/// Endpoints by method and path pattern. A request without one is rejected.
+pub type Endpoints = HashMap<(Method, String), Endpoint>;
+
+/// Routes whose handlers can extract the state `S`. The handlers of a service get the [`Cluster`].
+pub struct Routes<S = Arc<Cluster>> {
+    /// The handlers and their OpenAPI description.
+    pub router: OpenApiRouter<S>,
+    /// How each route is authorized.
+    pub endpoints: Endpoints,
+}
+
+impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
+    fn default() -> Self {
+        Self {
+            router: OpenApiRouter::default(),
+            endpoints: Endpoints::new(),
+        }
+    }
+}
+
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    /// Adds the handlers of a `dujiang_service::routes!` call.
+    pub fn add(&mut self, action: Action, handlers: UtoipaMethodRouter<S>) -> &mut Self {
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Path,
+            },
+            handlers,
+        )
+    }
+
+    /// Adds handlers that take an `UnauthorizedBody`.
+    pub fn add_deferred(&mut self, action: Action, handlers: UtoipaMethodRouter<S>) -> &mut Self {
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Deferred,
+            },
+            handlers,
+        )
+    }
+
+    /// Adds handlers that take an `Extension<Visibility>` and must apply it.
+    pub fn add_filtered(&mut self, action: Action, handlers: UtoipaMethodRouter<S>) -> &mut Self {
+        self.insert(
+            Endpoint {
+                action,
+                mode: Mode::Filtered,
+            },
+            handlers,
+        )
+    }
+
+    fn insert(&mut self, endpoint: Endpoint, handlers: UtoipaMethodRouter<S>) -> &mut Self {
+        for (path, item) in &handlers.1.paths {
+            for (method, operation) in [
+                (Method::GET, &item.get),
+                (Method::HEAD, &item.get),
+                (Method::PUT, &item.put),
+                (Method::POST, &item.post),
+                (Method::DELETE, &item.delete),
+            ] {
+                self.endpoints.extend(
+                    operation
+                        .as_ref()
+                        .map(|_| ((method, path.clone()), endpoint)),
+                );
+            }
+        }
+
+        self.router = std::mem::take(&mut self.router).routes(handlers);
+        self
+    }
+}

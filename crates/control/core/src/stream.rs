@@ -1,0 +1,180 @@
+//! Server-sent event streams, with limits on their number, buffer size and stall time.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use dujiang_service::http::Disconnect;
+use dujiang_types::{Code, Revision};
+use futures_util::stream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+
+use crate::Cluster;
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult, store_unreachable};
+
+/// Maximum number of concurrent event streams.
+const STREAMS_MAX: usize = 256;
+/// Concurrent event streams of platform processes: two for each of 2,000 hosts.
+const MACHINE_STREAMS_MAX: usize = 4_096;
+/// Interval of keep-alive comments, by which clients detect a dead connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// Events buffered per stream before backpressure applies.
+const EVENTS_MAX: usize = 64;
+/// A client that reads nothing for this long is disconnected. It can resume.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// How often a stream checks the server's connection to the store.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The open streams of a server, which has them as an extension.
+#[derive(Debug, Clone)]
+pub struct Streams {
+    users: Arc<Semaphore>,
+    machines: Arc<Semaphore>,
+    closing: watch::Sender<bool>,
+}
+
+impl Streams {
+    /// All streams end when `closing` becomes true.
+    pub fn new(closing: watch::Sender<bool>) -> Self {
+        Self {
+            users: Arc::new(Semaphore::new(STREAMS_MAX)),
+            machines: Arc::new(Semaphore::new(MACHINE_STREAMS_MAX)),
+            closing,
+        }
+    }
+}
+
+/// The sending end of a stream.
+pub struct Sender {
+    events: mpsc::Sender<Bytes>,
+    disconnect: Disconnect,
+    cluster: Arc<Cluster>,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The stream has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Closed;
+
+/// Encodes an event once for any number of streams. `json` must be a single line.
+pub fn encode(name: &str, id: Option<Revision>, json: &str) -> Bytes {
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    format!("{id}event: {name}\ndata: {json}\n\n").into()
+}
+
+impl Sender {
+    /// Sends a JSON event, with a revision as its ID.
+    pub async fn send_json(
+        &self,
+        name: &str,
+        id: Option<Revision>,
+        data: &impl serde::Serialize,
+    ) -> Result<(), Closed> {
+        self.send(encode(
+            name,
+            id,
+            &serde_json::to_string(data).map_err(|_| Closed)?,
+        ))
+        .await
+    }
+
+    /// Sends an [encoded](encode) event, waiting for a reader that is slow but not for one that has stalled.
+    pub async fn send(&self, event: Bytes) -> Result<(), Closed> {
+        match self.events.send_timeout(event, STALL_MAX).await {
+            Ok(()) => Ok(()),
+            Err(mpsc::error::SendTimeoutError::Closed(_)) => Err(Closed),
+            Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
+                tracing::info!(
+                    stall_s = STALL_MAX.as_secs(),
+                    "disconnecting a stalled watch client"
+                );
+                // A graceful end would block on the same stalled connection.
+                self.disconnect.now();
+                Err(Closed)
+            }
+        }
+    }
+
+    /// Resolves when the client disconnects, the server shuts down or the store becomes unreachable.
+    pub async fn closed(&self) {
+        let mut closing = self.cluster.extension::<Streams>().closing.subscribe();
+        tokio::select! {
+            () = self.events.closed() => {}
+            _ = closing.wait_for(|closing| *closing) => {}
+            () = store_disconnected(&self.cluster) => {}
+        }
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.cluster.metrics.streams.dec();
+    }
+}
+
+/// Resolves when this server's data may be stale, so that the client switches to another server.
+async fn store_disconnected(cluster: &Cluster) {
+    while cluster.leader.is_store_reachable() {
+        tokio::time::sleep(STORE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Responds with an event stream that `produce` feeds.
+pub fn respond<P, F>(
+    cluster: &Cluster,
+    caller: &Caller,
+    disconnect: Disconnect,
+    produce: P,
+) -> ApiResult<Response>
+where
+    P: FnOnce(Sender) -> F,
+    F: Future<Output = Result<(), Closed>> + Send + 'static,
+{
+    if !cluster.leader.is_store_reachable() {
+        return Err(store_unreachable());
+    }
+
+    let streams = cluster.extension::<Streams>();
+    let permit = Arc::clone(if caller.machine.is_some() {
+        &streams.machines
+    } else {
+        &streams.users
+    })
+    .try_acquire_owned()
+    .map_err(|_| {
+        ApiError::retry_after(
+            1,
+            Code::Overloaded,
+            "too many open watches; try again later",
+        )
+    })?;
+
+    cluster.metrics.streams.inc();
+    let (events, received) = mpsc::channel(EVENTS_MAX);
+    tokio::spawn(produce(Sender {
+        events,
+        disconnect,
+        cluster: cluster.handle(),
+        _permit: permit,
+    }));
+
+    let events = stream::unfold(received, async |mut received: mpsc::Receiver<Bytes>| {
+        let event = tokio::time::timeout(KEEP_ALIVE, received.recv()).await;
+        Some((
+            Ok::<_, Infallible>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?),
+            received,
+        ))
+    });
+    let headers = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+
+    Ok((headers, Body::from_stream(events)).into_response())
+}

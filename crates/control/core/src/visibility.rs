@@ -1,0 +1,121 @@
+//! The visibility rule: a caller sees an item of a collection only if one of their scopes contains the item's.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::Resource;
+use dujiang_api::status::{AgentView, Status};
+use dujiang_types::{AppId, Code, Scope};
+
+use crate::cache::ResourceCache;
+use crate::error::{ApiError, ApiResult};
+
+/// The part of a collection that a caller may read; a request extension of filtered routes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Visibility {
+    /// Everything.
+    All,
+    /// Only what lies within these tenants, projects or environments.
+    Scopes(Vec<Scope>),
+}
+
+impl Visibility {
+    /// Whether what `scope` owns is visible. Every filter ends here: what no tenant owns is visible only with
+    /// [`Self::All`].
+    pub fn includes(&self, scope: &Scope) -> bool {
+        match self {
+            Self::All => true,
+            Self::Scopes(scopes) => scopes.iter().any(|own| own.contains(scope)),
+        }
+    }
+
+    /// Whether a resource is visible. The users of a tenant, project or environment see its definition.
+    pub fn includes_resource<S, T>(&self, resource: &Resource<S, T>) -> bool {
+        *self == Self::All || self.includes(&resource.inner_scope())
+    }
+
+    /// The scopes whose subtrees are visible. They may overlap.
+    pub fn subtrees(&self) -> Vec<Scope> {
+        match self {
+            Self::All => vec![Scope::PLATFORM],
+            Self::Scopes(scopes) => scopes.clone(),
+        }
+    }
+
+    /// The part that lies within `subtree`.
+    ///
+    /// # Errors
+    /// 403 if there is none, whether or not that scope exists.
+    pub fn within(self, subtree: &Scope) -> ApiResult<Self> {
+        match self {
+            whole if subtree.is_platform() => Ok(whole),
+            Self::Scopes(mut scopes) if !scopes.iter().any(|own| own.contains(subtree)) => {
+                scopes.retain(|own| subtree.contains(own));
+                if scopes.is_empty() {
+                    return Err(ApiError::new(
+                        Code::Forbidden,
+                        format!("{subtree} is outside your scopes"),
+                    ));
+                }
+
+                Ok(Self::Scopes(scopes))
+            }
+            _ => Ok(Self::Scopes(vec![subtree.clone()])),
+        }
+    }
+
+    /// The visible part of the platform's status. Every field is named, so that a new one is not disclosed by default.
+    pub fn filter_status(&self, cache: &ResourceCache, mut status: Status) -> Status {
+        if *self == Self::All {
+            return status;
+        }
+
+        status
+            .units
+            .retain(|_, view| self.includes_resource(&view.unit));
+        status
+            .operations
+            .retain(|operation| self.includes_resource(operation));
+        let agents = status
+            .agents
+            .into_iter()
+            .map(|(dc, agent)| (dc, self.filter_agent(cache, agent)))
+            .filter(|(_, agent)| !agent.instances.is_empty());
+
+        Status {
+            at: status.at,
+            leader: status.leader,
+            revision: status.revision,
+            routing: status.routing,
+            version: None,
+            operations: status.operations,
+            units: status.units,
+            agents: agents.collect(),
+            // The scope of a corrupt record is unknown.
+            unreadable: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+            gateways: BTreeMap::new(),
+            drained: BTreeMap::new(),
+            store: None,
+            restored: None,
+        }
+    }
+
+    /// Keeps the instances of visible applications, which are named `ID-NUMBER` or `ID-NUMBER@HOST`.
+    fn filter_agent(&self, cache: &ResourceCache, mut agent: AgentView) -> AgentView {
+        let application_of = |instance: &str| {
+            let (id, _) = instance.split('@').next()?.rsplit_once('-')?;
+            cache.applications.get(&AppId::new(id).ok()?)
+        };
+        agent.instances.retain(|instance, _| {
+            application_of(instance).is_some_and(|application| self.includes(application.scope()))
+        });
+
+        AgentView {
+            reporting: agent.reporting,
+            age_ms: agent.age_ms,
+            instances: agent.instances,
+            host: None,
+            versions: BTreeMap::new(),
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Everything that this service can do with the root keys.
+
+use dujiang_control_core::Cluster;
+use dujiang_pki::{ApplicationKeys, KeyStore, ReleaseKey};
+use dujiang_release::pipeline::Pipeline;
+use dujiang_types::keys::KeyName;
+
+/// The capability to sign releases, and to seal and open the secrets of pipelines.
+#[derive(Debug, Clone)]
+pub struct DeliveryKeys(KeyStore);
+
+impl DeliveryKeys {
+    /// Follows the rotations of `keys`.
+    pub fn new(keys: KeyStore) -> Self {
+        Self(keys)
+    }
+
+    pub(crate) fn of(cluster: &Cluster) -> &Self {
+        cluster.extension()
+    }
+
+    pub(crate) fn release_key(&self) -> Result<ReleaseKey, dujiang_pki::Error> {
+        self.0.current().release_key()
+    }
+
+    /// The keys of one pipeline's secrets.
+    pub(crate) fn pipeline_keys(&self, pipeline: &Pipeline) -> ApplicationKeys {
+        ApplicationKeys::of(
+            &self.0.current().secret(KeyName::PlatformSecret),
+            &pipeline.metadata,
+        )
+    }
+}

@@ -1,0 +1,58 @@
+//! Everything that this service can do with the root keys.
+
+use std::sync::Arc;
+
+use dujiang_control_core::Cluster;
+use dujiang_pki::{KeyStore, Keyring, RootKeys};
+use dujiang_types::keys::KeyName;
+use dujiang_types::versioned_secret::VersionedSecret;
+use tokio::sync::watch;
+
+/// The capability to derive the credentials that assignments carry to hosts.
+#[derive(Debug, Clone)]
+pub struct AssignmentKeys(KeyStore);
+
+impl AssignmentKeys {
+    /// Follows the rotations of `keys`.
+    pub fn new(keys: KeyStore) -> Self {
+        Self(keys)
+    }
+
+    pub(crate) fn of(cluster: &Cluster) -> &Self {
+        cluster.extension()
+    }
+
+    /// Signals each change of the keys.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.subscribe()
+    }
+
+    pub(crate) fn current(&self) -> KeySnapshot {
+        KeySnapshot(self.0.current())
+    }
+}
+
+/// That capability at one time, so that all parts of an assignment agree.
+#[derive(Debug, Clone)]
+pub(crate) struct KeySnapshot(Arc<RootKeys>);
+
+impl KeySnapshot {
+    /// Whether the keys have not changed between the two snapshots.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn stamp(&self, name: KeyName) -> String {
+        self.0.stamp(name)
+    }
+
+    /// Derives the passwords of databases and the passphrases of their backups.
+    pub(crate) fn keyring(&self) -> Keyring {
+        self.0.keyring()
+    }
+
+    /// The secret that the servers of the object store share.
+    pub(crate) fn object_store_secret(&self) -> VersionedSecret {
+        self.0.secret(KeyName::ObjectStore)
+    }
+}
