@@ -18,7 +18,7 @@ from dujiang import NET, ROOT
 from ledger.bank import Bank
 
 IDENTICAL_ROLLOUTS, ADMISSIONS = 20, 1000
-FIXTURE = ROOT / "tests/e2e/runtime/programs/release_fixture.py"
+FIXTURE = ROOT / "tests/platform/runtime/programs/release_fixture.py"
 BUILD = "python3 -m py_compile app.py"
 SHOP_SCOPE = "emei/loans/dev"
 SHOP = {

@@ -1,4 +1,4 @@
-"""Runs the control plane with simulated fleets of growing size (tests/fleet), and plots the results."""
+"""Runs the control plane with simulated fleets of growing size (tests/harness), and plots the results."""
 
 import json
 import math

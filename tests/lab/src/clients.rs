@@ -7,9 +7,9 @@ use std::thread::JoinHandle;
 
 use dujiang_bank_tools::load::{Load, RetryPolicy};
 use dujiang_bank_tools::request::Request;
-use dujiang_e2e::lists;
 use dujiang_hooks::environment::Gateway;
 use dujiang_hooks::summary::Summary;
+use dujiang_platform::lists;
 use dujiang_types::Failure;
 use tokio_util::sync::CancellationToken;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_drill::faults::set_power;
-use dujiang_e2e::cluster::Cluster;
 use dujiang_local::DataDir;
 use dujiang_local::processes::{self, Kind, Process};
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::{DcId, UnitId};
 use nix::sys::signal::Signal;
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dujiang_drill::health::ClientExt as _;
-use dujiang_e2e::cluster::DATA_CENTERS;
+use dujiang_platform::cluster::DATA_CENTERS;
 use dujiang_types::{DcId, UnitId};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

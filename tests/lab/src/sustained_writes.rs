@@ -8,7 +8,7 @@ use std::error::Error;
 use std::fs;
 
 use dujiang_bank_tools::verify::UnitSource;
-use dujiang_e2e::cluster::Cluster;
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::{DcId, UnitId};
 
 use crate::tunnels;

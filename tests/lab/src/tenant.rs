@@ -9,8 +9,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dujiang_e2e::cluster::Cluster;
 use dujiang_local::processes;
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::DcId;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 
-use dujiang_e2e::cluster::{DATA_CENTERS, Networks};
+use dujiang_platform::cluster::{DATA_CENTERS, Networks};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::gettid;
 use tokio::runtime::{Builder, Handle};

@@ -2,8 +2,8 @@
 //! host.
 
 use dujiang_bank_tools::verify::Report;
-use dujiang_e2e::cluster::{Cluster, DATA_CENTERS};
 use dujiang_hooks::environment::Environment;
+use dujiang_platform::cluster::{Cluster, DATA_CENTERS};
 use dujiang_types::Failure;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

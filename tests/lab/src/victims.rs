@@ -2,8 +2,8 @@
 
 use std::io;
 
-use dujiang_e2e::cluster::Cluster;
 use dujiang_local::processes::{self, Kind, Process};
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::{DcId, UnitId};
 
 use crate::catalog::Victim;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use dujiang_bank_tools::load::{ClientRequest, Generator, HttpRequest, Load, Options};
 use dujiang_client::Method;
-use dujiang_e2e::cluster::{Cluster, DATA_CENTERS};
 use dujiang_hooks::environment::Environment;
+use dujiang_platform::cluster::{Cluster, DATA_CENTERS};
 use dujiang_types::{Failure, Slot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

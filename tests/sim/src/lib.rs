@@ -6,6 +6,9 @@
 //! every event.
 //!
 //! [`transfer`] is a separate, coarser model of two units, in which a failover is one event.
+//!
+//! [`history`] checks the transactions that clients of a real platform have recorded. Like the simulator, it does no I/O and is
+//! bound by the CPU, so this crate is optimized in every profile.
 
 pub mod actions;
 pub mod client;
@@ -14,6 +17,7 @@ pub mod database;
 pub mod event;
 pub mod faults;
 pub mod gateway;
+pub mod history;
 pub mod host;
 pub mod invariants;
 pub mod liveness;

@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-#[path = "../../../../tests/fleet/src/next_build.rs"]
+#[path = "../../../../tests/harness/src/host_model/next_build.rs"]
 mod next_build;
 
 #[global_allocator]

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use clap::Parser;
 use dujiang_drill::health::ClientExt as _;
-use dujiang_e2e::cluster::binaries;
 use dujiang_lab::catalog::Equipment;
 use dujiang_lab::matrix::{Cell, Matrix, Selection, brief};
 use dujiang_lab::result_log::{Origin, ResultLog, UNKNOWN};
@@ -21,6 +20,7 @@ use dujiang_lab::soak::SoakResult;
 use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
 use dujiang_lab::{drills, namespaces, observer, page, sequence};
+use dujiang_platform::cluster::binaries;
 use dujiang_types::error::chain;
 use jiff::Timestamp;
 use procfs::{Current as _, Meminfo};

@@ -12,8 +12,8 @@ use std::env;
 use std::future::Future;
 use std::process::Command;
 
-use dujiang_e2e::cluster::{Cluster, exclusive_lock};
 use dujiang_lab::topology::Lab;
+use dujiang_platform::cluster::{Cluster, exclusive_lock};
 
 /// Keeps every unit busy without saturating two CPUs in a debug build.
 const RATE: u32 = 12;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use dujiang_bank_tools::load::{Options, RetryPolicy};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_drill::health::{ClientExt as _, Goal};
-use dujiang_e2e::cluster::TIMEOUT;
 use dujiang_hooks::journal::{self, Line, Outcome};
 use dujiang_lab::topology::Lab;
 use dujiang_lab::tunnels;
+use dujiang_platform::cluster::TIMEOUT;
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 

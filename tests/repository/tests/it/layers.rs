@@ -23,12 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O, clock or runtime.
-const PURE: &[&str] = &[
-    "crates/core/",
-    "apps/bank/domain",
-    "apps/bank/auditor",
-    "tests/history",
-];
+const PURE: &[&str] = &["crates/core/", "apps/bank/domain", "apps/bank/auditor"];
 
 /// Runtimes, sockets, processes and randomness, which a pure crate must not depend on even transitively.
 const IMPURE: &str = "async-trait axum deadpool etcd-client futures-util hyper hyper-util mio nix rand redb reqwest \

@@ -1,5 +1,6 @@
 //! Integration tests of `dujiang-sim`.
 
+mod history;
 mod mutations;
 mod seeds;
 mod transfers;

@@ -7,8 +7,8 @@ use dujiang_bank_tools::gaps;
 use dujiang_bank_tools::load::{Client, HttpRequest as _, RetryPolicy};
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::{self, UnitSource};
+use dujiang_harness::sequences::{SLOTS, UnitData, Workload, Write, block_on};
 use dujiang_hooks::journal::Outcome;
-use dujiang_sequences::{SLOTS, UnitData, Workload, Write, block_on};
 use dujiang_types::slot_of;
 
 use super::deployment::wait_until;

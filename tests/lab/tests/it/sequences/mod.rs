@@ -8,33 +8,25 @@ mod tmpfs;
 
 use std::process::Command;
 
-use dujiang_e2e::cluster::exclusive_lock;
-use dujiang_sequences::{Operator, Platform, run_seeds};
+use dujiang_harness::sequences::{Operator, run_seeds};
+use dujiang_platform::cluster::exclusive_lock;
 
 use self::deployment::{NEXT_VERSION, RealDeployment};
 
 /// Even seeds run the bank, and odd ones the schema with every kind of object.
-fn start(seed: u64) -> Box<dyn Platform> {
+fn start(seed: u64) -> Operator {
     let cluster = deployment::prepare();
 
     if seed.is_multiple_of(2) {
         deployment::declare(&cluster, bank::NAME, &["0-3", "4-16383"]);
         let deployment = RealDeployment::start(cluster, |data| Box::new(bank::Bank::open(data)));
-        return Box::new(Operator::new(
-            Box::new(deployment),
-            bank::NAME,
-            NEXT_VERSION,
-        ));
+        return Operator::new(Box::new(deployment), bank::NAME, NEXT_VERSION);
     }
 
     let cluster = objects::replace_application(cluster);
     deployment::declare(&cluster, objects::NAME, &["0-16383"]);
     let deployment = RealDeployment::start(cluster, |data| Box::new(objects::Objects::open(data)));
-    Box::new(Operator::new(
-        Box::new(deployment),
-        objects::NAME,
-        NEXT_VERSION,
-    ))
+    Operator::new(Box::new(deployment), objects::NAME, NEXT_VERSION)
 }
 
 #[test]
@@ -47,6 +39,6 @@ fn keep_acknowledged_writes() {
             .status();
         assert!(loopback.unwrap().success());
 
-        run_seeds("0-3", &start);
+        run_seeds(0..4, &start);
     });
 }

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_e2e::cluster::Cluster;
-use dujiang_sequences::{SLOTS, UnitData, Workload, Write};
+use dujiang_harness::sequences::{SLOTS, UnitData, Workload, Write};
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::Slot;
 use dujiang_types::ids::multirange;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use dujiang_bank_tools::verify::UnitSource;
+use dujiang_harness::sequences::{UnitData, block_on};
 use dujiang_hooks::environment::Environment;
-use dujiang_sequences::{UnitData, block_on};
 use dujiang_types::SlotRange;
 use tokio_postgres::{Client, Row};
 

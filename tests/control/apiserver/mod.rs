@@ -1,0 +1,37 @@
+//! The API server: resources, sign-in, authorization, approval, audit, keys and operations.
+
+mod access_tokens;
+mod app_reports;
+mod app_tokens;
+mod approvals;
+pub(crate) mod audit;
+mod authorization;
+mod console_tls;
+mod controller_runtime;
+pub(crate) mod credentials;
+pub(crate) mod custom_kind;
+pub(crate) mod deletion;
+mod etcd;
+mod factors;
+mod isolation;
+pub(crate) mod join;
+pub(crate) mod key_workflows;
+mod keys;
+mod malformed;
+mod members;
+mod mtls;
+mod oidc;
+mod openapi;
+mod openapi_fuzz;
+pub(crate) mod operations;
+mod protection;
+mod races;
+pub(crate) mod records;
+mod resources;
+mod search;
+mod sessions;
+mod settings;
+mod store_fixtures;
+mod telemetry;
+mod visibility;
+mod watches;

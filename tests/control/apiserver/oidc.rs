@@ -1,0 +1,146 @@
+//! OIDC login with a real provider and a real browser.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+
+use dujiang_harness::browser::{Browser, create_user};
+use dujiang_harness::server::{TestServer, problem};
+use dujiang_types::Code;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::{Child, ChildStdin, Command};
+
+const SECRET: &str = "a secret/with signs+";
+
+fn console_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console")
+}
+
+/// A provider that accepts every user and exits with the test.
+struct Provider {
+    issuer: String,
+    _process: Child,
+    _input: ChildStdin,
+}
+
+impl Provider {
+    async fn start(console: &str) -> Self {
+        let mut process = Command::new("node");
+        process
+            .args(["browser/support/oidc-provider.mjs", console, SECRET])
+            .current_dir(console_dir());
+
+        let mut process = process
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let input = process.stdin.take().unwrap();
+        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let issuer = lines
+            .next_line()
+            .await
+            .unwrap()
+            .expect("scripts/build-console installs it");
+
+        Self {
+            issuer,
+            _process: process,
+            _input: input,
+        }
+    }
+}
+
+/// Runs the login flow in a browser.
+async fn login(console: &str, name: &str) -> Output {
+    let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
+    let mut browser = Command::new("node");
+    browser
+        .args(["browser/oidc.mjs", console, name])
+        .arg(screenshots)
+        .current_dir(console_dir());
+    browser.kill_on_drop(true).output().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: starts a control plane"]
+async fn signs_in_through_oidc() {
+    let mut server = TestServer::with_platform().await;
+    let address = server.open_console().await;
+    let console = format!("http://{address}");
+    let browser = Browser::at(address);
+    let none = browser
+        .request(Method::GET, "/v1/session/oidc")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(
+        problem(none).await.code,
+        Code::NotFound,
+        "there is none yet"
+    );
+
+    let provider = Provider::start(&console).await;
+    let secret = server.files.join("sign-in.secret");
+    fs::write(&secret, SECRET).unwrap();
+    let mut spec = json!({"issuer": provider.issuer, "client_id": "dujiang", "client_secret_file": secret, "console_url": console,
+        "username_claim": "preferred_username"});
+    server
+        .put("/v1/settings/test", &json!({"spec": {"oidc": spec}}))
+        .await;
+
+    let stranger = login(&console, "li").await;
+    assert_eq!(
+        stranger.status.code(),
+        Some(3),
+        "{}",
+        String::from_utf8_lossy(&stranger.stderr)
+    );
+    create_user(&server, "li", &["operator"]).await;
+    // The second login uses the subject bound by the first.
+    for _ in 0..2 {
+        let li = login(&console, "li").await;
+        assert!(
+            li.status.success(),
+            "{}{}",
+            String::from_utf8_lossy(&li.stdout),
+            String::from_utf8_lossy(&li.stderr)
+        );
+    }
+    let audit = server.get("/v1/audit?user=li").await;
+    let results: Vec<&Value> = audit["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| &entry["result"])
+        .collect();
+    assert!(
+        results.contains(&&json!("done")) && results.contains(&&json!("session.not_admitted")),
+        "{audit:#}"
+    );
+
+    // A forged authorization code is rejected.
+    let forged = json!({"code": "made-up", "verifier": "v".repeat(64), "nonce": "n"});
+    let rejected = browser
+        .request(Method::POST, "/v1/session/oidc")
+        .json(&forged)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(problem(rejected).await.code, Code::InvalidCredentials);
+    drop(provider);
+    // A changed configuration bypasses the discovery cache.
+    spec["client_id"] = json!("another");
+    server
+        .put("/v1/settings/test", &json!({"spec": {"oidc": spec}}))
+        .await;
+    let gone = browser
+        .request(Method::GET, "/v1/session/oidc")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(problem(gone).await.code, Code::ProviderUnavailable);
+}

@@ -1,0 +1,4 @@
+//! The applications service: processes, secrets and hostnames.
+
+mod domains;
+pub(crate) mod workflows;

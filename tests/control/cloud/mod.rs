@@ -1,0 +1,8 @@
+//! The cloud service: tenants, machines, volumes and networks, on a fake and on a real Incus.
+
+mod incus;
+mod incus_conformance;
+mod incus_networks;
+mod machine_copies;
+mod tenants;
+pub(crate) mod workflows;

@@ -1,0 +1,8 @@
+//! The databases service: backups, restores, splits, upgrades and imports, on fake hosts.
+
+mod data_integrity;
+pub(crate) mod imports;
+pub(crate) mod lineage;
+mod restores;
+mod sequences;
+pub(crate) mod workflows;

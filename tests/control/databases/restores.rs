@@ -1,0 +1,344 @@
+//! Restores under concurrent changes, and the audit entries of restores and recoveries.
+
+use std::time::Instant;
+
+use dujiang_access::api::AuditPage;
+use dujiang_access::audit::Entry;
+use dujiang_api::member::{MemberReport, Resumption};
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::unit::{UnitSpec, UnitStatus};
+use dujiang_apiserver::operations::{CONTROLLER, ServerDriver};
+use dujiang_control_core::operations::controller_operation;
+use dujiang_database::kinds::DatabaseSpec;
+use dujiang_harness::approvals::approve_as_another;
+use dujiang_harness::fake_hosts::{self, FakeHosts};
+use dujiang_harness::fleet::{Fleet, UNIT, dc};
+use dujiang_harness::server::{DEADLINE, TestServer, application, unit};
+use dujiang_harness::tenants::make_cloud;
+use dujiang_types::Scope;
+use dujiang_workflow::{Driver as _, Progress, advance};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::apiserver::deletion::{WEB, web};
+
+fn unit_status(server: &TestServer) -> UnitStatus {
+    let cache = server.app().unguarded_snapshot();
+    cache.get::<UnitSpec>(UNIT).unwrap().status.clone()
+}
+
+/// Runs an operation up to the step `stop`. Only the next leader continues it.
+async fn run_until(
+    server: &TestServer,
+    hosts: &FakeHosts,
+    kind: &str,
+    params: &Value,
+    stop: &str,
+) -> Operation {
+    let app = server.app();
+    let (mut driver, steps) = ServerDriver::new(app, kind).unwrap();
+    let spec = driver.spec(params).unwrap();
+    let mut operation = controller_operation(spec, "test", &Scope::built_in(), app.now());
+    app.events.exclude(CONTROLLER, operation.id());
+    advance(&steps, &mut operation.status, app.now());
+    driver.save(&mut operation).await.unwrap();
+
+    let started = Instant::now();
+    for step in steps.iter().take_while(|step| step.name != stop) {
+        while driver.run(step, &mut operation).await.unwrap() == Progress::Waiting {
+            assert!(started.elapsed() < DEADLINE, "{operation:?}");
+            hosts.tick(server).await;
+        }
+        advance(&steps, &mut operation.status, app.now());
+        driver.save(&mut operation).await.unwrap();
+    }
+
+    operation
+}
+
+/// Runs a restore until its copy has passed the check.
+async fn restore_until_checked(server: &TestServer, hosts: &FakeHosts) -> Operation {
+    let params = json!({"application": "shop"});
+    Box::pin(run_until(
+        server,
+        hosts,
+        "restore-application",
+        &params,
+        "confirm",
+    ))
+    .await
+}
+
+async fn replace_leader(server: &mut TestServer, hosts: &mut FakeHosts) {
+    server.kill();
+    server.restart().await;
+    hosts.restart(server).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survives_a_new_leader_but_not_a_new_primary() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+
+    for is_moved in [true, false] {
+        let operation = Box::pin(restore_until_checked(&server, &hosts)).await;
+        if is_moved {
+            hosts
+                .run(&server, "move", json!({"unit": UNIT, "to": "b"}))
+                .await;
+        }
+        assert!(unit_status(&server).closed.is_some());
+
+        replace_leader(&mut server, &mut hosts).await;
+        hosts.until_replicated(&server).await;
+
+        let cache = server.app().unguarded_snapshot();
+        let outcome = &cache.get::<OperationSpec>(operation.id()).unwrap().status;
+        let status = unit_status(&server);
+        assert_eq!(
+            outcome.state == OperationState::Failed,
+            is_moved,
+            "{outcome:?}"
+        );
+        assert_eq!(status.activation.is_none(), is_moved);
+        assert!(!status.holds());
+
+        let refused_before = status.ownership.unwrap().sender_epochs.into_values().next();
+        assert_eq!(
+            refused_before,
+            status.activation.map(|activation| activation.epoch)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn silent_host_stops_a_restore_unless_it_is_fenced() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+
+    for (fenced, is_restored) in [("b", false), ("c", true)] {
+        let params = json!({"application": "shop", "fenced": [fenced]});
+        let operation = Box::pin(run_until(
+            &server,
+            &hosts,
+            "restore-application",
+            &params,
+            "seal",
+        ))
+        .await;
+        hosts.world.state().down.insert("c".parse().unwrap());
+        replace_leader(&mut server, &mut hosts).await;
+        hosts
+            .until(&server, "finished", &|cache| cache.operations.is_empty())
+            .await;
+
+        let cache = server.app().unguarded_snapshot();
+        let events = &cache
+            .get::<OperationSpec>(operation.id())
+            .unwrap()
+            .status
+            .events;
+        let status = unit_status(&server);
+        assert_eq!(status.activation.is_some(), is_restored, "{events:?}");
+        assert!(
+            is_restored
+                || events
+                    .iter()
+                    .any(|event| event.reason.contains("gateways on c "))
+        );
+        assert!(status.closed.is_none());
+
+        hosts.world.state().down.clear();
+        hosts.until_replicated(&server).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reopens_only_once_the_repository_has_the_switch() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+    let missing = server.files.join("missing");
+
+    // A repository that fails beforehand causes no outage.
+    fake_hosts::add_repository(&server, &missing).await;
+    let restore = json!({"type": "restore-application", "params": {"application": "shop"}});
+    let request = server
+        .request(Method::POST, "/v1/operations")
+        .json(&restore);
+    approve_as_another(&server, request.send().await.unwrap()).await;
+    hosts.until_replicated(&server).await;
+    let operations = server.get("/v1/operations").await.to_string();
+    assert!(
+        operations.contains("cannot record the lineage"),
+        "{operations}"
+    );
+    assert!(unit_status(&server).activation.is_none());
+
+    fake_hosts::add_repository(&server, &server.files).await;
+    Box::pin(restore_until_checked(&server, &hosts)).await;
+    fake_hosts::add_repository(&server, &missing).await;
+    replace_leader(&mut server, &mut hosts).await;
+    hosts
+        .until(&server, "waiting for the repository", &|cache| {
+            let mut events = cache
+                .operations
+                .values()
+                .flat_map(|operation| &operation.status.events);
+            events.any(|event| event.reason.contains("BackupRepository"))
+        })
+        .await;
+    let status = unit_status(&server);
+    assert!(status.activation.is_some() && status.closed.is_some());
+
+    fake_hosts::add_repository(&server, &server.files).await;
+    hosts.until_replicated(&server).await;
+    assert!(!unit_status(&server).holds());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn split_cancels_a_test_restore() {
+    let mut server = TestServer::paused().await;
+    let mut shop = application();
+    shop["spec"]["hooks"] = json!({"split": {"prepare": "prepare", "cleanup": "clean_up"}});
+    server.put("/v1/applications/shop", &shop).await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    let params = json!({"database": UNIT});
+    hosts.run(&server, "backup", params.clone()).await;
+
+    let test = Box::pin(run_until(
+        &server,
+        &hosts,
+        "verify-backup",
+        &params,
+        "prepare",
+    ))
+    .await;
+    hosts.run(&server, "split-unit", params).await;
+    replace_leader(&mut server, &mut hosts).await;
+    hosts.until_replicated(&server).await;
+
+    let cache = server.app().unguarded_snapshot();
+    let outcome = &cache.get::<OperationSpec>(test.id()).unwrap().status;
+    assert_eq!(outcome.state, OperationState::Cancelled, "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn copy_into_another_environment_is_audited_in_both() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    fake_hosts::add_repository(&server, &server.files).await;
+    let hosts = fake_hosts::start(&server).await;
+    server
+        .put(
+            "/v1/environments/test?scope=emei/web",
+            &json!({"spec": {"zone": "dev-test"}}),
+        )
+        .await;
+    server.put(WEB, &web("web.localhost")).await;
+    server
+        .put(
+            "/v1/applications/web?scope=emei/web/test",
+            &web("test.localhost"),
+        )
+        .await;
+    hosts
+        .until(&server, "archiving", &|cache| {
+            let databases = cache.list::<DatabaseSpec>();
+            databases
+                .filter(|database| database.status.series.is_some())
+                .count()
+                == 2
+        })
+        .await;
+
+    let params = json!({"application": "web", "source": "emei/web/dev/web"});
+    let request = server
+        .request(Method::POST, "/v1/operations?scope=emei/web/test")
+        .json(&json!({"type": "restore-application", "params": params}));
+    approve_as_another(&server, request.send().await.unwrap()).await;
+
+    for action in ["databases.transfer", "operations.approve"] {
+        let entries = audit_entries(&server, action).await;
+        let scopes: Vec<String> = entries
+            .iter()
+            .map(|entry| entry.scope.to_string())
+            .collect();
+        assert_eq!(scopes, ["emei/web/dev", "emei/web/test"], "{action}");
+    }
+}
+
+async fn audit_entries(server: &TestServer, action: &str) -> Vec<Entry> {
+    let page = server.get(&format!("/v1/audit?action={action}")).await;
+    serde_json::from_value::<AuditPage>(page).unwrap().items
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn resumption_of_the_store_is_audited_once() {
+    let server = TestServer::paused().await;
+    server
+        .put(
+            &format!("/v1/units/{UNIT}"),
+            &unit("0-16383", 5401, "synchronous"),
+        )
+        .await;
+    server.settle().await;
+    let mut fleet = Fleet::default();
+    fleet.tick(&server).await;
+
+    let resumed = Resumption {
+        operator: "li".to_owned(),
+        at: server.app().now(),
+    };
+    for _ in 0..2 {
+        let mut report = fleet.report_of(&dc("a"));
+        report.member = Some(MemberReport {
+            resumed: Some(resumed.clone()),
+            ..MemberReport::default()
+        });
+        let request = server
+            .request(Method::POST, "/v1/agents/a/report")
+            .json(&report);
+        assert_eq!(request.send().await.unwrap().status(), 200);
+        server.settle().await;
+    }
+
+    let entries = audit_entries(&server, "store.resume").await;
+    assert!(entries.len() == 1 && entries[0].user == "li", "{entries:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn pending_promotion_is_reconciled_without_a_request() {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+    let id = UNIT.parse().unwrap();
+    hosts.world.state().database(&id).awaits_reconciliation = true;
+
+    hosts
+        .until(&server, "reconciled", &|cache| {
+            let has_succeeded = cache.list::<OperationSpec>().any(|operation| {
+                operation.spec.kind == "reconcile-unit"
+                    && operation.status.state == OperationState::Succeeded
+            });
+            let conditions = unit_status(&server).conditions;
+            has_succeeded
+                && conditions
+                    .iter()
+                    .all(|condition| condition.kind != "Reconciled")
+        })
+        .await;
+    assert!(!hosts.world.state().database(&id).awaits_reconciliation);
+}

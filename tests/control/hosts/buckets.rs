@@ -1,0 +1,134 @@
+//! The life of a tenant's bucket, with fake hosts.
+
+use dujiang_api::ConditionStatus::{self, False, True};
+use dujiang_api::bucket::BucketSpec;
+use dujiang_api::object_store::OBJECT_STORE;
+use dujiang_harness::fake_hosts::{self, FakeHosts};
+use dujiang_harness::server::{TestServer, host};
+use dujiang_harness::tenants::make_cloud;
+use serde_json::{Value, json};
+
+use crate::apiserver::deletion::{WEB, billed, delete, delete_web, set_retention, web};
+
+const STORE: &str = "/v1/objectstores/default";
+const BUCKET: &str = "/v1/buckets/web?scope=emei/web/dev";
+
+fn with_bucket(quota_mib: Option<u32>) -> Value {
+    let mut application = web("web.localhost");
+    application["spec"]["database"] = json!(false);
+    application["spec"]["bucket"] = json!(quota_mib.map(|quota_mib| BucketSpec { quota_mib }));
+    application
+}
+
+/// Waits for the conditions `Ready` and `Replicated`; for none, until the bucket is gone.
+async fn until(server: &TestServer, hosts: &FakeHosts, expected: &[ConditionStatus]) {
+    hosts
+        .until(server, &format!("{expected:?}"), &|resources| {
+            let conditions = resources
+                .list::<BucketSpec>()
+                .flat_map(|bucket| &bucket.status.conditions);
+            conditions.map(|condition| &condition.status).eq(expected)
+        })
+        .await;
+}
+
+async fn start() -> (TestServer, FakeHosts) {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    set_retention(&server, 1).await;
+    server
+        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+        .await;
+    let hosts = fake_hosts::start(&server).await;
+
+    let on = |hosts: [&str; 3]| json!({"spec": {"hosts": hosts}});
+    for (path, body, cause) in [
+        (WEB, with_bucket(Some(1)), "no ObjectStore"),
+        (STORE, on(["a", "a2", "b"]), "three data centers"),
+    ] {
+        let refusal = server.try_put(path, &body).await.text().await.unwrap();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+
+    server.put(STORE, &on(["a", "b", "c"])).await;
+    server.put(WEB, &with_bucket(Some(1))).await;
+    until(&server, &hosts, &[True, True]).await;
+    (server, hosts)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn bucket_is_limited_billed_and_purged_with_its_application() {
+    let (server, hosts) = start().await;
+    assert_eq!(billed(&server).await, 2);
+    assert_eq!(delete(&server, STORE).await.0, 409);
+    assert!(hosts.assignment("a2").await.object_stores.is_empty());
+    assert_eq!(hosts.assignment("b").await.s3_gateways.len(), 1);
+
+    server
+        .put(
+            "/v1/tenants/emei",
+            &json!({"spec": {"quota": {"storage_gib": 1}}}),
+        )
+        .await;
+    let refusal = server
+        .try_put(WEB, &with_bucket(Some(1_025)))
+        .await
+        .text()
+        .await
+        .unwrap();
+    assert!(refusal.contains("storage_gib"), "{refusal}");
+
+    hosts.world.state().down.insert("c".parse().unwrap());
+    until(&server, &hosts, &[True, False]).await;
+
+    delete_web(&server).await;
+    hosts.tick(&server).await;
+    assert_eq!(billed(&server).await, 0);
+    let assignment = hosts.assignment("a").await;
+    let retained = assignment.object_stores[OBJECT_STORE]
+        .buckets
+        .values()
+        .next()
+        .unwrap();
+    assert_eq!(retained.application_uid, None);
+
+    set_retention(&server, 0).await;
+    until(&server, &hosts, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_bucket_is_restored_by_declaring_it() {
+    let (server, hosts) = start().await;
+    let uid = server.get(BUCKET).await["metadata"]["uid"].take();
+    assert_eq!(delete(&server, BUCKET).await.0, 409);
+
+    server.put(WEB, &with_bucket(None)).await;
+    hosts
+        .until(&server, "unused", &|resources| {
+            resources
+                .applications
+                .values()
+                .all(|application| application.declared_bucket().is_none())
+        })
+        .await;
+    assert_eq!(delete(&server, BUCKET).await.0, 200);
+    until(&server, &hosts, &[False, True]).await;
+
+    server.put(WEB, &with_bucket(Some(2))).await;
+    until(&server, &hosts, &[True, True]).await;
+    assert_eq!(server.get(BUCKET).await["metadata"]["uid"], uid);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn rotation_reaches_every_host_of_the_store() {
+    let (server, hosts) = start().await;
+    let rotation = json!({"keys": ["object-store"], "overlap_s": 0});
+    hosts.run(&server, "rotate-keys", rotation).await;
+
+    for name in ["a", "b", "c"] {
+        let assignment = hosts.assignment(name).await;
+        assert_eq!(assignment.object_stores[OBJECT_STORE].key.numbers(), [2]);
+    }
+}

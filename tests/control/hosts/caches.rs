@@ -1,0 +1,86 @@
+//! The life of a tenant's durable cache, with fake hosts.
+
+use dujiang_api::Kind as _;
+use dujiang_api::cache::{CacheStatus, DurableCacheSpec, READY, REPLICATED};
+use dujiang_api::deletion::TombstoneSpec;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_harness::fake_hosts;
+use dujiang_harness::server::{TestServer, host};
+use dujiang_harness::tenants::make_cloud;
+use serde_json::json;
+
+use crate::apiserver::deletion::{WEB, billed, delete, delete_web, route, set_retention, web};
+
+const CACHE: &str = "/v1/caches/web?scope=emei/web/dev";
+
+fn status(resources: &ResourceCache) -> CacheStatus {
+    let cache = resources.caches.values().next();
+    cache.map(|cache| cache.status.clone()).unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn durable_cache_outlives_its_hosts_until_it_is_purged() {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    set_retention(&server, 1).await;
+    server
+        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+        .await;
+    let hosts = fake_hosts::start(&server).await;
+
+    let mut application = web("web.localhost");
+    application["spec"]["database"] = json!(false);
+    application["spec"]["cache"] = json!({"memory_mib": 8, "durable": true});
+    server.put(WEB, &application).await;
+    hosts
+        .until(&server, "replicated", &|resources| {
+            status(resources).meets(REPLICATED)
+        })
+        .await;
+    assert_eq!(billed(&server).await, 2);
+    assert_eq!(delete(&server, CACHE).await.0, 409);
+    assert!(hosts.assignment("c").await.caches.is_empty());
+
+    let first = status(&server.app().unguarded_snapshot()).primary.unwrap();
+    hosts
+        .run(&server, "drain-host", json!({"host": first}))
+        .await;
+    let drained = status(&server.app().unguarded_snapshot());
+    assert!(
+        drained.meets(REPLICATED) && !drained.members.contains_key(&first),
+        "{drained:?}"
+    );
+    assert_eq!(route(&server).await["cache"], json!(drained.route()));
+
+    let second = drained.primary.unwrap();
+    hosts.world.state().down.insert(second.clone());
+    hosts
+        .until(&server, "failed over", &|resources| {
+            let current = status(resources);
+            current.meets(READY) && !current.is_primary(&second)
+        })
+        .await;
+    assert!(!status(&server.app().unguarded_snapshot()).meets(REPLICATED));
+
+    delete_web(&server).await;
+    hosts
+        .until(&server, "stopped", &|resources| {
+            !status(resources).meets(READY)
+        })
+        .await;
+    let retained = server.get(CACHE).await;
+    assert_eq!(billed(&server).await, 0);
+
+    set_retention(&server, 0).await;
+    hosts
+        .until(&server, "purged", &|resources| resources.caches.is_empty())
+        .await;
+    let key = DurableCacheSpec::key(retained["spec"]["application_uid"].as_str().unwrap());
+    let platform = hosts.assignment("c").await.platform;
+    assert!(
+        platform
+            .purged_units
+            .contains(&TombstoneSpec::name_for(&key))
+    );
+}

@@ -1,0 +1,5 @@
+//! The hosts service: assignments, tasks, durable caches and buckets.
+
+mod assignments;
+mod buckets;
+mod caches;

@@ -1,0 +1,454 @@
+//! The fake host's watches and reports, with the real agent's and gateway's certificates and intervals.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_api::command::CommandOutput;
+use dujiang_api::instances::FIRST_WORKER;
+use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
+use dujiang_api::readiness::Findings;
+use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
+use dujiang_api::rpo::HostStats;
+use dujiang_assignment::{
+    Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
+};
+use dujiang_client::tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
+use dujiang_client::{Client, Error, Event, Method};
+use dujiang_database::import::DumpReport;
+use dujiang_database::report::DatabaseReport;
+use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
+use dujiang_service::lock;
+use dujiang_types::keys::KeyReport;
+use dujiang_types::version::COMPONENT;
+use dujiang_types::{DcId, Epoch, HostId, Revision, UnitId};
+use futures_util::future::BoxFuture;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::cache::cache_reports;
+use super::database::Replica;
+use super::replica::replica_report;
+use super::storage::storage_report;
+use super::world::{World, WorldState};
+
+const AGENT_INTERVAL: Duration = Duration::from_millis(500);
+const GATEWAY_INTERVAL: Duration = Duration::from_secs(1);
+/// The command of a program that exits at once.
+const CRASHING_COMMAND: &str = "crash";
+
+/// What a fake host is started with.
+#[derive(Debug, Clone)]
+pub struct HostOptions {
+    /// The host.
+    pub name: HostId,
+    /// Its data center.
+    pub dc: DcId,
+    /// A client of one control server, with the agent's certificate.
+    pub agent: Client,
+    /// The same with the gateway's.
+    pub gateway: Client,
+    /// The directory for the outcomes of tasks.
+    pub dir: PathBuf,
+    /// The state that it shares with the other hosts.
+    pub world: World,
+}
+
+/// A running host. Dropping it is a crash of its agent and gateway.
+pub struct FakeHost {
+    state: Arc<HostState>,
+    _tasks: JoinSet<()>,
+}
+
+struct HostState {
+    options: HostOptions,
+    session: String,
+    /// `None` before the first snapshot.
+    assignment: watch::Sender<Option<Arc<Assignment>>>,
+    receiver: Mutex<AssignmentReceiver>,
+    /// The version of the gateway's routing table.
+    table: watch::Sender<Revision>,
+    /// Keeps the gateway's reports in order, which have no sequence number.
+    gateway_lock: tokio::sync::Mutex<()>,
+    memory: Mutex<Memory>,
+    needs_work_report: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Memory {
+    sequence: u64,
+    primary_epochs: BTreeMap<UnitId, Option<Epoch>>,
+}
+
+/// The part of a routing table or patch that a gateway acknowledges.
+#[derive(Deserialize)]
+struct Versioned {
+    version: Revision,
+}
+
+impl FakeHost {
+    /// Starts the host in the background. It reconnects for as long as it runs.
+    pub fn start(options: HostOptions) -> Self {
+        let state = Arc::new(HostState {
+            options,
+            session: uuid::Uuid::new_v4().to_string(),
+            assignment: watch::Sender::default(),
+            receiver: Mutex::default(),
+            table: watch::Sender::default(),
+            gateway_lock: tokio::sync::Mutex::default(),
+            memory: Mutex::default(),
+            needs_work_report: Arc::default(),
+        });
+
+        let options = &state.options;
+        let runner = TaskRunner::new(state.clone(), options.dir.clone());
+        let reporter = WorkReporter::new(
+            &runner,
+            options.agent.clone(),
+            &options.name,
+            &state.session,
+        );
+
+        let mut tasks = JoinSet::new();
+        tasks.spawn(reporter.run(Arc::clone(&state.needs_work_report)));
+        tasks.spawn(Arc::clone(&state).watch());
+        tasks.spawn(Arc::clone(&state).run_agent(runner));
+        tasks.spawn(Arc::clone(&state).run_gateway());
+
+        Self {
+            state,
+            _tasks: tasks,
+        }
+    }
+
+    /// Everything that the host has been told; `None` before the first snapshot.
+    pub fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.state.assignment()
+    }
+
+    /// The current state of its replicas, which its next work report will have.
+    pub fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {
+        self.state.databases()
+    }
+
+    /// The version of its gateway's routing table.
+    pub fn routing_version(&self) -> Revision {
+        *self.state.table.borrow()
+    }
+
+    /// Reports now, as a test with a paused clock needs after it has advanced that clock.
+    pub async fn report(&self) {
+        self.state.needs_work_report.notify_one();
+        tokio::join!(self.state.report_agent(), self.state.report_gateway());
+    }
+}
+
+impl HostState {
+    fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.assignment.borrow().clone()
+    }
+
+    fn is_down(&self) -> bool {
+        self.options.world.state().down.contains(&self.options.name)
+    }
+
+    async fn watch(self: Arc<Self>) {
+        let HostOptions {
+            name,
+            agent,
+            gateway,
+            ..
+        } = &self.options;
+        let path = format!("/v1/agents/{name}/watch");
+        let acknowledge =
+            |table: Versioned| self.table.send_modify(|version| *version = table.version);
+
+        tokio::join!(
+            agent.watch_forever(&path, |event| ready(self.receive(&event))),
+            gateway.watch_forever("/v1/routing/watch?patches=true", |event| ready(
+                event.json().map(acknowledge)
+            )),
+        );
+    }
+
+    fn receive(&self, event: &Event) -> Result<(), Error> {
+        let patch: AssignmentPatch = event.json()?;
+        for (id, unit) in &patch.units {
+            if let Some(unit) = unit {
+                self.options.world.state().receive(id, unit);
+            }
+        }
+
+        self.assignment.send_modify(|assignment| {
+            let assignment = Arc::make_mut(assignment.get_or_insert_default());
+            lock(&self.receiver).apply(assignment, patch, event.name == SNAPSHOT_EVENT);
+        });
+        Ok(())
+    }
+
+    async fn run_agent(self: Arc<Self>, mut runner: TaskRunner) {
+        let mut changes = self.assignment.subscribe();
+        loop {
+            if let Some(assignment) = self.assignment().filter(|_| !self.is_down()) {
+                runner.apply(&assignment.tasks).await;
+            }
+
+            let ((), _) = tokio::join!(
+                self.report_agent(),
+                timeout(AGENT_INTERVAL, changes.changed())
+            );
+        }
+    }
+
+    async fn run_gateway(self: Arc<Self>) {
+        let mut changes = self.table.subscribe();
+        loop {
+            self.report_gateway().await;
+            let _ = timeout(GATEWAY_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    async fn report_agent(&self) {
+        let Some(report) = self.agent_report().filter(|_| !self.is_down()) else {
+            return;
+        };
+
+        let path = format!("/v1/agents/{}/report", self.options.name);
+        let request = self
+            .options
+            .agent
+            .request(Method::POST, &path)
+            .body(&report);
+        if request
+            .json()
+            .await
+            .is_ok_and(|reply: AgentReply| reply.needs_work_report)
+        {
+            self.needs_work_report.notify_one();
+        }
+    }
+
+    async fn report_gateway(&self) {
+        let _in_order = self.gateway_lock.lock().await;
+        if self.is_down() {
+            return;
+        }
+
+        let table = *self.table.borrow();
+        let canaries = self.options.world.state().canaries.clone();
+        let report = GatewayReport {
+            table,
+            canaries,
+            ..GatewayReport::default()
+        };
+        let path = format!("/v1/gateways/{}/report", self.options.name);
+
+        // The next report makes up for a lost one.
+        let request = self
+            .options
+            .gateway
+            .request(Method::POST, &path)
+            .body(&GatewayReportRequest { report });
+        let _ = request.send().await;
+    }
+
+    fn agent_report(&self) -> Option<AgentReport> {
+        let mut memory = lock(&self.memory);
+        let assignment = self.assignment()?;
+        let world = self.options.world.state();
+
+        let mut units = BTreeMap::new();
+        let mut renew = BTreeMap::new();
+        for (id, unit) in &assignment.units {
+            let is_alive = |dc: &DcId| {
+                unit.status
+                    .host_in(dc)
+                    .is_some_and(|host| !world.down.contains(host))
+            };
+            let primary_epoch = memory.primary_epochs.entry(id.clone()).or_default();
+            let mut report = replica_report(unit, &self.options.dc, primary_epoch, &is_alive);
+            report.health.dependencies = world.dependencies_on(id, &self.options.name);
+
+            if let ReplicaState::Primary { epoch, .. } = report.state {
+                renew.insert(id.clone(), epoch);
+            }
+            units.insert(id.clone(), report);
+        }
+
+        memory.sequence += 1;
+        Some(AgentReport {
+            dc: self.options.dc.clone(),
+            unassigned_units: Vec::new(),
+            member: None,
+            session: self.session.clone(),
+            sequence: memory.sequence,
+            units,
+            instances: self.instances(&assignment)?,
+            renew,
+            caches: cache_reports(&assignment, &self.options.name, &world),
+            replica_stats: BTreeMap::new(),
+            keys: KeyReport {
+                loaded: assignment.platform.key_stamps.clone(),
+                ..KeyReport::default()
+            },
+            host: Some(HostStats {
+                cpus: 8,
+                load_percent: 10,
+                disk_free_bytes: 1 << 39,
+                disk_bytes: 1 << 40,
+            }),
+            versions: [(COMPONENT.to_owned(), world.version_of(&self.options.name))].into(),
+        })
+    }
+
+    fn instances(&self, assignment: &Assignment) -> Option<BTreeMap<String, InstanceReport>> {
+        let name = &self.options.name;
+        let host = assignment.hosts.get(name)?;
+
+        let mut reports = BTreeMap::new();
+        for (id, application) in assignment.applications_on(name) {
+            let status = &application.status;
+            let sets = status.instances_in(&self.options.dc);
+
+            for set in sets.idle.into_iter().chain([sets.serving]) {
+                let crashes = status
+                    .template(set.revision)
+                    .is_some_and(|template| template.command == CRASHING_COMMAND);
+                for number in application.instance_numbers(&self.options.dc, set) {
+                    let port = if number < FIRST_WORKER {
+                        status.placement[name].port(number)
+                    } else {
+                        Some(0)
+                    };
+                    let Some(port) = port.filter(|_| !application.is_held(set)) else {
+                        continue;
+                    };
+                    let report = InstanceReport {
+                        address: host.spec.socket(port),
+                        ready: !crashes,
+                        pid: None,
+                        starts: 1,
+                        note: String::new(),
+                        revision: set.revision,
+                        waiting: false,
+                        failure: crashes.then(|| "exited with status 1".to_owned()),
+                        log_tail: None,
+                        isolation: None,
+                        database_clients: None,
+                    };
+                    reports.insert(format!("{id}-{number}"), report);
+                }
+            }
+        }
+
+        Some(reports)
+    }
+
+    fn replica<'a>(
+        &'a self,
+        id: &'a UnitId,
+        assignment: &'a Assignment,
+        world: &'a mut WorldState,
+    ) -> Option<Replica<'a>> {
+        Some(Replica {
+            host: &self.options.name,
+            dc: &self.options.dc,
+            id,
+            unit: assignment.units.get(id)?,
+            assignment,
+            world,
+        })
+    }
+
+    async fn run_task(&self, work: &Work, task: &TaskHandle) -> Result<Value, TaskError> {
+        let HostOptions {
+            name, agent, world, ..
+        } = &self.options;
+        let input = format!("/v1/agents/{name}/tasks/{}/input", task.id());
+        world.state().executed.push((name.clone(), work.clone()));
+
+        match work {
+            Work::Database { unit, command } => {
+                let assignment = self.assignment().unwrap_or_default();
+                let mut world = world.state();
+                let replica = self.replica(unit, &assignment, &mut world);
+                replica.ok_or("the replica is not open")?.execute(command)
+            }
+            Work::Dump(_) => Ok(json!(DumpReport::default())),
+            Work::Preflight(_) => Ok(json!(Findings {
+                certificates: Vec::new(),
+                test_promotion: None
+            })),
+            Work::Command(command) => Ok(serde_json::to_value(CommandOutput {
+                offset: 0,
+                text: command.template.args.join(" "),
+                exit_code: Some((command.template.command == CRASHING_COMMAND).into()),
+            })?),
+            Work::ListBuilds => Ok(serde_json::to_value(world.state().builds_on(name))?),
+            Work::SwitchVersion { version, .. } => {
+                let mut world = world.state();
+                if world
+                    .builds_on(name)
+                    .iter()
+                    .all(|build| build.version != *version)
+                {
+                    return Err(format!("{version} is not installed").into());
+                }
+
+                world
+                    .selected_versions
+                    .insert(name.clone(), version.clone());
+                Ok(Value::Null)
+            }
+            Work::Fault(_) | Work::RepairMember => Ok(Value::Null),
+            Work::ResolveBranch { .. } => {
+                agent.get::<Repository>(&input).await?;
+                Ok(json!(world.state().commit))
+            }
+            Work::Build { .. } => {
+                agent.get::<BuildRequest>(&input).await?;
+                Ok(json!(BuildProgress {
+                    is_packaged: true,
+                    ..BuildProgress::default()
+                }))
+            }
+        }
+    }
+}
+
+impl Executor for HostState {
+    fn execute<'a>(
+        &'a self,
+        work: &'a Work,
+        task: &'a TaskHandle,
+    ) -> BoxFuture<'a, Result<Value, TaskError>> {
+        Box::pin(self.run_task(work, task))
+    }
+
+    fn storage(&self) -> Option<Arc<StorageReport>> {
+        let assignment = self.assignment()?;
+        let store = assignment.object_stores.values().next()?;
+        Some(Arc::new(storage_report(store)))
+    }
+
+    fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {
+        let assignment = self.assignment().unwrap_or_default();
+        let mut world = self.options.world.state();
+
+        assignment
+            .units
+            .keys()
+            .filter_map(|id| {
+                Some((
+                    id.clone(),
+                    self.replica(id, &assignment, &mut world)?.report(),
+                ))
+            })
+            .collect()
+    }
+}

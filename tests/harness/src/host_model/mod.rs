@@ -1,0 +1,23 @@
+//! A fake host: an agent and a gateway that speak the real protocol, over models that complete every step at once.
+//!
+//! It runs tasks with the agent's own runner. [`conformance`] holds both to the same behavior.
+
+mod application;
+mod cache;
+pub mod conformance;
+mod content;
+mod database;
+mod host;
+mod injected_bug;
+mod next_build;
+mod recovery;
+mod replica;
+mod storage;
+mod world;
+
+pub use content::{Content, Row};
+pub use host::{FakeHost, HostOptions};
+pub use injected_bug::InjectedBug;
+pub use next_build::NEXT_BUILD;
+pub use replica::replica_report;
+pub use world::{Database, SESSION_PID, Snapshot, VERSIONS, World, WorldState};

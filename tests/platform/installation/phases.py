@@ -1,0 +1,352 @@
+"""The phases of the scenario. Each begins and ends with a healthy platform."""
+
+import json
+import re
+from pathlib import Path
+
+import gaps
+import payments
+import runbooks
+import servers
+from commands import ROOT, operate, query, run, wait_for
+from payments import UNITS, Payments
+from servers import ADDRESSES, CHENGDU, CONTROL_HOSTS, DATA, HOSTS, on, on_each
+
+FIRST, SURVIVOR = "chengdu-1a", "guiyang-1a"
+CERTIFICATE_LIFETIME_S = 60
+REPOSITORY = "---\nkind: BackupRepository\nmetadata: { name: default }\nspec: { path: /srv/repository }\n"
+SITE = """name: site
+owner: web
+command: exec /usr/bin/busybox httpd -f -vv -p $PORT
+probe: /index.html
+hostnames: [site.localhost]
+routes: [{ prefix: / }]
+cpu_millis: 200
+memory_mib: 64
+"""
+
+
+def install():
+    """Both units are at home in Chengdu, and unit-2 waits for Guiyang at every commit."""
+    servers.create()
+    servers.build_packages()
+    servers.install_package("old")
+    payments.JOURNAL.unlink(missing_ok=True)
+    print(on(FIRST, "dujiang doctor"))
+
+    manifest = (ROOT / "examples/hosts.yaml").read_text()
+    for old, new in [
+        ("allow_non_loopback: true", f"allow_non_loopback: true\n  timing: patient\n  certificates: {{ lifetime_s: {CERTIFICATE_LIFETIME_S} }}"),
+        ("home: guiyang-1", "home: chengdu-2"),
+        ("# failure_domain: region", "failure_domain: region"),
+    ]:
+        assert manifest.count(old) == 1, old
+        manifest = manifest.replace(old, new)
+    on(FIRST, "cat > hosts.yaml", stdin=manifest + REPOSITORY)
+    print(on(FIRST, f"dujiang init -f hosts.yaml --host {FIRST}"))
+
+    servers.download(FIRST, f"{DATA}/ca.pem")
+    servers.download(FIRST, f"{DATA}/recovery-key")
+    on(FIRST, f"rm {DATA}/recovery-key; dujiang operator create li --out li.pem")
+    servers.download(FIRST, "/root/li.pem")
+
+    for host in HOSTS[1:]:
+        Path("token").unlink(missing_ok=True)
+        run("dujiang", "token", "create", "--host", host, "--out", "token")
+        servers.upload("token", host)
+        print(on(host, f"dujiang join token --control {servers.CONTROL_URLS}"), end="", flush=True)
+
+    wait_healthy()
+    deploy_site("first")
+    wait_for_doctor()
+
+
+def push():
+    """Replaces the binaries of both versions, and restarts all hosts."""
+    servers.power_on_all()
+    on_each(HOSTS, "systemctl stop dujiang; rm -rf /usr/lib/dujiang/versions")
+    servers.build_packages()
+    servers.install_package("old")
+    servers.install_package("new")
+    on_each(HOSTS, "systemctl start dujiang")
+    wait_healthy()
+
+
+def outages():
+    """Loses the host of a primary, and then a data center."""
+    with Payments() as load:
+        for unit, is_whole_dc in [("unit-1", False), ("unit-2", True)]:
+            status = query("get", "unit", unit)["status"]
+            home = status["home"]
+            victims = [f"{home}a", f"{home}b"] if is_whole_dc else [status["placement"][home]["host"]]
+
+            servers.power_off(victims)
+            load.wait()
+            if not is_whole_dc:
+                findings = wait_for("the findings", lambda: [found for found in query("doctor", check=False) if found.get("host") == victims[0]])
+                assert all(finding["outcome"] != "passed" for finding in findings), findings
+
+            servers.power_on(victims)
+            wait_healthy()
+            operate("dujiang platform failback")
+
+    operate(f"dujiang verify bank --journal {payments.JOURNAL}")
+    operate(f"dujiang drill dc-loss chengdu-1 --rate {payments.RATE} --keys 20")
+    operate("dujiang platform failback")
+    wait_healthy()
+
+
+def upgrade():
+    old, new = servers.package_version("old"), servers.package_version("new")
+    replicas = replica_inodes()
+    store_format = query("status")["version"]["format"]
+
+    with Payments() as load:
+        before = running_versions()
+        servers.install_package("new")
+        assert running_versions() == before
+
+        for command, version in [("upgrade", new), ("rollback", old), ("upgrade", new), ("finalize", new)]:
+            assert query("status")["version"]["format"] == store_format
+            operate(f"dujiang platform {command} --yes --timeout 9m")
+            wait_healthy()
+            assert running_versions() == {version}, running_versions()
+            load.wait()
+
+    # This client ignores DNS, so a request can meet a gateway that closes. It is then sent again, with the same key.
+    assert not payments.abandoned(load.run), load.total
+    assert replica_inodes() == replicas, "a replica was rebuilt"
+    assert query("status")["version"]["format"] == json.loads(on(FIRST, "dujiang version -o json"))["formats"]["end"]
+    payments.verify()
+
+
+def rotation():
+    def active_versions():
+        keys = query("keys", "list")["items"]
+        return {key["name"]: [version["number"] for version in key["versions"] if version["state"] != "retired"] for key in keys}
+
+    before = active_versions()
+    operate("dujiang db backup unit-1")
+    time_before = run("date", "--utc", "+%FT%T.%NZ").strip()
+    operate("cp li.pem retired.pem; rm -f recovery-key")
+
+    with Payments() as load:
+        operate("dujiang keys rotate --all --recovery-key-out recovery-key --timeout 9m")
+        load.wait()
+
+    assert load.total["failed_requests"] == 0, load.total
+    after = active_versions()
+    assert all(min(after[name]) > max(before[name]) for name in before), after
+    operate("! dujiang get hosts --identity retired.pem")
+    operate(f"dujiang db restore unit-1 --to {time_before} --name before-{after['platform-secret'][0]}")
+    operate("dujiang evidence verify")
+
+    wait_healthy()
+    payments.verify()
+
+
+def blackout():
+    """All hosts are off until their certificates have expired, and return without help."""
+    with Payments() as load:
+        servers.power_off(HOSTS)
+        load.stop_sending()
+        wait_for_expiry(HOSTS)
+
+        # This one waits for the others for longer than its new certificates last.
+        servers.power_on([SURVIVOR])
+        wait_for("a new certificate", lambda: on(SURVIVOR, f"openssl x509 -checkend 0 -in {DATA}/identity/agent.pem"))
+        wait_for_expiry([SURVIVOR])
+
+        servers.power_on_all()
+        wait_healthy()
+
+    with Payments():
+        wait_for_doctor()
+    payments.verify()
+
+
+def repair():
+    """The first host loses its copy of the store, and must not found another."""
+    with Payments() as load:
+        on(FIRST, f"systemctl stop dujiang; rm -r {DATA}/etcd; systemctl start dujiang")
+        wait_for("the report", lambda: query("status")["hosts"][FIRST]["member"]["state"] == "no-data")
+        runbooks.follow("StoreMemberDown", "Repair a member")
+        wait_healthy()
+        load.wait()
+
+    payments.verify()
+
+
+def restore():
+    """A backup from the laptop replaces the store of all members, and no payment."""
+    operate("rm -f province.store; dujiang config set site marker=before; dujiang store backup province.store")
+    with Payments():
+        operate("dujiang config set site marker=after")
+
+    servers.upload("province.store", SURVIVOR)
+    runbooks.follow("StoreRestore", "Restore a backup")
+
+    wait_healthy()
+    for url in servers.CONTROL_URLS.split(","):
+        config = wait_for(url, lambda: query("get", "config", "site", "--control", url))
+        assert config["spec"]["values"]["marker"] == "before", config
+    with Payments():
+        wait_for_doctor()
+    payments.verify()
+
+
+def region():
+    """Chengdu is cut off, acknowledges more payments, and fails. Guiyang recovers alone, and Chengdu returns."""
+    # The survivor has been a primary before, and must not pass for the last one.
+    operate("dujiang platform failback")
+    wait_healthy()
+    operate("dujiang move unit-1 --to guiyang-1")
+    operate("dujiang platform failback")
+    on(SURVIVOR, "rm -f li.pem wang.pem")
+    gaps.register_officers()
+    deploy_site("second")
+    wait_healthy()
+
+    # Payments to other banks need no other unit, and unit-2 commits nothing during the partition.
+    with Payments("--mix", "payments=100") as load:
+        with servers.regions_partitioned():
+            load.wait(["unit-1"])
+            servers.power_off(CHENGDU)
+
+        runbooks.follow("RegionLoss", "Get certificates")
+        runbooks.follow("RegionLoss", "Recover without a quorum")
+        wait_for("the gaps", lambda: all("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
+        missing = resume_payments()
+        load.wait()
+
+        assert query("unit", "losses", "unit-1")["unknown"], "the report must not claim to be complete"
+        assert releases_of_site(SURVIVOR) >= {"first", "second"}
+
+        servers.power_on(CHENGDU)
+        runbooks.follow("RegionLoss", "Fail back")
+        status = wait_healthy()
+        assert all(view["unit"]["status"]["home"] == view["unit"]["spec"]["home"] for view in status["units"].values())
+        load.wait()
+
+    runbooks.follow("RegionLoss", "Report the losses")
+    reports = {unit: query("unit", "losses", unit) for unit in UNITS}
+    assert not any(report["unknown"] for report in reports.values()), reports
+
+    # The bank stores a key with a prefix for its caller.
+    listed = {record["key"].split()[-1] for record in reports["unit-1"]["lost"] if record["key"]}
+    assert missing <= listed, (missing, listed)
+    runbooks.follow("RegionLoss", "Acknowledge the loss")
+    payments.verify()
+    wait_for_doctor()
+
+
+def resume_payments():
+    """The bank refuses until the lost payments are entered again and every source has exported. Returns the payments' keys."""
+    gaps.write_records()
+    findings = gaps.failed_verification()
+    missing = set(re.findall(r"not in the ledger: \S+ (\S+)", findings))
+    assert {payments.acknowledged()[key] for key in missing} == {"unit-1"}, findings
+
+    operate("dujiang-bank-tools discrepancies dismiss gap --token gu.jwt --reason premature")
+    refused_approval = "dujiang-bank-tools discrepancies dismiss gap --approve --token shen.jwt --reason premature 2>&1 | grep restore.gap_unverified"
+    operate(refused_approval)
+
+    # No ATM has ever paid, so nothing in the ledger points to that source.
+    gaps.repeat_payments()
+    gaps.write_records(omitted="atm")
+    assert "no export of: atm;" in gaps.failed_verification()
+    operate(refused_approval)
+
+    gaps.write_records()
+    runbooks.follow("RegionLoss", "Resume payments")
+    return missing
+
+
+def support():
+    """Plants a secret and a customer's number in resources and logs, and looks for them and for the real keys in a bundle."""
+    secret, customer = "planted7secret", "510104199001011234"
+    run("dujiang", "secret", "set", "site", "password", stdin=secret)
+    operate(f"dujiang config set site blocked={customer}")
+    operate(f"! dujiang db psql unit-1 -- -c \"SELECT '{secret} {customer}'::int\"")
+    fetch_site(f"/customers/{customer}?password={secret}")
+    for planted in [secret, customer]:
+        wait_for(f"{planted} in the logs", lambda: planted in run("dujiang", "logs", "--search", planted))
+
+    operate("dujiang support-bundle --out bundle.json")
+    text = Path("bundle.json").read_text()
+    keys = re.findall(r"[A-Za-z0-9+/]{43,}", on(SURVIVOR, f"cat {DATA}/keys/* {DATA}/keyring.json {DATA}/identity/*.pem"))
+    accounts = re.findall(r'"(\d{18})"', payments.JOURNAL.read_text())
+    assert keys and accounts
+    assert not [value for value in {secret, customer, *keys, *accounts} if value in text]
+
+    bundle = json.loads(text)
+    assert not bundle["not_collected"], bundle["not_collected"]
+    assert all(bundle["parts"][part] for part in ["status", "keys", "resources/units", "logs/agent", "logs/control", "logs/gateway"])
+
+
+def wait_healthy():
+    """Returns the status once all hosts report, all members vote, all instances are ready and all standbys stream."""
+    def observe():
+        status = query("status")
+        assert not status.get("unreadable"), status["unreadable"]
+        for name, host in status["hosts"].items():
+            assert host["reporting"] and (name not in CONTROL_HOSTS or host["member"]["state"] == "voting"), (name, host)
+        for agent in status["agents"].values():
+            assert all(instance["ready"] for instance in agent["instances"].values()), agent["instances"]
+
+        for view in status["units"].values():
+            streaming = [replica for replica in view["replicas"].values() if replica["reporting"] and (replica["report"] or {}).get("state", {}).get("streaming")]
+            assert view["unit"]["status"]["phase"]["name"] == "serving" and len(streaming) == 2, view["waiting"]
+            assert view["rpo"]["durability"]["fully_replicated"] == "True", view["rpo"]
+        return status
+
+    return wait_for("a healthy platform", observe)
+
+
+def wait_for_doctor():
+    report = wait_for("a diagnosis without failures", lambda: run("dujiang", "doctor"))
+    print(re.sub(r"^passed .*\n", "", report, flags=re.M), flush=True)
+
+
+def wait_for_expiry(hosts):
+    """Waits until the present certificates of these hosts' agents have expired."""
+    for host in hosts:
+        servers.download(host, f"{DATA}/identity/agent.pem")
+        wait_for(f"the expiry on {host}", lambda: "will expire" in run("openssl", "x509", "-checkend", "0", "-in", "agent.pem", check=False))
+
+
+def running_versions():
+    """The versions that the kernels execute. The guard of the only standby in Guiyang cannot be restarted under load."""
+    script = 'for process in /proc/[0-9]*; do grep -qsxz guard $process/cmdline || readlink $process/exe || true; done'
+    return set(re.findall(r"/versions/([^/]+)/dujiang", "".join(on_each(HOSTS, script).values())))
+
+
+def replica_inodes():
+    """A rebuild replaces these directories."""
+    inodes = on_each(HOSTS, f"find {DATA}/units -maxdepth 3 -path '*/pgdata/base' -printf '%i %p\\n' | sort")
+    assert "".join(inodes.values()).count("\n") == 3 * len(UNITS), inodes
+    return inodes
+
+
+def deploy_site(edition):
+    """An ordinary application, whose release the control servers store."""
+    Path("site").mkdir(exist_ok=True)
+    Path("site/dujiang.yaml").write_text(SITE)
+    Path("site/index.html").write_text(f"edition {edition}\n")
+    operate("dujiang app deploy site --timeout 3m")
+    wait_for("the site", lambda: edition in fetch_site("/index.html"))
+
+
+def fetch_site(path):
+    """Trusts only the CA of the installation, as a customer may."""
+    return run("curl", "-sS", "--cacert", "ca.pem", "-H", "Host: site.localhost", f"https://{ADDRESSES[SURVIVOR]}:8443{path}")
+
+
+def releases_of_site(host):
+    """The editions that one control server can deliver."""
+    editions = set()
+    for release in query("release", "list", "site-deploy"):
+        url = f"https://{ADDRESSES[host]}:7000/v1/releases/{release['metadata']['name']}/content"
+        run("curl", "-fsS", "--cacert", "li.pem", "--cert", "li.pem", "--output", "release.tar", url)
+        editions.update(re.findall(r"edition (\w+)", Path("release.tar").read_text(errors="replace")))
+    return editions

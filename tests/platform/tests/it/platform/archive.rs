@@ -1,0 +1,218 @@
+//! The control plane's repository: the conformance suite of directories and S3, and a restore from a locked bucket.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use dujiang_api::ConditionStatus;
+use dujiang_api::archive::ArchiveStatus;
+use dujiang_backup::Repository;
+use dujiang_platform::cluster::Cluster;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::backups::start_s3;
+use super::support::json_of;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+fn open(spec: &Value) -> Repository {
+    Repository::open(&serde_json::from_value(spec.clone()).unwrap()).unwrap()
+}
+
+/// Sends a request with curl's own implementation of the signature.
+async fn curl(spec: &Value, path: &str, args: &[&str]) -> Vec<u8> {
+    let field = |name: &str| spec["s3"][name].as_str().unwrap().to_owned();
+    let output = Command::new("curl")
+        .args("-fsS --noproxy * --aws-sigv4 aws:amz:local:s3 --user key:secret".split(' '))
+        .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--cacert"])
+        .arg(field("ca_file"))
+        .args(args)
+        .arg(format!("https://{}/{path}", field("endpoint")))
+        .output()
+        .await
+        .unwrap();
+
+    assert!(output.status.success(), "{path}: {output:?}");
+    output.stdout
+}
+
+/// Creates a bucket with Object Lock beside that of `spec`.
+async fn locked_bucket(mut spec: Value) -> Value {
+    curl(
+        &spec,
+        "locked",
+        &["-X", "PUT", "-H", "x-amz-bucket-object-lock-enabled: true"],
+    )
+    .await;
+    spec["s3"]["bucket"] = json!("locked");
+    spec
+}
+
+async fn conforms(repository: &Repository) {
+    assert!(repository.list("a").await.unwrap().is_empty());
+    assert_eq!(repository.get("a/b").await.unwrap(), None);
+    assert_eq!(repository.get_original("a/b").await.unwrap(), None);
+
+    for key in ["a/b", "a/b", "a/bc", "a/d/e", "ab/f"] {
+        repository.put(key, key.into(), None).await.unwrap();
+        assert_eq!(repository.get(key).await.unwrap().unwrap(), key.as_bytes());
+    }
+    assert_eq!(repository.list("a").await.unwrap(), ["b", "bc", "d"]);
+    assert_eq!(
+        repository.get_original("a/b").await.unwrap().unwrap(),
+        b"a/b"
+    );
+
+    for _ in 0..2 {
+        repository.delete("a/b").await.unwrap();
+        assert_eq!(repository.get("a/b").await.unwrap(), None);
+        assert_eq!(repository.list("a").await.unwrap(), ["bc", "d"]);
+    }
+    for key in ["", "/a", "../a", "a//b", "a?b"] {
+        assert!(repository.get(key).await.is_err(), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn directory_repository_conforms() {
+    let dir = tempfile::tempdir().unwrap();
+    conforms(&open(&json!({"path": dir.path()}))).await;
+
+    let missing = open(&json!({"path": dir.path().join("missing")}));
+    assert!(missing.get("a").await.is_err());
+}
+
+#[tokio::test]
+#[ignore = "full: needs SeaweedFS"]
+async fn s3_repository_conforms_and_locks() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_s3, plain) = start_s3(dir.path()).await;
+    let mut spec = locked_bucket(plain.clone()).await;
+    let until = Some(Timestamp::now() + SignedDuration::from_hours(1));
+
+    for (spec, is_locked) in [(&plain, false), (&spec, true)] {
+        let repository = open(spec);
+        conforms(&repository).await;
+        assert_eq!(repository.has_object_lock().await.unwrap(), is_locked);
+
+        repository
+            .put("kept/a", "original".into(), until)
+            .await
+            .unwrap();
+        let deletion = repository.delete("kept/a").await;
+        assert_eq!(deletion.is_err_and(|error| error.is_forbidden()), is_locked);
+    }
+
+    // The bucket's administrator overwrites the object, and then hides it.
+    let repository = open(&spec);
+    curl(
+        &spec,
+        "locked/dujiang/kept/a",
+        &["-X", "PUT", "-d", "forged"],
+    )
+    .await;
+    curl(&spec, "locked/dujiang/kept/a", &["-X", "DELETE"]).await;
+    assert_eq!(repository.list("kept").await.unwrap(), ["a"]);
+    assert_eq!(
+        repository.get_original("kept/a").await.unwrap().unwrap(),
+        b"original"
+    );
+
+    // A page of a listing has 1,000 entries.
+    let names: Vec<String> = (0..1_100).map(|number| format!("{number:04}")).collect();
+    for name in &names {
+        repository
+            .put(&format!("many/{name}"), vec![0], None)
+            .await
+            .unwrap();
+    }
+    assert_eq!(repository.list("many").await.unwrap(), names);
+
+    spec["s3"]["bucket"] = json!("missing");
+    assert!(open(&spec).get("a").await.is_err());
+}
+
+/// Waits until everything so far is archived, and all conditions are met.
+async fn until_archived(cluster: &Cluster) {
+    let now = Some(Timestamp::now());
+    let started = Instant::now();
+    loop {
+        let status: ArchiveStatus =
+            serde_json::from_value(json_of(cluster, "store status").await).unwrap();
+        if status.archived_at > now
+            && status
+                .conditions
+                .iter()
+                .all(|condition| condition.status == ConditionStatus::True)
+        {
+            return;
+        }
+
+        assert!(started.elapsed() < DEADLINE, "{status:#?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn restore(cluster: &Cluster, file: &Path) {
+    let key = dujiang_pki::recovery_key_file(cluster.data());
+    let args = [
+        "store",
+        "restore",
+        file.to_str().unwrap(),
+        "--recovery-key",
+        key.to_str().unwrap(),
+        "--yes",
+    ];
+
+    cluster.down().await.unwrap();
+    cluster.dujiang(&args).await.unwrap();
+    cluster.up().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: a platform and SeaweedFS"]
+async fn records_outlive_a_restore_from_s3() {
+    let cluster = Cluster::prepare().unwrap().without_applications().unwrap();
+    let file = cluster.manifest().with_file_name("downloaded.store");
+    let (_s3, plain) = start_s3(file.parent().unwrap()).await;
+    let mut spec = locked_bucket(plain).await;
+    spec["archive"] = json!({"interval_s": 10});
+    cluster
+        .edit_manifest("BackupRepository", "archive", spec.clone())
+        .unwrap();
+    cluster.up().await.unwrap();
+
+    let backup = json_of(&cluster, "store backup").await;
+    let object = backup["location"]
+        .as_str()
+        .unwrap()
+        .strip_prefix("s3://")
+        .unwrap();
+    std::fs::write(&file, curl(&spec, object, &[]).await).unwrap();
+    let deletion = open(&spec)
+        .delete(object.strip_prefix("locked/dujiang/").unwrap())
+        .await;
+    assert!(deletion.unwrap_err().is_forbidden());
+
+    let month = Timestamp::now().strftime("%Y-%m").to_string();
+    cluster
+        .dujiang(&["host", "cordon", "guiyang-1"])
+        .await
+        .unwrap();
+    until_archived(&cluster).await;
+    restore(&cluster, &file).await;
+
+    let has_cordon = |operations: Value| operations.to_string().contains("cordon-host");
+    assert!(!has_cordon(json_of(&cluster, "get operations -A").await));
+    assert!(has_cordon(
+        json_of(&cluster, &format!("get operations -A --period {month}")).await
+    ));
+    assert_eq!(
+        json_of(&cluster, "audit list --action hosts.drain").await["object"],
+        "hosts/guiyang-1"
+    );
+    assert_eq!(json_of(&cluster, "audit verify").await["first"], 1);
+    cluster.dujiang(&["evidence", "verify"]).await.unwrap();
+}

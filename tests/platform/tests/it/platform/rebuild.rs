@@ -1,0 +1,137 @@
+//! Replica rebuilds and paused WAL replay under load.
+
+use std::fs;
+
+use dujiang_api::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::status::Status;
+use dujiang_bank_tools::workload::Mix;
+use dujiang_drill::health::ClientExt as _;
+use dujiang_platform::cluster::{Cluster, TIMEOUT};
+use serde_json::Value;
+
+use super::support::{RATE, assert_clean, cluster, dc, superuser, unit};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: three rebuilds and a failover under load"]
+async fn rebuilds_replicas_and_tolerates_paused_replay() {
+    let cluster = cluster().await;
+    let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
+
+    damage_and_await_rebuild(&cluster, 1).await;
+    let status = cluster.dujiang(&["status"]).await.unwrap();
+    assert!(
+        status.contains("rebuilt unit-1 in chengdu-2") && status.contains("pg_control"),
+        "{status}"
+    );
+
+    assert_rejected(
+        &cluster,
+        &["db", "rebuild", "unit-1", "--dc", "chengdu-1"],
+        "is the primary",
+    )
+    .await;
+    let output = cluster
+        .dujiang(&["db", "rebuild", "unit-1", "--dc", "guiyang-1", "-o", "json"])
+        .await
+        .unwrap();
+    let output: Value = serde_json::from_str(&output).unwrap();
+    assert!(
+        fs::metadata(output["quarantine"]["path"].as_str().unwrap())
+            .unwrap()
+            .is_dir()
+    );
+    assert!(
+        cluster
+            .dujiang(&["audit", "list"])
+            .await
+            .unwrap()
+            .contains("units.rebuild")
+    );
+    cluster.wait_healthy().await.unwrap();
+
+    for standby in [1, 2] {
+        pause_replay(&cluster, standby).await;
+    }
+    assert!(
+        cluster
+            .dujiang(&["status"])
+            .await
+            .unwrap()
+            .contains("replay paused unit-1 in chengdu-2")
+    );
+    assert_rejected(
+        &cluster,
+        &["move", "unit-1", "--to", "chengdu-2"],
+        "is paused",
+    )
+    .await;
+    // The failover has to promote a paused standby.
+    damage_and_await_rebuild(&cluster, 0).await;
+    for standby in [1, 2] {
+        until_health(&cluster, standby, |health| {
+            health
+                .replay
+                .is_none_or(|replay| replay.mode == ReplayMode::Running)
+        })
+        .await;
+    }
+    load.stop().await.unwrap();
+    assert_clean(&cluster.verify().await.unwrap(), 60);
+}
+
+async fn until_health(
+    cluster: &Cluster,
+    number: usize,
+    condition: impl Fn(&ReplicaHealth) -> bool,
+) {
+    let missing = |status: &Status| {
+        let report = status.units[&unit(1)].replicas[&dc(number)].report.as_ref();
+        (!report.is_some_and(|report| condition(&report.health))).then(|| format!("{report:?}"))
+    };
+    cluster
+        .control()
+        .unwrap()
+        .wait_for(TIMEOUT, missing)
+        .await
+        .unwrap();
+}
+
+async fn damage_and_await_rebuild(cluster: &Cluster, number: usize) {
+    let dir = cluster
+        .data()
+        .join(format!("dc/{}/units/unit-1", dc(number)));
+    let postmaster = cluster.postmaster(&dc(number), &unit(1)).unwrap().unwrap();
+    fs::write(dir.join("pgdata/global/pg_control"), "").unwrap();
+    postmaster.kill().unwrap();
+    until_health(cluster, number, |health| health.recent_rebuilds == 1).await;
+    assert_eq!(
+        fs::read(dir.join("quarantine/global/pg_control")).unwrap(),
+        b""
+    );
+
+    cluster.wait_healthy().await.unwrap();
+}
+
+async fn pause_replay(cluster: &Cluster, number: usize) {
+    superuser(cluster, number)
+        .await
+        .batch_execute("SELECT pg_wal_replay_pause()")
+        .await
+        .unwrap();
+    until_health(cluster, number, |health| {
+        health
+            .replay
+            .is_some_and(|replay| replay.mode == ReplayMode::Paused && replay.lag_bytes > 0)
+    })
+    .await;
+}
+
+async fn assert_rejected(cluster: &Cluster, args: &[&str], expected: &str) {
+    let output = cluster.try_dujiang(args).await.unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(3) && message.contains(expected),
+        "{}: {message}",
+        output.status
+    );
+}
