@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use dujiang_hooks::environment::subdirs;
-use dujiang_install::host::HostConfig;
-use dujiang_service::{lock, proc};
+use dujiang_local::data_dir::HOST_FILE;
+use dujiang_service::{files, lock, proc};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
 
@@ -157,6 +157,13 @@ impl History {
     }
 }
 
+/// The data center in a host's configuration file. The installer's type for that file is not used, because this crate would then be
+/// compiled again after every change of the agent.
+fn configured_dc(host_dir: &Path) -> Option<String> {
+    let config: serde_json::Value = files::read_json(&host_dir.join(HOST_FILE)).ok()??;
+    config["spec"]["dc"].as_str().map(str::to_owned)
+}
+
 fn scan(dirs: &[PathBuf]) -> Replicas {
     let name = |path: &Path| {
         path.file_name()
@@ -167,8 +174,7 @@ fn scan(dirs: &[PathBuf]) -> Replicas {
     let mut replicas = Replicas::new();
 
     for host_dir in dirs.iter().flat_map(|data| hosts_in(data)) {
-        let config = HostConfig::find_in(&host_dir).ok().flatten();
-        let dc = config.map_or_else(|| name(&host_dir), |config| config.spec.dc.to_string());
+        let dc = configured_dc(&host_dir).unwrap_or_else(|| name(&host_dir));
 
         for replica in subdirs(&host_dir.join("units")).unwrap_or_default() {
             if let (Ok(dc), Ok(unit)) = (DcId::new(dc.as_str()), UnitId::new(name(&replica))) {

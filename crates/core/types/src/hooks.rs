@@ -81,6 +81,7 @@ pub struct ReconcileHooks {
 
 impl HooksSpec {
     /// Returns the validation errors, each starting with the field's name.
+    /// One message for each invalid field.
     pub fn validate(&self) -> Vec<String> {
         let mut errors = self.token.validate();
         errors.extend(
@@ -163,6 +164,7 @@ impl TokenSpec {
         }
     }
 
+    /// One message for each invalid field.
     pub fn validate(&self) -> Vec<String> {
         Vec::from_iter(
             self.request("dujiang")

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dujiang_assignment::{TaskState, WorkReport};
-use dujiang_client::{Client, Method};
 use dujiang_types::HostId;
 use dujiang_types::error::chain;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use crate::tasks::runner::{Executor, States, TaskRunner};
+use super::runner::{Executor, States, TaskRunner};
+use crate::{Client, Method};
 
 /// How often the databases are compared with the last report, and a failed report is repeated.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
