@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_postgres::backup::Repository;
-use dujiang_postgres::reconciliation::UnprovenPromotion;
-use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
+use dujiang_postgres::{
+    PostgresError, Replica, Rewind, UnprovenPromotion, Upstream, WalCompatibility,
+};
 use dujiang_types::{DcId, OperationId};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
 use tokio::time::{Instant, sleep};
@@ -122,7 +123,7 @@ pub(crate) async fn execute(
         Action::Init => replica.init().await?,
         Action::Clone { .. } => replica.copy_from(&source()?).await?,
         Action::Rewind { .. } => {
-            Box::pin(replica.rewind_with_archive(&source()?, rejoin.archive.as_ref())).await?;
+            Box::pin(Rewind::new(&replica, rejoin.archive.as_ref()).run(&source()?)).await?;
         }
         Action::Rebuild { request, .. } => replica.rebuild(&source()?, request).await?,
         Action::ResumeReplay => replica.resume_replay().await?,

@@ -12,6 +12,7 @@ use dujiang_client::Method;
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_database::import::{DumpReport, DumpTask, ImportDump};
 use dujiang_postgres::Replica;
+use dujiang_postgres::dump::Dump;
 use dujiang_service::disk_space::DiskSpace;
 use dujiang_types::UnitId;
 use serde_json::{Value, to_value};
@@ -127,7 +128,7 @@ async fn export(
     let file = spool.file();
 
     let warnings = tokio::select! {
-        warnings = Box::pin(replica.export_dump(&file)) => warnings?,
+        warnings = Box::pin(Dump::new(&replica).export(&file)) => warnings?,
         error = spool.full() => return Err(error),
     };
     let sha256 = digest(&file).await?;
@@ -152,8 +153,8 @@ async fn import(
             if digest(&file).await? != params.sha256 {
                 return Err(TaskError::from(DumpError::DigestMismatch));
             }
-            Ok(replica
-                .load_dump(&file, dump.operation.as_str(), params.replace)
+            Ok(Dump::new(&replica)
+                .load(&file, dump.operation.as_str(), params.replace)
                 .await?)
         };
 
@@ -179,7 +180,7 @@ async fn import(
 async fn is_loaded(shared: &Shared, dump: &DumpTask, task: &TaskHandle) -> bool {
     loop {
         let replica = open_replica(shared, &dump.unit).await;
-        match Box::pin(replica.has_loaded_dump(dump.operation.as_str())).await {
+        match Box::pin(Dump::new(&replica).has_loaded(dump.operation.as_str())).await {
             Ok(is_loaded) => {
                 task.set_progress(Value::Null);
                 return is_loaded;

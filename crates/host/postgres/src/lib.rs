@@ -2,6 +2,17 @@
 //!
 //! [`Replica`] executes the actions that the state machine in `dujiang_unit::agent` chooses; each module adds one group
 //! of them. PostgreSQL always runs under a [`guard`], and [`State`] is what survives a restart of the agent.
+//!
+//! Longer procedures are types of their own. They use a replica, and the replica never calls them:
+//!
+//! | Type | Purpose |
+//! |---|---|
+//! | [`backup::Repository`] | Backups, the WAL archive and restores |
+//! | [`Rewind`] | Returns a former primary to the new primary's history |
+//! | [`LogicalReplication`] | Copies a database to another unit, for an upgrade or a split |
+//! | [`dump::Dump`] | Exports and loads plain dumps |
+//! | [`Import`] | Imports an external database while that database serves |
+//! | [`reconciliation::ReplicaReconciler`] | Reconciles restored data with the application's other databases |
 
 mod amcheck;
 pub mod backup;
@@ -57,18 +68,22 @@ mod state;
 mod stats;
 pub mod test_promotion;
 mod tool_progress;
+mod unproven_promotion;
 pub mod wal;
 mod write_restriction;
 
 pub use drain::Drained;
 pub use error::PostgresError;
-pub use import::ReverseReplication;
+pub use import::{Import, ReverseReplication};
 pub use installation::Installation;
+pub use logical::LogicalReplication;
 pub use logical::divergence::DivergenceMonitor;
 pub use metrics::collect_metrics;
 pub use postmaster::PostmasterWatch;
 pub use replica::Replica;
+pub use rewind::Rewind;
 pub use settings::{ListenMode, ROLE_AGENT, ROLE_REPLICATION, Settings, Tuning};
 pub use space::{SpaceLimits, SpaceStatus};
 pub use standby::WalCompatibility;
 pub use state::{RebuildHistory, State, Upstream};
+pub use unproven_promotion::UnprovenPromotion;

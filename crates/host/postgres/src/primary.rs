@@ -11,10 +11,10 @@ use crate::config::sync_names;
 use crate::error::{PostgresError, file_error};
 use crate::lifecycle::poll_pause;
 use crate::observe::standbys;
-use crate::reconciliation::UnprovenPromotion;
 use crate::replica::{RELOAD, Replica};
 use crate::sql::{Session, field, flag, literal};
 use crate::state::State;
+use crate::unproven_promotion::UnprovenPromotion;
 use crate::wal;
 
 /// How long a setting may take to reach every process.

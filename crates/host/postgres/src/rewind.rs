@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dujiang_api::health::RepairStep;
 use dujiang_service::{files, lock};
-use dujiang_types::{DcId, Lsn};
+use dujiang_types::Lsn;
 use nix::sys::statvfs::statvfs;
 use tokio::time::{sleep, timeout};
 
@@ -40,10 +40,9 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 /// More than the size of a checkpoint record, which may continue in the next segment.
 const RECORD_OVERLAP_BYTES: u64 = 1024;
 
-/// The places outside the replica that may have a WAL segment.
+/// What is needed to find a WAL segment of the new history, on the primary or in the archive.
 struct WalSources<'a> {
     primary: &'a Session,
-    archive: Option<&'a Repository>,
     /// The primary's timeline history.
     history: History,
     /// The database's system identifier.
@@ -56,63 +55,49 @@ impl WalSources<'_> {
     }
 }
 
-impl Replica {
-    /// Creates a replication slot for each of the other replicas, named by `members`, on a standby that is about to be promoted.
-    ///
-    /// A slot retains the WAL from the standby's last restartpoint, which is what a rewind of the former primary replays.
-    pub async fn reserve_wal(&self, members: &[DcId]) -> Result<(), PostgresError> {
-        let names: Vec<String> = members
-            .iter()
-            .map(|member| literal(&slot_name(member)))
-            .collect();
-        let sql = format!(
-            "SELECT pg_create_physical_replication_slot(name, true) FROM unnest(ARRAY[{}]::name[]) AS name
-             WHERE name NOT IN (SELECT slot_name FROM pg_replication_slots)",
-            names.join(", ")
-        );
+/// Rewinds one replica.
+#[derive(Debug, Clone, Copy)]
+pub struct Rewind<'a> {
+    replica: &'a Replica,
+    archive: Option<&'a Repository>,
+}
 
-        let session = self.session().await?;
-        session.rows("create the slots", &sql).await.map(drop)
+impl<'a> Rewind<'a> {
+    /// WAL that the new primary has removed is read from `archive`, which is `None` for a unit without a backup repository.
+    pub fn new(replica: &'a Replica, archive: Option<&'a Repository>) -> Self {
+        Self { replica, archive }
     }
 
-    /// [`Self::rewind_with_archive`] for a unit without a backup repository.
-    pub async fn rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
-        Box::pin(self.rewind_with_archive(from, None)).await
-    }
-
-    /// Archives diverged WAL and rewinds to the history of `from`. WAL that `from` has removed is read from `archive`.
+    /// Archives diverged WAL and rewinds to the history of `from`.
     ///
     /// # Errors
     /// If the WAL is gone, or anything fails once `pg_rewind` has started, the data is marked as broken and must be cloned.
-    pub async fn rewind_with_archive(
-        &self,
-        from: &Upstream,
-        archive: Option<&Repository>,
-    ) -> Result<(), PostgresError> {
-        let fork = Box::pin(self.archive_diverged(from)).await?;
-        let primary = self.connect_upstream(from).await?;
+    pub async fn run(self, from: &Upstream) -> Result<(), PostgresError> {
+        let fork = Box::pin(self.replica.archive_diverged(from)).await?;
+        let primary = self.replica.connect_upstream(from).await?;
 
-        let result = Box::pin(self.rewind_stopped(from, &primary, archive, fork)).await;
-        self.remove_fetched_wal().await?;
+        let result = Box::pin(self.rewind_stopped(from, &primary, fork)).await;
+        self.replica.remove_fetched_wal().await?;
         result
     }
 
     async fn rewind_stopped(
-        &self,
+        self,
         from: &Upstream,
         primary: &Session,
-        archive: Option<&Repository>,
         fork: Option<Lsn>,
     ) -> Result<(), PostgresError> {
-        self.ensure_slot(primary).await?;
-        let redo = match self.collect_wal(primary, archive, fork).await {
+        self.replica.ensure_slot(primary).await?;
+        let redo = match self.collect_wal(primary, fork).await {
             Ok(redo) => redo,
             // The primary is unreachable. The data is intact, so the caller retries.
-            Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => {
+            Err(error)
+                if error.is_transient() && self.replica.connect_upstream(from).await.is_err() =>
+            {
                 return Err(error);
             }
             Err(error) => {
-                self.update_state(State::invalidate_data).await?;
+                self.replica.update_state(State::invalidate_data).await?;
                 return Err(error);
             }
         };
@@ -130,30 +115,26 @@ impl Replica {
 
         let consistent_at = flush_lsn(primary).await?;
         self.catch_up(from, redo, consistent_at).await?;
-        self.update_state(|state| state.broken = false).await
+        self.replica
+            .update_state(|state| state.broken = false)
+            .await
     }
 
-    fn own_slot_sql(&self) -> String {
-        let name = literal(&slot_name(&self.settings.member));
+    fn own_slot_sql(self) -> String {
+        let name = literal(&slot_name(&self.replica.settings.member));
         format!("FROM pg_replication_slots WHERE slot_name = {name}")
     }
 
     /// Fetches the segments that the replay will need and that the primary's slot does not retain. Returns the redo point.
-    async fn collect_wal(
-        &self,
-        primary: &Session,
-        archive: Option<&Repository>,
-        fork: Option<Lsn>,
-    ) -> Result<Lsn, PostgresError> {
+    async fn collect_wal(self, primary: &Session, fork: Option<Lsn>) -> Result<Lsn, PostgresError> {
         let Some(fork) = fork else {
-            return Ok(self.control_data().await?.redo);
+            return Ok(self.replica.control_data().await?.redo);
         };
 
         let sql = "SELECT system_identifier, timeline_id FROM pg_control_system(), pg_control_checkpoint()";
         let control = primary.row("read the upstream's control file", sql).await?;
         let sources = WalSources {
             primary,
-            archive,
             history: upstream_history(primary).await?,
             system: field(&control, 0).unwrap_or_default(),
         };
@@ -165,10 +146,11 @@ impl Replica {
                 .await?;
         }
 
-        self.remove_fetched_wal().await?;
-        self.settings
+        self.replica.remove_fetched_wal().await?;
+        self.replica
+            .settings
             .installation
-            .create_dir(&self.fetched_wal_dir())?;
+            .create_dir(&self.replica.fetched_wal_dir())?;
 
         let redo = self.common_redo(&sources, fork).await?;
         let first = redo.0 / SEGMENT_BYTES;
@@ -188,11 +170,11 @@ impl Replica {
                     total_bytes: Some((retained - first) * SEGMENT_BYTES),
                     activity: 0,
                 };
-                self.report_progress(RepairStep::FetchWal, sample);
+                self.replica.report_progress(RepairStep::FetchWal, sample);
 
                 // From the fork's segment on, the replica's own files hold the diverged history.
                 let name = sources.file_name(segment);
-                if segment < fork.0 / SEGMENT_BYTES && self.pg_wal().join(&name).exists() {
+                if segment < fork.0 / SEGMENT_BYTES && self.replica.pg_wal().join(&name).exists() {
                     self.copy_own_segment(&name).await?;
                 } else {
                     self.fetch_segment(&sources, segment).await?;
@@ -203,8 +185,8 @@ impl Replica {
     }
 
     /// Fails if fetching `bytes` of WAL would take more than half of the free space, which the host's other databases need too.
-    fn check_room(&self, bytes: u64) -> Result<(), PostgresError> {
-        let dir = &self.settings.dir;
+    fn check_room(self, bytes: u64) -> Result<(), PostgresError> {
+        let dir = &self.replica.settings.dir;
         let disk = statvfs(dir).map_err(|errno| file_error("measure", dir)(errno.into()))?;
         let free = disk.blocks_available().saturating_mul(disk.fragment_size());
         if bytes <= free / 2 {
@@ -219,14 +201,14 @@ impl Replica {
     }
 
     /// The number of the first segment that this replica's slot retains on the primary. Replaces a slot that was invalidated.
-    async fn first_retained_segment(&self, primary: &Session) -> Result<u64, PostgresError> {
+    async fn first_retained_segment(self, primary: &Session) -> Result<u64, PostgresError> {
         // A slot that is over its limit would lose its WAL at the next checkpoint.
         let slot = self.own_slot_sql();
         let release = format!(
             "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'unreserved' AND NOT active"
         );
         primary.rows("drop an old slot", &release).await?;
-        self.ensure_slot(primary).await?;
+        self.replica.ensure_slot(primary).await?;
 
         let row = primary
             .row("read the slot", &format!("SELECT restart_lsn {slot}"))
@@ -239,13 +221,13 @@ impl Replica {
     ///
     /// Usually the control file names that checkpoint. But a former primary may have completed another checkpoint after the
     /// fork, and removed its older WAL. `pg_rewind` reads that WAL, so the search restores the segments that it passes.
-    async fn common_redo(&self, sources: &WalSources<'_>, fork: Lsn) -> Result<Lsn, PostgresError> {
-        let control = self.control_data().await?;
+    async fn common_redo(self, sources: &WalSources<'_>, fork: Lsn) -> Result<Lsn, PostgresError> {
+        let control = self.replica.control_data().await?;
         if control.checkpoint.flushed < fork {
             return Ok(control.redo);
         }
 
-        let pg_wal = self.pg_wal();
+        let pg_wal = self.replica.pg_wal();
         let own = wal::read_history(&pg_wal, control.timeline())
             .map_err(file_error("read the history in", &pg_wal))?;
         let fork_segment = fork.0 / SEGMENT_BYTES;
@@ -277,15 +259,16 @@ impl Replica {
     /// The redo point of the last checkpoint record in a range of the local WAL.
     ///
     /// `pg_waldump` fails for a range in which no record starts. Overlooking a checkpoint only makes the rewind keep more WAL.
-    async fn last_redo_between(&self, timeline: u32, start: Lsn, end: Lsn) -> Option<Lsn> {
+    async fn last_redo_between(self, timeline: u32, start: Lsn, end: Lsn) -> Option<Lsn> {
         let args = [
             "--rmgr=XLOG",
-            &format!("--path={}", self.pg_wal().display()),
+            &format!("--path={}", self.replica.pg_wal().display()),
             &format!("--timeline={timeline}"),
             &format!("--start={start}"),
             &format!("--end={end}"),
         ];
         let records = self
+            .replica
             .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
             .await
             .ok()?;
@@ -299,34 +282,36 @@ impl Replica {
     }
 
     /// A hard link would not do, because `pg_rewind` overwrites files in place.
-    async fn copy_own_segment(&self, name: &str) -> Result<(), PostgresError> {
-        let own = self.pg_wal().join(name);
-        let copy = self.fetched_wal_dir().join(name);
-        let installation = self.settings.installation.clone();
+    async fn copy_own_segment(self, name: &str) -> Result<(), PostgresError> {
+        let own = self.replica.pg_wal().join(name);
+        let copy = self.replica.fetched_wal_dir().join(name);
+        let installation = self.replica.settings.installation.clone();
 
-        self.run_blocking(move |_| {
-            fs::copy(&own, &copy).map_err(file_error("copy", &own))?;
-            installation.chown(&copy)
-        })
-        .await
+        self.replica
+            .run_blocking(move |_| {
+                fs::copy(&own, &copy).map_err(file_error("copy", &own))?;
+                installation.chown(&copy)
+            })
+            .await
     }
 
     /// Copies a complete segment from the primary, or else from the archive. Returns the new file.
     async fn fetch_segment(
-        &self,
+        self,
         sources: &WalSources<'_>,
         segment: u64,
     ) -> Result<PathBuf, PostgresError> {
         let name = sources.file_name(segment);
-        let path = self.fetched_wal_dir().join(&name);
+        let path = self.replica.fetched_wal_dir().join(&name);
 
         if let Some(content) = read_segment(sources.primary, &name).await? {
             let file = path.clone();
-            self.run_blocking(move |_| {
-                fs::write(&file, content).map_err(file_error("write", &file))
-            })
-            .await?;
-            self.settings.installation.chown(&path)?;
+            self.replica
+                .run_blocking(move |_| {
+                    fs::write(&file, content).map_err(file_error("write", &file))
+                })
+                .await?;
+            self.replica.settings.installation.chown(&path)?;
 
             // The primary may have recycled the file while it was read.
             if wal::is_written(&path, Lsn(segment * SEGMENT_BYTES)).unwrap_or(false) {
@@ -334,35 +319,38 @@ impl Replica {
             }
         }
 
-        match sources.archive {
+        match self.archive {
             Some(archive) if archive.get_segment(sources.system, &name, &path).await? => Ok(path),
             _ => Err(PostgresError::WalRemoved(name)),
         }
     }
 
     /// Moves the fetched segments into `pg_wal`, durably.
-    async fn install_fetched_wal(&self) -> Result<(), PostgresError> {
-        let dir = self.fetched_wal_dir();
-        let pg_wal = self.pg_wal();
-        self.run_blocking(move |_| {
-            move_files(&dir, &pg_wal).map_err(file_error("move WAL into", &pg_wal))
-        })
-        .await
+    async fn install_fetched_wal(self) -> Result<(), PostgresError> {
+        let dir = self.replica.fetched_wal_dir();
+        let pg_wal = self.replica.pg_wal();
+        self.replica
+            .run_blocking(move |_| {
+                move_files(&dir, &pg_wal).map_err(file_error("move WAL into", &pg_wal))
+            })
+            .await
     }
 
-    async fn run_pg_rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
-        self.install_certificate()?;
-        self.files.write_tool_password(&self.settings, from)?;
+    async fn run_pg_rewind(self, from: &Upstream) -> Result<(), PostgresError> {
+        self.replica.install_certificate()?;
+        self.replica
+            .files
+            .write_tool_password(&self.replica.settings, from)?;
 
         let connection = conninfo(
-            &self.files,
+            &self.replica.files,
             from,
-            &self.files.tool_password(),
+            &self.replica.files.tool_password(),
             REWINDING,
             Some("postgres"),
         );
-        let data = self.pgdata().display().to_string();
-        let config = self.files.main().display().to_string();
+        let data = self.replica.pgdata().display().to_string();
+        let config = self.replica.files.main().display().to_string();
         let args = [
             "--target-pgdata",
             &data,
@@ -373,9 +361,10 @@ impl Replica {
             "--no-ensure-shutdown",
         ];
 
-        lock(&self.monitor).detector.rewind();
-        self.update_state(State::invalidate_data).await?;
-        self.run_copy_tool(RepairStep::Rewind, "pg_rewind", &args, NO_TIMEOUT)
+        lock(&self.replica.monitor).detector.rewind();
+        self.replica.update_state(State::invalidate_data).await?;
+        self.replica
+            .run_copy_tool(RepairStep::Rewind, "pg_rewind", &args, NO_TIMEOUT)
             .await
     }
 
@@ -384,7 +373,7 @@ impl Replica {
     /// Consistency requires the WAL that the source wrote during the rewind. A detached start would wait for
     /// it forever.
     async fn catch_up(
-        &self,
+        self,
         from: &Upstream,
         redo: Lsn,
         consistent_at: Lsn,
@@ -394,32 +383,37 @@ impl Replica {
             target_timeline: None,
             sync_set: None,
             open: false,
-            ..self.state()
+            ..self.replica.state()
         };
-        self.files.write_as(&self.settings, &streaming, REWINDING)?;
+        self.replica
+            .files
+            .write_as(&self.replica.settings, &streaming, REWINDING)?;
 
         let replay = async {
-            self.start_configured().await?;
+            self.replica.start_configured().await?;
             self.wait_for_consistency(from).await
         };
-        let measure = || self.measure_recovery(redo, Some(consistent_at));
-        let consistent = self.run_step(RepairStep::Replay, measure, replay).await;
+        let measure = || self.replica.measure_recovery(redo, Some(consistent_at));
+        let consistent = self
+            .replica
+            .run_step(RepairStep::Replay, measure, replay)
+            .await;
 
-        self.stop_gracefully(STOP_TIMEOUT).await?;
+        self.replica.stop_gracefully(STOP_TIMEOUT).await?;
         consistent
     }
 
-    async fn wait_for_consistency(&self, from: &Upstream) -> Result<(), PostgresError> {
-        let primary = self.connect_upstream(from).await?;
-        while self.session().await.is_err() {
-            if self.is_stopped().await? {
+    async fn wait_for_consistency(self, from: &Upstream) -> Result<(), PostgresError> {
+        let primary = self.replica.connect_upstream(from).await?;
+        while self.replica.session().await.is_err() {
+            if self.replica.is_stopped().await? {
                 return Err(PostgresError::State(
                     "PostgreSQL stopped before reaching consistency".to_owned(),
                 ));
             }
 
             // Fails early if the upstream is down or has removed the WAL.
-            if !self.ensure_slot(&primary).await? {
+            if !self.replica.ensure_slot(&primary).await? {
                 return Err(PostgresError::State(
                     "the upstream has removed the required WAL".to_owned(),
                 ));

@@ -11,7 +11,6 @@ use dujiang_types::{SlotRange, tolerant};
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
-use crate::logical::publisher::check_no_large_objects;
 use crate::replica::Replica;
 use crate::sql::{Session, field, flag, literal};
 
@@ -133,8 +132,8 @@ impl Replica {
         session.rows("commit the split", "COMMIT").await.map(drop)
     }
 
-    /// Reduces a writable copy to `slots` with the application's split hooks, and ends what its database was doing at the
-    /// restored time: logical replication, or the cleanup of a split. A repetition changes nothing.
+    /// Reduces a writable copy to `slots` with the application's split hooks, and finishes the cleanup of a split that was
+    /// running at the restored time. Logical replication must have ended. A repetition changes nothing.
     ///
     /// `is_new` is passed to the `prepare` hook. It must be false for exactly one of the copies of a database.
     ///
@@ -157,7 +156,6 @@ impl Replica {
             )));
         }
 
-        self.end_replication().await?;
         self.clean_up_copy(&session, hooks).await?;
         self.release_slots(&session, hooks, &kept, is_new).await?;
         self.clean_up_copy(&session, hooks).await?;
@@ -184,28 +182,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends every session that could write, and proves that the closed fence is replicated. No commit of the application
-    /// can follow.
-    pub async fn seal(&self) -> Result<(), PostgresError> {
-        if self.drain_sidecars().await.is_none() {
-            return Err(PostgresError::State(
-                "a transaction did not finish in time; `dujiang db sessions` shows it".to_owned(),
-            ));
-        }
-
-        let session = self.new_session().await?;
-        self.end_sessions(&session).await?;
-        check_no_large_objects(&session).await
-    }
-
-    /// Like [`Self::seal`], for a restore. It also ends a transaction that does not finish in time.
+    /// Ends every session that could write, and proves that the closed fence is replicated. Unlike the seal of a cutover, it
+    /// also ends a transaction that does not finish in time.
     pub async fn close_to_application(&self) -> Result<(), PostgresError> {
         let _drained = self.drain_sidecars().await;
         let session = self.new_session().await?;
         self.end_sessions(&session).await
     }
 
-    async fn end_sessions(&self, session: &Session) -> Result<(), PostgresError> {
+    /// Proves that the closed fence is replicated, and ends every session that could write. Fails if the fence is open.
+    pub(crate) async fn end_sessions(&self, session: &Session) -> Result<(), PostgresError> {
         let deadline = Instant::now() + TERMINATION_TIMEOUT;
         if !session
             .exists(

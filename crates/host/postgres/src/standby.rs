@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_pki::Identity;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
-use dujiang_types::{Lsn, Position};
+use dujiang_types::{DcId, Lsn, Position};
 use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -266,6 +266,24 @@ impl Replica {
         let local_history = wal::read_history(&pg_wal, local.timeline)
             .map_err(file_error("read the history in", &pg_wal))?;
         Ok(history.fork(local, &local_history))
+    }
+
+    /// Creates a replication slot for each of the other replicas, named by `members`, on a standby that is about to be promoted.
+    ///
+    /// A slot retains the WAL from the standby's last restartpoint, which is what a rewind of the former primary replays.
+    pub async fn reserve_wal(&self, members: &[DcId]) -> Result<(), PostgresError> {
+        let names: Vec<String> = members
+            .iter()
+            .map(|member| literal(&slot_name(member)))
+            .collect();
+        let sql = format!(
+            "SELECT pg_create_physical_replication_slot(name, true) FROM unnest(ARRAY[{}]::name[]) AS name
+             WHERE name NOT IN (SELECT slot_name FROM pg_replication_slots)",
+            names.join(", ")
+        );
+
+        let session = self.session().await?;
+        session.rows("create the slots", &sql).await.map(drop)
     }
 
     /// Ensures this replica's slot on the upstream. Returns false if the slot had been invalidated and was

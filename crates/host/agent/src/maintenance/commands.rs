@@ -8,7 +8,8 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
 use dujiang_database::series::BackupType;
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy, restore};
-use dujiang_postgres::{PostgresError, exchange};
+use dujiang_postgres::reconciliation::ReplicaReconciler;
+use dujiang_postgres::{Import, LogicalReplication, PostgresError, exchange};
 use dujiang_service::lock;
 use dujiang_types::hooks::HooksSpec;
 use serde_json::{Value, json};
@@ -83,13 +84,19 @@ impl Maintenance {
             Command::Reconcile(request) => {
                 let server = Box::pin(self.open_writable(&request.copy)).await?;
                 let hooks = self.hooks()?;
-                json!(Box::pin(server.replica().reconcile(&request, &hooks)).await?)
+                json!(
+                    Box::pin(
+                        ReplicaReconciler::new(server.replica()).reconcile_copy(&request, &hooks)
+                    )
+                    .await?
+                )
             }
             Command::CheckCopy(request) => {
                 let server = Box::pin(self.open_writable(&request.copy)).await?;
                 let hooks = self.hooks()?;
                 let unresolved =
-                    Box::pin(server.replica().check_restored(&request, &hooks)).await?;
+                    Box::pin(ReplicaReconciler::new(server.replica()).check_copy(&request, &hooks))
+                        .await?;
 
                 // An activation stops the server at once, and the hooks may have committed asynchronously.
                 server.replica().checkpoint().await?;
@@ -181,9 +188,11 @@ impl Maintenance {
             }
             Command::PrepareMove { to, .. } => json!(Box::pin(self.prepare_move(to)).await?),
             Command::Checkpoint => json!(self.replica.checkpoint().await?),
-            Command::CheckReplicable => json!(self.replica.check_replicable().await?),
+            Command::CheckReplicable => {
+                json!(LogicalReplication::new(&self.replica).check().await?)
+            }
             Command::CheckImport { source, replace } => {
-                json!(Box::pin(self.replica.check_import(&source, replace)).await?)
+                json!(Box::pin(Import::check(&self.replica, &source, replace)).await?)
             }
             Command::Import {
                 revision,

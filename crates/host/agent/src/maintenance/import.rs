@@ -8,7 +8,7 @@ use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::ImportCommand;
 use dujiang_database::replication::{LinkStatus, ReplicationState};
-use dujiang_postgres::{DivergenceMonitor, PostgresError};
+use dujiang_postgres::{DivergenceMonitor, Import, LogicalReplication, PostgresError};
 use dujiang_service::lock;
 use dujiang_types::{Epoch, Revision};
 use serde_json::{Value, json};
@@ -88,7 +88,8 @@ impl Maintenance {
             let record = self.import_record(&self.resources.borrow());
             if let Some(record) = record {
                 // The step itself reports an unreachable source.
-                let blockers = Box::pin(self.replica.import_blockers(&record.import)).await;
+                let blockers =
+                    Box::pin(Import::new(&self.replica, &record.import).blockers()).await;
                 report(blockers.unwrap_or_default());
             }
         }
@@ -101,34 +102,34 @@ impl Maintenance {
     ) -> Result<Value, PostgresError> {
         use DatabaseImportStage::{Abandoned, Copying, RolledBack, Switched};
 
-        let replica = &self.replica;
+        let steps = Import::new(&self.replica, import);
         Ok(match (step, import.stage) {
             (ImportCommand::Copy { replace }, Copying) => {
-                json!(Box::pin(replica.copy_import(import, replace)).await?)
+                json!(Box::pin(steps.copy(replace)).await?)
             }
             (ImportCommand::Compare, Copying) => {
-                json!(Box::pin(replica.compare_import(import)).await?)
+                json!(Box::pin(steps.compare()).await?)
             }
             (ImportCommand::PrepareReverse, Copying) => {
-                json!(Box::pin(replica.prepare_import_cutover(import)).await?)
+                json!(Box::pin(steps.prepare_cutover()).await?)
             }
             (ImportCommand::TakeOver, Copying) => {
-                json!(Box::pin(replica.take_over_import(import)).await?)
+                json!(Box::pin(steps.take_over()).await?)
             }
             (ImportCommand::PrepareRollback, Switched) => {
-                json!(Box::pin(replica.check_import_rollback(import)).await?)
+                json!(Box::pin(steps.check_rollback()).await?)
             }
             (ImportCommand::HandBack, Switched) => {
-                json!(Box::pin(replica.hand_back_import(import)).await?)
+                json!(Box::pin(steps.hand_back()).await?)
             }
             (ImportCommand::Release, Switched | RolledBack | Abandoned) => {
-                json!(Box::pin(replica.release_source(import)).await?)
+                json!(Box::pin(steps.release_source()).await?)
             }
             (ImportCommand::Discard, RolledBack | Abandoned) => {
-                json!(Box::pin(replica.discard_import(import)).await?)
+                json!(Box::pin(steps.discard()).await?)
             }
             (ImportCommand::Discard, Copying) => {
-                json!(Box::pin(replica.recover_import(import)).await?)
+                json!(Box::pin(steps.recover()).await?)
             }
             _ => return Err(ended()),
         })
@@ -158,7 +159,7 @@ impl Maintenance {
             let mut monitor = DivergenceMonitor::default();
             loop {
                 let status =
-                    Box::pin(self.replica.import_status(&record.import, &mut monitor)).await;
+                    Box::pin(Import::new(&self.replica, &record.import).status(&mut monitor)).await;
                 *lock(&self.import_status) = status.ok();
                 sleep(RETRY_DELAY).await;
             }
@@ -202,10 +203,12 @@ impl Maintenance {
             if import.stage == DatabaseImportStage::RolledBack {
                 Box::pin(self.enforce_record()).await?;
             }
-            return self.replica.release_source(import).await;
+            return Import::new(&self.replica, import).release_source().await;
         }
 
-        let replication = self.replica.reverse_replication(import).await?;
+        let replication = Import::new(&self.replica, import)
+            .reverse_replication()
+            .await?;
         if import.epoch != record.epoch {
             return Ok(());
         }
@@ -232,7 +235,11 @@ impl Maintenance {
         }
 
         // The slot is inactive between two replays. Its lag keeps growing while one hangs.
-        let slot = self.replica.replication_report().await.ok()?.slot;
+        let slot = LogicalReplication::new(&self.replica)
+            .report()
+            .await
+            .ok()?
+            .slot;
         Some(match slot {
             Some(slot) if slot.state != ReplicationState::Failed => LinkStatus {
                 state: status.state,

@@ -11,6 +11,7 @@ use dujiang_api::unit::Phase;
 use dujiang_database::replication::ReplicationReport;
 use dujiang_postgres::DivergenceMonitor;
 use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
+use dujiang_postgres::reconciliation::ReplicaReconciler;
 use dujiang_service::lock;
 use dujiang_types::Epoch;
 use futures_util::future::join_all;
@@ -87,7 +88,9 @@ impl Maintenance {
         let hooks = application.spec.hooks.as_ref()?.reconcile.as_ref()?;
 
         // A failed call must not clear the status.
-        let counted = self.replica.unresolved(hooks).await;
+        let counted = ReplicaReconciler::new(&self.replica)
+            .unresolved(hooks)
+            .await;
         counted.or_else(|| lock(&self.inspection).as_ref()?.unresolved)
     }
 

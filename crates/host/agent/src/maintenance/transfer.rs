@@ -6,7 +6,8 @@ use std::time::Duration;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::reconciliation::Peer;
-use dujiang_postgres::PostgresError;
+use dujiang_postgres::reconciliation::ReplicaReconciler;
+use dujiang_postgres::{LogicalReplication, PostgresError};
 use dujiang_service::lock;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::{Epoch, Revision};
@@ -168,7 +169,7 @@ impl Maintenance {
             && !is_importing
             && before.is_none_or(|before| before.link().is_some() || before.import().is_some())
         {
-            self.replica.end_replication().await?;
+            LogicalReplication::new(&self.replica).end().await?;
         }
 
         *enforced = Some(unit.clone());
@@ -235,7 +236,7 @@ impl Maintenance {
         let slots = self.current_unit()?.spec.slots.clone();
         let hooks = self.hooks()?;
         let report = Box::pin(
-            self.replica
+            ReplicaReconciler::new(&self.replica)
                 .reconcile_promotion(&operation, slots, peers, &hooks),
         )
         .await?;
@@ -253,20 +254,21 @@ impl Maintenance {
 
     async fn run_step(&self, step: TransferCommand) -> Result<Value, PostgresError> {
         let replica = &self.replica;
+        let replication = LogicalReplication::new(replica);
         let hooks = self.split_hooks();
         Ok(match step {
             TransferCommand::Confirm => Value::Null,
-            TransferCommand::Publish => json!(replica.publish().await?),
-            TransferCommand::Copy(source) => json!(replica.copy_from_publisher(&source).await?),
-            TransferCommand::Progress => json!(replica.copy_progress().await?),
+            TransferCommand::Publish => json!(replication.publish().await?),
+            TransferCommand::Copy(source) => json!(replication.copy_from(&source).await?),
+            TransferCommand::Progress => json!(replication.copy_progress().await?),
             TransferCommand::Compare(source) => {
-                json!(Box::pin(replica.compare_with(&source)).await?)
+                json!(Box::pin(replication.compare_with(&source)).await?)
             }
             TransferCommand::PrepareReverse(target) => {
-                json!(replica.prepare_reverse(&target).await?)
+                json!(replication.prepare_reverse(&target).await?)
             }
-            TransferCommand::CatchUp(source) => json!(replica.catch_up_with(&source).await?),
-            TransferCommand::Seal => json!(replica.seal().await?),
+            TransferCommand::CatchUp(source) => json!(replication.catch_up_with(&source).await?),
+            TransferCommand::Seal => json!(replication.seal().await?),
             TransferCommand::Close => json!(replica.close_to_application().await?),
             TransferCommand::Reconcile { operation, peers } => {
                 Box::pin(self.reconcile_promotion(operation, peers)).await?
@@ -277,7 +279,7 @@ impl Maintenance {
                 split,
             } => {
                 json!(
-                    replica
+                    replication
                         .take_over(
                             &source,
                             &token,
@@ -286,7 +288,7 @@ impl Maintenance {
                         .await?
                 )
             }
-            TransferCommand::Follow(unit) => json!(replica.follow_publisher(&unit).await?),
+            TransferCommand::Follow(unit) => json!(replication.follow(&unit).await?),
             TransferCommand::CleanUp => json!(self.clean_up_split().await?),
         })
     }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_postgres::backup::Repository;
-use dujiang_postgres::reconciliation::UnprovenPromotion;
-use dujiang_postgres::{PostgresError, Upstream, WalCompatibility};
+use dujiang_postgres::{PostgresError, UnprovenPromotion, Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_types::DcId;
 use dujiang_unit::agent::{self, Action, Process};

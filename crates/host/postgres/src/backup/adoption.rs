@@ -38,42 +38,41 @@ fn check_sql(slots: &str) -> String {
     )
 }
 
-impl Replica {
-    /// Gives the stopped data directory `data` this replica's names and passwords, and a fence that any record supersedes.
-    pub(super) async fn adopt_restored(
-        &self,
-        data: &Path,
-        source: &BackupSource,
-    ) -> Result<(), PostgresError> {
-        let application = self.settings.application.as_str();
-        if source.application.as_str() != application {
-            let old = identifier(source.application.as_str());
-            let new = identifier(application);
-            let rename = format!(
-                "{SESSION}ALTER DATABASE {old} RENAME TO {new}; ALTER ROLE {old} RENAME TO {new};
-                 ALTER ROLE {ROLE_DBA} SET role = {new};\n\n"
-            );
-            self.single_user(data, "postgres", rename).await?;
-        }
-
-        let mut statements = vec![SESSION.to_owned()];
-        if !source.slots.is_empty() {
-            // A database that has never taken part in a transfer has no row.
-            let slots = literal(&multirange(&source.slots));
-            statements.push(check_sql(&slots));
-            statements.push(format!(
-                "INSERT INTO dujiang.slots AS fence (generation, admitted, owned) VALUES (0, {slots}, {slots})
-                 ON CONFLICT (only_row) DO UPDATE SET owned = fence.owned + excluded.owned;"
-            ));
-        }
-        statements.push(format!(
-            "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned;
-             UPDATE pg_subscription SET subenabled = false; {}\n\n",
-            // A promotion that was pending at that time is still to be reconciled.
-            self.all_roles_sql(self.due_secret_version()) + &self.login_sql()
-        ));
-
-        self.single_user(data, application, statements.concat())
-            .await
+/// Gives the stopped data directory `data` the replica's names and passwords, and a fence that any record supersedes.
+pub(super) async fn adopt_restored(
+    replica: &Replica,
+    data: &Path,
+    source: &BackupSource,
+) -> Result<(), PostgresError> {
+    let application = replica.settings.application.as_str();
+    if source.application.as_str() != application {
+        let old = identifier(source.application.as_str());
+        let new = identifier(application);
+        let rename = format!(
+            "{SESSION}ALTER DATABASE {old} RENAME TO {new}; ALTER ROLE {old} RENAME TO {new};
+             ALTER ROLE {ROLE_DBA} SET role = {new};\n\n"
+        );
+        replica.single_user(data, "postgres", rename).await?;
     }
+
+    let mut statements = vec![SESSION.to_owned()];
+    if !source.slots.is_empty() {
+        // A database that has never taken part in a transfer has no row.
+        let slots = literal(&multirange(&source.slots));
+        statements.push(check_sql(&slots));
+        statements.push(format!(
+            "INSERT INTO dujiang.slots AS fence (generation, admitted, owned) VALUES (0, {slots}, {slots})
+             ON CONFLICT (only_row) DO UPDATE SET owned = fence.owned + excluded.owned;"
+        ));
+    }
+    statements.push(format!(
+        "UPDATE dujiang.slots SET generation = 0, import = NULL, admitted = owned;
+         UPDATE pg_subscription SET subenabled = false; {}\n\n",
+        // A promotion that was pending at that time is still to be reconciled.
+        replica.all_roles_sql(replica.due_secret_version()) + &replica.login_sql()
+    ));
+
+    replica
+        .single_user(data, application, statements.concat())
+        .await
 }

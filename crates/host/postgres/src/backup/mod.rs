@@ -1,5 +1,8 @@
 //! Backups, WAL archiving and restores with pgBackRest.
 //!
+//! A [`Repository`] is a replica's access to one unit's backups, an [`Archiver`] writes a primary's WAL and backups there, and a
+//! [`CopyServer`] runs restored data beside the replica. They use a replica, which knows nothing of them.
+//!
 //! The agent archives WAL itself, and `archive_mode` stays off: PostgreSQL would wait for its archiver before a shutdown,
 //! so an unreachable repository could delay a move (ADR 0062).
 

@@ -15,6 +15,7 @@ use nix::sys::statvfs::statvfs;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
+use super::adoption::adopt_restored;
 use super::copies::{CopyServer, copy_settings, delete_copy, list_copies};
 use super::pgbackrest::{
     ENV_PROGRAM, Environment, LONG_TIMEOUT, Repository, display, pgbackrest_program,
@@ -174,7 +175,7 @@ impl Repository {
         // pgBackRest's recovery settings would be reported as configuration drift.
         let settings = staging.join("postgresql.auto.conf");
         files::remove_file(&settings).map_err(file_error("remove", &settings))?;
-        copy.adopt_restored(&staging, source).await?;
+        adopt_restored(copy, &staging, source).await?;
         copy.install_staging_dir(staging).await?;
 
         let timeline = copy.control_data().await?.timeline();

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::copies::{CopyServer, list_copies};
 use crate::error::PostgresError;
+use crate::logical::LogicalReplication;
 use crate::settings::Settings;
 use crate::sql::{Session, literal};
 
@@ -158,10 +159,8 @@ impl CopyServer {
         hooks: Option<&SplitHooks>,
         is_new: bool,
     ) -> Result<(), PostgresError> {
-        // Schema changes were forbidden if the database was being replicated at the restored time.
-        if !migrations.is_empty() {
-            self.replica.end_replication().await?;
-        }
+        // The database may have been replicated at the restored time, which also forbids schema changes.
+        LogicalReplication::new(&self.replica).end().await?;
 
         for migration in migrations {
             Box::pin(self.replica.migrate(migration, LOCK_TIMEOUT_MS)).await?;

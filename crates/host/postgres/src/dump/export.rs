@@ -8,6 +8,7 @@ use dujiang_service::process::Priority;
 use tokio::fs::File;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 
+use super::Dump;
 use super::reader::{CHUNK_BYTES, DumpError, DumpReader, END_OF_DATA, TRAILER, is_copy};
 use super::statements::StatementFilter;
 use crate::config::conninfo;
@@ -15,7 +16,6 @@ use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::logical::stream::SCAN_TIMEOUT;
 use crate::options::declared_roles_sql;
-use crate::replica::Replica;
 use crate::settings::ROLE_MAINTENANCE;
 use crate::state::Upstream;
 
@@ -34,10 +34,10 @@ const ROLE_SETTINGS: &str = "
     SELECT 'the dump lacks these settings of the application''s role: ' || left(string_agg(split_part(setting, '=', 1), ', '), 500)
     FROM pg_db_role_setting JOIN pg_roles ON oid = setrole AND rolname = current_database(), unnest(setconfig) AS setting";
 
-impl Replica {
+impl Dump<'_> {
     /// Runs `pg_dump`, or a program that starts it, on all but the platform's schemas. PostgreSQL's user must be able to create `file`.
     pub(super) async fn run_pg_dump(
-        &self,
+        self,
         program: &str,
         mut args: Vec<String>,
         connection: &str,
@@ -47,7 +47,7 @@ impl Replica {
         args.push(format!("--dbname={connection}"));
         args.push(format!("--file={}", file.display()));
 
-        let marker = self.tool_marker();
+        let marker = self.replica.tool_marker();
         let dump = Invocation {
             program,
             args,
@@ -57,17 +57,19 @@ impl Replica {
             marker: &marker,
             priority: Priority::Rebuild,
         };
-        self.settings.installation.run(dump).await.map(drop)
+        self.replica.settings.installation.run(dump).await.map(drop)
     }
 
     /// Dumps the application's objects and rows into `file`, and returns warnings. The file's directory must belong to
     /// PostgreSQL's user, and the caller removes it.
-    pub async fn export_dump(&self, file: &Path) -> Result<Vec<String>, PostgresError> {
-        let settings = &self.settings;
-        let session = self.new_session().await?;
+    pub async fn export(self, file: &Path) -> Result<Vec<String>, PostgresError> {
+        let settings = &self.replica.settings;
+        let session = self.replica.new_session().await?;
 
         // This role bypasses row-level security and reads large objects, and is no superuser.
-        let password = settings.password(ROLE_MAINTENANCE, self.secret_version()).0;
+        let password = settings
+            .password(ROLE_MAINTENANCE, self.replica.secret_version())
+            .0;
         let password_file = file.with_extension("pgpass");
         settings
             .installation
@@ -77,7 +79,7 @@ impl Replica {
             address: settings.address,
         };
         let common = conninfo(
-            &self.files,
+            &self.replica.files,
             &server,
             &password_file,
             "-export-",

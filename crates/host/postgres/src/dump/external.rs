@@ -8,11 +8,11 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use tokio::net::unix::pipe::{OpenOptions, Receiver, Sender};
 
+use super::Dump;
 use super::load::restore_from;
 use super::reader::DumpReader;
 use super::statements::StatementFilter;
 use crate::error::{PostgresError, file_error};
-use crate::replica::Replica;
 use crate::sql::Session;
 
 const PRLIMIT: &str = "/usr/bin/prlimit";
@@ -28,17 +28,17 @@ fn create_pipe(path: &Path) -> io::Result<(Receiver, Sender)> {
     Ok((receiver, OpenOptions::new().open_sender(path)?))
 }
 
-impl Replica {
+impl Dump<'_> {
     /// Loads the schema and the rows of an exported snapshot, in the transaction of [`Self::begin_replacement`], through a named
     /// pipe that it creates at `pipe`. Returns warnings.
     pub(crate) async fn load_snapshot(
-        &self,
+        self,
         session: &Session,
         connection: &str,
         snapshot: &str,
         pipe: &Path,
     ) -> Result<Vec<String>, PostgresError> {
-        let installation = &self.settings.installation;
+        let installation = &self.replica.settings.installation;
         let (receiver, sender) = create_pipe(pipe).map_err(file_error("create", pipe))?;
         installation.chown(pipe)?;
 

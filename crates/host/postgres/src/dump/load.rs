@@ -9,12 +9,12 @@ use futures_util::SinkExt as _;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
+use super::Dump;
 use super::public_grants::PublicGrants;
 use super::reader::{DumpError, DumpReader, is_copy};
 use super::statements::{StatementFilter, new_owner};
 use crate::error::PostgresError;
 use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, relations_sql, tables};
-use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, identifier, literal};
@@ -199,10 +199,10 @@ fn statement_error(line: u64, source: tokio_postgres::Error) -> PostgresError {
     PostgresError::State(format!("line {line} of the dump: {message}{remedy}"))
 }
 
-impl Replica {
+impl Dump<'_> {
     /// Begins a transaction as the application, and drops all of its objects. Without `replace`, it fails if there are any.
-    pub(crate) async fn begin_replacement(&self, replace: bool) -> Result<Session, PostgresError> {
-        let session = self.maintenance_session().await?;
+    pub(crate) async fn begin_replacement(self, replace: bool) -> Result<Session, PostgresError> {
+        let session = self.replica.maintenance_session().await?;
         let begin = format!(
             "BEGIN; SET idle_in_transaction_session_timeout = 0; SET lock_timeout = '30s'; {LOAD_LOCK}"
         );
@@ -221,7 +221,7 @@ impl Replica {
              END $$;
              SET ROLE {}; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC;
              COMMENT ON SCHEMA public IS 'standard public schema'",
-            identifier(self.settings.application.as_str())
+            identifier(self.replica.settings.application.as_str())
         );
         session
             .rows_within(SCAN_TIMEOUT, "drop the existing objects", &clear)
@@ -231,13 +231,13 @@ impl Replica {
 
     /// Commits the transaction of [`Self::begin_replacement`] locally, with a marker.
     pub(crate) async fn commit_replacement(
-        &self,
+        self,
         session: &Session,
         token: &str,
     ) -> Result<(), PostgresError> {
         let commit = format!(
             "RESET ROLE; RESET ALL; REASSIGN OWNED BY {ROLE_MAINTENANCE} TO {}; INSERT INTO dujiang.markers VALUES ({}); COMMIT",
-            identifier(self.settings.application.as_str()),
+            identifier(self.replica.settings.application.as_str()),
             literal(token)
         );
         session
@@ -247,8 +247,8 @@ impl Replica {
     }
 
     /// SQL for the application's role that creates the outbox of a new database, unless it was imported.
-    pub(crate) fn outbox_sql(&self) -> String {
-        if !self.settings.has_sidecars {
+    pub(crate) fn outbox_sql(self) -> String {
+        if !self.replica.settings.has_sidecars {
             return String::new();
         }
 
@@ -259,12 +259,12 @@ impl Replica {
         format!("DO {};", literal(&block))
     }
 
-    /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded_dump`] makes the commit durable.
+    /// Loads a plain dump, and gathers statistics. Returns warnings. [`Self::has_loaded`] makes the commit durable.
     ///
     /// # Errors
     /// If the dump is truncated, a statement fails, or the database is not empty and `replace` is false. Nothing has changed then.
-    pub async fn load_dump(
-        &self,
+    pub async fn load(
+        self,
         file: &Path,
         token: &str,
         replace: bool,
@@ -273,6 +273,7 @@ impl Replica {
         let list = "SELECT format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA public CASCADE;', extname) FROM pg_extension
             WHERE extnamespace = to_regnamespace('public')";
         let extensions: Vec<String> = self
+            .replica
             .session()
             .await?
             .column("list the extensions", list)
@@ -299,8 +300,8 @@ impl Replica {
     }
 
     /// Whether the load with this token has committed. Succeeds only on a primary whose sync set has all of its commits.
-    pub async fn has_loaded_dump(&self, token: &str) -> Result<bool, PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn has_loaded(self, token: &str) -> Result<bool, PostgresError> {
+        let session = self.replica.new_session().await?;
         session.rows("wait for the import", LOAD_LOCK).await?;
         session
             .commit_replicated(

@@ -1,5 +1,8 @@
 //! Loads and writes plain dumps (ADR 0100).
 //!
+//! [`Dump::export`] writes the application's objects and rows as SQL that any PostgreSQL server can load. [`Dump::load`] replaces
+//! them in one transaction, which also records a token. After a crash or a failover, [`Dump::has_loaded`] looks for that token.
+//!
 //! A dump is untrusted. It never reaches psql, whose commands run programs and read files, and no superuser runs its SQL.
 
 mod export;
@@ -11,3 +14,18 @@ mod statements;
 
 pub(crate) use load::{check_empty, restore};
 pub use reader::{DumpError, check};
+
+use crate::replica::Replica;
+
+/// Exports and loads plain dumps of one replica's database.
+#[derive(Debug, Clone, Copy)]
+pub struct Dump<'a> {
+    replica: &'a Replica,
+}
+
+impl<'a> Dump<'a> {
+    /// Acts on `replica`. A load needs a primary.
+    pub fn new(replica: &'a Replica) -> Self {
+        Self { replica }
+    }
+}

@@ -3,11 +3,9 @@
 //! The creation of a logical replication slot waits for every transaction that has written, in any database of the server
 //! (PostgreSQL manual, "Logical Decoding Concepts"). The unit is closed during that wait.
 
-use dujiang_api::database_import::DatabaseImport;
-
+use super::Import;
 use super::connection::Purpose;
 use crate::error::PostgresError;
-use crate::replica::Replica;
 use crate::sql::{Session, literal};
 
 /// A busy source always has open transactions. A transaction of this age is unlikely to end soon.
@@ -54,15 +52,10 @@ pub(super) async fn old_readers(remote: &Session) -> Result<Vec<String>, Postgre
         .collect())
 }
 
-impl Replica {
+impl Import<'_> {
     /// Says which transactions on the source the import is waiting for now. `None` if the import waits for no lock.
-    pub async fn import_blockers(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<Option<String>, PostgresError> {
-        let remote = self
-            .connect_source(&import.source, "dujiang_monitor", Purpose::Import)
-            .await?;
+    pub async fn blockers(self) -> Result<Option<String>, PostgresError> {
+        let remote = self.connect("dujiang_monitor", Purpose::Import).await?;
         remote
             .rows(
                 "configure the session",
@@ -75,7 +68,7 @@ impl Replica {
             "EXISTS (SELECT FROM pg_locks AS awaited JOIN pg_stat_activity USING (pid), pg_blocking_pids(awaited.pid) AS blockers
                 WHERE NOT granted AND application_name = {} AND (transactions.pid = ANY (blockers)
                     OR transactions.pid IS NULL AND 0 = ANY (blockers) AND coalesce(xid = transactionid, true)))",
-            literal(&import.id)
+            literal(&self.record.id)
         );
         let blockers = describe(&remote, &condition).await?.join("; ");
 

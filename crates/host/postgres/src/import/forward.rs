@@ -1,14 +1,17 @@
 //! The steps of an import up to its cutover. After the copy, they are the steps of an upgrade, except that only the privileges of
 //! the declared roles are compared.
 
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
+use dujiang_api::database_import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_database::replication::{LinkStatus, ReplicationState};
 use dujiang_types::validation::join;
 
+use super::Import;
 use super::blockers::{blocking_transactions, old_readers};
 use super::connection::Purpose;
 use super::replaced::{COPIED_SETTINGS, check_replaceable};
-use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS, drop_source_slot, is_claimed, seal};
+use super::source::{
+    OUTPUT_SETTINGS, WRITER_SETTINGS, connect_source, drop_source_slot, is_claimed, seal,
+};
 use crate::dump::check_empty;
 use crate::error::PostgresError;
 use crate::logical::comparison::refresh_and_compare;
@@ -27,10 +30,6 @@ const SETTINGS_SHOWN: usize = 20;
 const PIPE_FILE: &str = "snapshot.pipe";
 const HAS_TRIGGERS: &str =
     "SELECT FROM dujiang.import WHERE triggers_version = dujiang.triggers_version()";
-
-fn cutover_token(import: &DatabaseImport) -> String {
-    format!("cutover {}", import.id)
-}
 
 /// Statements that give the current role the source's defaults, and a warning about the settings that they omit.
 async fn source_settings(remote: &Session) -> Result<(String, Option<String>), PostgresError> {
@@ -121,17 +120,22 @@ async fn extension_changes(
     Ok(warnings)
 }
 
-impl Replica {
+impl Import<'_> {
+    /// The marker with which the database records that it has taken over.
+    fn cutover_token(self) -> String {
+        format!("cutover {}", self.record.id)
+    }
+
     /// Checks that an external database can be imported, and returns warnings. Changes nothing on either side.
-    pub async fn check_import(
-        &self,
+    ///
+    /// The check runs before the import has a record.
+    pub async fn check(
+        replica: &Replica,
         source: &DatabaseImportSource,
         replace: bool,
     ) -> Result<Vec<String>, PostgresError> {
-        let local = self.maintenance_session().await?;
-        let remote = self
-            .connect_source(source, "dujiang_preflight", Purpose::Check)
-            .await?;
+        let local = replica.maintenance_session().await?;
+        let remote = connect_source(replica, source, "dujiang_preflight", Purpose::Check).await?;
 
         let checks = concat!(
             "SET search_path = pg_catalog, pg_temp;\n",
@@ -176,24 +180,20 @@ impl Replica {
     ///
     /// # Errors
     /// If the fence is open. The database is unchanged unless the whole snapshot could be loaded.
-    pub async fn copy_import(
-        &self,
-        import: &DatabaseImport,
-        replace: bool,
-    ) -> Result<Vec<String>, PostgresError> {
-        let id = &import.id;
-        let admin = self.new_session().await?;
-        self.close_to_application().await?;
+    pub async fn copy(self, replace: bool) -> Result<Vec<String>, PostgresError> {
+        let id = &self.record.id;
+        let admin = self.replica.new_session().await?;
+        self.replica.close_to_application().await?;
 
         // An agent that restarts repeats the step.
         let is_repeated = admin
             .exists("find the import's marker", &marker_sql(id))
             .await?;
-        let remote = self.source_session(import).await?;
+        let remote = self.source_session().await?;
         self.stop_subscription().await?;
         drop_source_slot(&remote, id).await?;
         if !is_repeated {
-            Box::pin(self.save_replaced(id, replace)).await?;
+            Box::pin(self.save_replaced(replace)).await?;
         }
 
         if !is_claimed(&remote, id).await? {
@@ -206,14 +206,21 @@ impl Replica {
         }
         Box::pin(publish(&remote)).await?;
 
-        let connection = self.source_conninfo(import)?;
-        let dir = self.import_scratch_dir()?;
+        let connection = self.source_conninfo()?;
+        let dir = self.scratch_dir()?;
         let pipe = dir.file(PIPE_FILE);
         let (settings, _) = source_settings(&remote).await?;
 
-        let (snapshot, exporter) = self.create_source_slot(import).await?;
-        let local = self.begin_replacement(replace || is_repeated).await?;
-        let warnings = Box::pin(self.load_snapshot(&local, &connection, &snapshot, &pipe)).await?;
+        let (snapshot, exporter) = self.create_source_slot().await?;
+        let local = self
+            .dump()
+            .begin_replacement(replace || is_repeated)
+            .await?;
+        let warnings = Box::pin(
+            self.dump()
+                .load_snapshot(&local, &connection, &snapshot, &pipe),
+        )
+        .await?;
         drop(exporter);
 
         if !remote
@@ -228,7 +235,7 @@ impl Replica {
                 .await?;
         }
         local.rows("copy the settings", &settings).await?;
-        self.commit_replacement(&local, id).await?;
+        self.dump().commit_replacement(&local, id).await?;
 
         subscribe(&admin, &connection, id, Start::ExistingSlot).await?;
         admin
@@ -241,24 +248,21 @@ impl Replica {
     }
 
     /// The state of the replication from the source. It counts as copying while the subscription is being set up or removed.
-    pub async fn import_status(
-        &self,
-        import: &DatabaseImport,
+    pub async fn status(
+        self,
         monitor: &mut DivergenceMonitor,
     ) -> Result<LinkStatus, PostgresError> {
-        let remote = self
-            .connect_source(&import.source, "dujiang_monitor", Purpose::Import)
-            .await?;
+        let remote = self.connect("dujiang_monitor", Purpose::Import).await?;
         remote
             .rows(
                 "configure the session",
                 &format!("{WRITER_SETTINGS}; {OUTPUT_SETTINGS}"),
             )
             .await?;
-        let slot = slot_status(&remote, &import.id).await?;
-        let state = match self.replication_report().await?.subscription {
+        let slot = slot_status(&remote, &self.record.id).await?;
+        let state = match self.logical().report().await?.subscription {
             Some(ReplicationState::Streaming) => {
-                let local = self.maintenance_session().await?;
+                let local = self.replica.maintenance_session().await?;
                 Box::pin(monitor.state(&remote, &local, Privileges::Declared)).await?
             }
             other => other.unwrap_or(ReplicationState::Copying),
@@ -271,36 +275,34 @@ impl Replica {
     }
 
     /// Compares every row and the schema with the source's, and gathers statistics. Returns the number of rows.
-    pub async fn compare_import(&self, import: &DatabaseImport) -> Result<u64, PostgresError> {
-        let remote = self.source_session(import).await?;
-        let marking = self.source_session(import).await?;
-        let rows = Box::pin(self.compare_rows(&remote, &marking)).await?;
+    pub async fn compare(self) -> Result<u64, PostgresError> {
+        let remote = self.source_session().await?;
+        let marking = self.source_session().await?;
+        let rows = Box::pin(self.logical().compare_rows(&remote, &marking)).await?;
 
         // Publishing changes the catalogs, so doing it later would make the cutover compare them again.
-        self.publish().await?;
-        self.catch_up_with_source(&marking).await?;
+        self.logical().publish().await?;
+        self.catch_up(&marking).await?;
         Ok(rows)
     }
 
-    async fn catch_up_with_source(&self, remote: &Session) -> Result<(), PostgresError> {
-        let local = self.maintenance_session().await?;
+    async fn catch_up(self, remote: &Session) -> Result<(), PostgresError> {
+        let local = self.replica.maintenance_session().await?;
         refresh_and_compare(remote, &local, Privileges::Declared).await?;
 
-        let admin = self.new_session().await?;
-        self.wait_for_apply(&admin, &marker_sql(&write_marker(remote).await?))
+        let admin = self.replica.new_session().await?;
+        self.logical()
+            .wait_for_apply(&admin, &marker_sql(&write_marker(remote).await?))
             .await
     }
 
     /// Creates the slot of the reverse replication, and catches up so that little is left for the cutover.
-    pub async fn prepare_import_cutover(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<(), PostgresError> {
+    pub async fn prepare_cutover(self) -> Result<(), PostgresError> {
         let create = format!(
             "SELECT pg_create_logical_replication_slot('{NAME}', 'pgoutput')
              WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{NAME}')"
         );
-        let admin = self.new_session().await?;
+        let admin = self.replica.new_session().await?;
         admin
             .rows_within(SETUP_TIMEOUT, "create the replication slot", &create)
             .await?;
@@ -312,26 +314,25 @@ impl Replica {
                 "UPDATE dujiang.probe SET written_at = now()",
             )
             .await?;
-        self.catch_up_with_source(&self.source_session(import).await?)
-            .await
+        self.catch_up(&self.source_session().await?).await
     }
 
     /// Seals the source, and applies its last commits and sequences. On success the sync set has all of them.
-    pub async fn take_over_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+    pub async fn take_over(self) -> Result<(), PostgresError> {
         let (remote, local) =
-            tokio::try_join!(self.source_session(import), self.maintenance_session())?;
-        seal(&remote, &import.id).await?;
+            tokio::try_join!(self.source_session(), self.replica.maintenance_session())?;
+        seal(&remote, &self.record.id).await?;
 
         // Until the commit, the locks of the new triggers stop writes, and the last comparison does not see them.
         let operation = "make the source's tables read-only";
-        let token = cutover_token(import);
-        let locking = self.source_session(import).await?;
+        let token = self.cutover_token();
+        let locking = self.source_session().await?;
         locking.rows(operation, "BEGIN").await?;
         if !local
             .exists("find the cutover's marker", &marker_sql(&token))
             .await?
         {
-            let create = format!("CALL dujiang.create_triggers({})", literal(&import.id));
+            let create = format!("CALL dujiang.create_triggers({})", literal(&self.record.id));
             locking.rows(operation, &create).await?;
         } else if !locking.exists(operation, HAS_TRIGGERS).await? {
             return Err(PostgresError::Diverged(
@@ -339,25 +340,30 @@ impl Replica {
             ));
         }
 
-        Box::pin(self.take_over_from(&remote, Privileges::Declared, &token, None)).await?;
+        Box::pin(
+            self.logical()
+                .take_over_from(&remote, Privileges::Declared, &token, None),
+        )
+        .await?;
         locking.rows(operation, "COMMIT").await?;
 
         // The source may have no outbox, so this follows the last comparison.
-        let outbox = format!("{}; {}", self.as_application_sql(), self.outbox_sql());
+        let outbox = format!(
+            "{}; {}",
+            self.replica.as_application_sql(),
+            self.dump().outbox_sql()
+        );
         local.commit_replicated("create the outbox", &outbox).await
     }
 
     /// Discards an import of which the control store has lost track, unless it has taken over and so may have commits of its
     /// own. Returns the stage that it is in.
-    pub async fn recover_import(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<DatabaseImportStage, PostgresError> {
-        if self.has_loaded_dump(&cutover_token(import)).await? {
+    pub async fn recover(self) -> Result<DatabaseImportStage, PostgresError> {
+        if self.dump().has_loaded(&self.cutover_token()).await? {
             return Ok(DatabaseImportStage::Switched);
         }
 
-        self.discard_import(import).await?;
+        self.discard().await?;
         Ok(DatabaseImportStage::Abandoned)
     }
 }

@@ -5,14 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_api::database_import::DatabaseImport;
 use dujiang_types::validation::join;
 use tokio::fs;
 
+use super::Import;
 use crate::dump::restore;
 use crate::error::{PostgresError, file_error};
 use crate::logical::stream::{SETUP_TIMEOUT, relations_sql};
-use crate::replica::Replica;
 use crate::sql::{Session, UNLOGGED_STATEMENTS, field, literal};
 
 /// The settings that change what statements mean. They become defaults of the application's role.
@@ -64,18 +63,18 @@ impl Drop for ScratchDir {
     }
 }
 
-impl Replica {
+impl Import<'_> {
     /// The steps of imports run one at a time, and so share one path.
-    pub(super) fn import_scratch_dir(&self) -> Result<ScratchDir, PostgresError> {
-        let path = self.files.dir().join("import");
-        self.settings.installation.create_dir(&path)?;
+    pub(super) fn scratch_dir(self) -> Result<ScratchDir, PostgresError> {
+        let path = self.replica.files.dir().join("import");
+        self.replica.settings.installation.create_dir(&path)?;
         Ok(ScratchDir(path))
     }
 
     /// Saves the defaults of the application's role and, with `replace`, its objects and rows. The unit must be closed.
-    pub(super) async fn save_replaced(&self, id: &str, replace: bool) -> Result<(), PostgresError> {
+    pub(super) async fn save_replaced(self, replace: bool) -> Result<(), PostgresError> {
         let dump = if replace {
-            let dir = self.import_scratch_dir()?;
+            let dir = self.scratch_dir()?;
             literal(&self.verified_dump(&dir.file(DUMP_FILE)).await?)
         } else {
             "NULL".to_owned()
@@ -87,10 +86,10 @@ impl Replica {
                 format('SELECT pg_catalog.set_config(%L, %L, true); ALTER ROLE CURRENT_USER SET %1$s FROM CURRENT;', name, substring(setting, '=(.*)')), '')
              FROM pg_db_role_setting JOIN pg_roles ON oid = setrole, unnest(setconfig) AS setting, split_part(setting, '=', 1) AS name
              WHERE rolname = current_database() AND setdatabase = 0 AND name IN ({})",
-            literal(id),
+            literal(&self.record.id),
             join(COPIED_SETTINGS.map(literal))
         );
-        let admin = self.new_session().await?;
+        let admin = self.replica.new_session().await?;
         admin
             .rows("configure the session", UNLOGGED_STATEMENTS)
             .await?;
@@ -101,8 +100,8 @@ impl Replica {
     }
 
     /// Dumps the database, and proves in a transaction that is rolled back that the dump can be loaded.
-    async fn verified_dump(&self, file: &Path) -> Result<String, PostgresError> {
-        Box::pin(self.export_dump(file)).await?;
+    async fn verified_dump(self, file: &Path) -> Result<String, PostgresError> {
+        Box::pin(self.dump().export(file)).await?;
         check_size(
             fs::metadata(file)
                 .await
@@ -110,7 +109,7 @@ impl Replica {
                 .len(),
         )?;
 
-        let session = self.begin_replacement(true).await?;
+        let session = self.dump().begin_replacement(true).await?;
         Box::pin(restore(&session, file)).await.map_err(|error| {
             PostgresError::State(format!(
                 "a failed import could not restore the unit's existing objects, so drop them first: {}",
@@ -125,22 +124,25 @@ impl Replica {
     }
 
     /// Ends replication. If this import has changed the database, restores what it contained before.
-    pub async fn discard_import(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
+    pub async fn discard(self) -> Result<(), PostgresError> {
         self.stop_subscription().await?;
-        if !self.has_loaded_dump(&import.id).await? {
+        if !self.dump().has_loaded(&self.record.id).await? {
             return Ok(());
         }
 
         let read = format!(
             "SELECT dump, settings FROM (SELECT) AS one_row LEFT JOIN dujiang.replaced_data ON import = {}",
-            literal(&import.id)
+            literal(&self.record.id)
         );
-        let session = self.begin_replacement(true).await?;
+        let session = self.dump().begin_replacement(true).await?;
         let saved = session.row("read the replaced data", &read).await?;
         if let Some(dump) = field::<String>(&saved, 0) {
-            let dir = self.import_scratch_dir()?;
+            let dir = self.scratch_dir()?;
             let file = dir.file(DUMP_FILE);
-            self.settings.installation.write_private(&file, &dump)?;
+            self.replica
+                .settings
+                .installation
+                .write_private(&file, &dump)?;
             Box::pin(restore(&session, &file)).await?;
         }
 
@@ -151,7 +153,7 @@ impl Replica {
         session
             .commit_replicated(
                 "restore the replaced data",
-                &format!("{} {reset} {settings}", self.outbox_sql()),
+                &format!("{} {reset} {settings}", self.dump().outbox_sql()),
             )
             .await
     }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::pin::pin;
 
-use dujiang_api::database_import::DatabaseImport;
 use dujiang_types::validation::join;
 use futures_util::{SinkExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryMessage;
 
+use super::Import;
 use super::connection::Purpose;
 use super::pgoutput::{Decoder, Event, PublishedTable};
 use super::source::{OUTPUT_SETTINGS, WRITER_SETTINGS, drop_source_slot};
@@ -22,7 +22,6 @@ use crate::logical::publisher::drop_slots;
 use crate::logical::stream::{NAME, SCAN_TIMEOUT, TRUNCATED_PARTITIONS, relations_sql, tables};
 use crate::logical::subscriber::copy_sequences;
 use crate::logical::views::refresh_materialized_views;
-use crate::replica::Replica;
 use crate::sql::{Session, field, flag, identifier, literal};
 
 /// The size of the statements that are sent at once.
@@ -306,14 +305,11 @@ impl ReverseReplication {
     }
 }
 
-impl Replica {
+impl Import<'_> {
     /// Connects to the source of an import that has cut over, and drops the slot through which it was copied.
-    pub async fn reverse_replication(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<ReverseReplication, PostgresError> {
-        let admin = self.new_session().await?;
-        if self.state().primary_epoch != Some(import.epoch) {
+    pub async fn reverse_replication(self) -> Result<ReverseReplication, PostgresError> {
+        let admin = self.replica.new_session().await?;
+        if self.replica.state().primary_epoch != Some(self.record.epoch) {
             // A slot of an earlier epoch may describe WAL that a failover has discarded.
             drop_slots(&admin).await?;
         }
@@ -322,11 +318,11 @@ impl Replica {
         let settings =
             format!("{OUTPUT_SETTINGS}; {READER_SETTINGS}; SET log_min_messages = fatal");
         admin.rows("configure the session", &settings).await?;
-        let remote = self.source_session(import).await?;
-        drop_source_slot(&remote, &import.id).await?;
+        let remote = self.source_session().await?;
+        drop_source_slot(&remote, &self.record.id).await?;
 
         Ok(ReverseReplication {
-            id: import.id.clone(),
+            id: self.record.id.clone(),
             tables: published_tables(&admin).await?,
             admin,
             remote,
@@ -334,31 +330,24 @@ impl Replica {
     }
 
     /// Fails unless the source is reachable and still sealed.
-    pub async fn check_import_rollback(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<(), PostgresError> {
-        self.reverse_replication(import)
-            .await?
-            .begin()
-            .await
-            .map(drop)
+    pub async fn check_rollback(self) -> Result<(), PostgresError> {
+        self.reverse_replication().await?.begin().await.map(drop)
     }
 
     /// Ends the application's sessions, and gives the source the rows and sequences of the unit. Returns the number of rows.
     ///
     /// # Errors
     /// If the fence is open, or the source cannot be made equal.
-    pub async fn hand_back_import(&self, import: &DatabaseImport) -> Result<u64, PostgresError> {
-        self.seal().await?;
+    pub async fn hand_back(self) -> Result<u64, PostgresError> {
+        self.logical().seal().await?;
 
-        let mut replication = self.reverse_replication(import).await?;
+        let mut replication = self.reverse_replication().await?;
         if Box::pin(replication.replay()).await.is_err() {
-            replication = self.reverse_replication(import).await?;
+            replication = self.reverse_replication().await?;
             replication.write(MARK_ALL_VIEWS).await?;
         }
 
-        let local = self.maintenance_session().await?;
+        let local = self.replica.maintenance_session().await?;
         local
             .rows(
                 "configure the session",
@@ -375,9 +364,7 @@ impl Replica {
             .await?;
 
         // A view's rows can depend on the source's time zone.
-        let refreshing = self
-            .connect_source(&import.source, &import.id, Purpose::Check)
-            .await?;
+        let refreshing = self.connect(&self.record.id, Purpose::Check).await?;
         refreshing
             .rows("configure the session", WRITER_SETTINGS)
             .await?;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use dujiang_api::database_import::{DatabaseImport, DatabaseImportSource, DatabaseImportStage};
+use dujiang_api::database_import::{DatabaseImportSource, DatabaseImportStage};
 use dujiang_service::files;
 use dujiang_types::error::chain;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Config;
 
+use super::Import;
 use super::connection::{Purpose, connect};
 use crate::config::quote_conninfo;
 use crate::error::{PostgresError, file_error};
@@ -108,52 +109,60 @@ async fn repeat_until_empty(
     }
 }
 
-impl Replica {
-    fn source_password(&self, source: &DatabaseImportSource) -> Result<String, PostgresError> {
-        let keys = self.settings.keyring().import_keys(&self.settings.unit);
-        keys.decrypt(
-            &source.database.password_context(),
-            &source.encrypted_password,
-        )
-        .ok_or_else(|| {
-            PostgresError::State("the host cannot decrypt the source's password".to_owned())
-        })
-    }
+fn source_password(
+    replica: &Replica,
+    source: &DatabaseImportSource,
+) -> Result<String, PostgresError> {
+    let keys = replica
+        .settings
+        .keyring()
+        .import_keys(&replica.settings.unit);
+    keys.decrypt(
+        &source.database.password_context(),
+        &source.encrypted_password,
+    )
+    .ok_or_else(|| PostgresError::State("the host cannot decrypt the source's password".to_owned()))
+}
 
-    /// Opens a session with the source's own defaults. `name` is its `application_name`.
-    pub(super) async fn connect_source(
-        &self,
-        source: &DatabaseImportSource,
+/// Opens a session with the source's own defaults. `name` is its `application_name`.
+pub(super) async fn connect_source(
+    replica: &Replica,
+    source: &DatabaseImportSource,
+    name: &str,
+    purpose: Purpose,
+) -> Result<Session, PostgresError> {
+    let database = &source.database;
+    let mut config = Config::new();
+    config
+        .dbname(&database.name)
+        .user(&database.user)
+        .password(source_password(replica, source)?)
+        .application_name(name);
+
+    let connecting = Box::pin(connect(database, &config, purpose));
+    let cause = match timeout(CONNECT_TIMEOUT, connecting).await {
+        Ok(Ok(session)) => return Ok(session),
+        Ok(Err(error)) => chain(&error),
+        Err(_) => "timed out".to_owned(),
+    };
+    Err(PostgresError::State(format!(
+        "cannot connect to the source {database}: {cause}; check the password, and that its firewall and pg_hba.conf admit the unit's hosts"
+    )))
+}
+
+impl Import<'_> {
+    /// [`connect_source`] for this import's source.
+    pub(super) async fn connect(
+        self,
         name: &str,
         purpose: Purpose,
     ) -> Result<Session, PostgresError> {
-        let database = &source.database;
-        let mut config = Config::new();
-        config
-            .dbname(&database.name)
-            .user(&database.user)
-            .password(self.source_password(source)?)
-            .application_name(name);
-
-        let connecting = Box::pin(connect(database, &config, purpose));
-        let cause = match timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(Ok(session)) => return Ok(session),
-            Ok(Err(error)) => chain(&error),
-            Err(_) => "timed out".to_owned(),
-        };
-        Err(PostgresError::State(format!(
-            "cannot connect to the source {database}: {cause}; check the password, and that its firewall and pg_hba.conf admit the unit's hosts"
-        )))
+        connect_source(self.replica, &self.record.source, name, purpose).await
     }
 
     /// Opens a session that can write to the source although that is sealed.
-    pub(super) async fn source_session(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<Session, PostgresError> {
-        let session = self
-            .connect_source(&import.source, &import.id, Purpose::Import)
-            .await?;
+    pub(super) async fn source_session(self) -> Result<Session, PostgresError> {
+        let session = self.connect(&self.record.id, Purpose::Import).await?;
         session
             .rows(
                 "configure the session",
@@ -165,18 +174,18 @@ impl Replica {
 
     /// Writes the password and the CA into files, and returns the connection string that refers to them. It offers the source
     /// none of the host's own credentials.
-    pub(super) fn source_conninfo(&self, import: &DatabaseImport) -> Result<String, PostgresError> {
-        let database = &import.source.database;
+    pub(super) fn source_conninfo(self) -> Result<String, PostgresError> {
+        let database = &self.record.source.database;
         let write = |name: &str, text: &str| {
-            let file = self.files.dir().join(name);
-            self.settings
+            let file = self.replica.files.dir().join(name);
+            self.replica
+                .settings
                 .installation
                 .write_private(&file, text)
                 .map(|()| quote_conninfo(&file.display().to_string()))
         };
 
-        let password = self
-            .source_password(&import.source)?
+        let password = source_password(self.replica, &self.record.source)?
             .replace('\\', "\\\\")
             .replace(':', "\\:");
         let password_file = write(PASSWORD_FILE, &format!("*:*:*:*:{password}\n"))?;
@@ -192,38 +201,33 @@ impl Replica {
             "host={} hostaddr={} port={} dbname={} user={} application_name={} passfile={password_file} sslmode={tls} \
              sslcert=/nonexistent gssencmode=disable connect_timeout=5 keepalives_idle=10 keepalives_interval=10 \
              options='-c lc_monetary=C -c statement_timeout=0 -c idle_in_transaction_session_timeout=0'",
-            quote_conninfo(&hostname(&import.source)),
+            quote_conninfo(&hostname(&self.record.source)),
             database.address.ip(),
             database.address.port(),
             quote_conninfo(&database.name),
             quote_conninfo(&database.user),
-            quote_conninfo(&import.id),
+            quote_conninfo(&self.record.id),
         ))
     }
 
     /// Removes the subscription, and the password that was written for it.
-    pub(super) async fn stop_subscription(&self) -> Result<(), PostgresError> {
-        self.end_replication().await?;
-        let file = self.files.dir().join(PASSWORD_FILE);
+    pub(super) async fn stop_subscription(self) -> Result<(), PostgresError> {
+        self.logical().end().await?;
+        let file = self.replica.files.dir().join(PASSWORD_FILE);
         files::remove_file(&file).map_err(file_error("remove", &file))
     }
 
     /// Creates the import's slot. Returns a snapshot with exactly the commits that the slot omits, and the session that keeps it
     /// valid (PostgreSQL manual, "Logical Decoding Concepts", "Exported Snapshots").
-    pub(super) async fn create_source_slot(
-        &self,
-        import: &DatabaseImport,
-    ) -> Result<(String, Session), PostgresError> {
-        let session = self
-            .connect_source(&import.source, &import.id, Purpose::Replication)
-            .await?;
+    pub(super) async fn create_source_slot(self) -> Result<(String, Session), PostgresError> {
+        let session = self.connect(&self.record.id, Purpose::Replication).await?;
         session
             .rows("configure the session", WRITER_SETTINGS)
             .await?;
 
         let create = format!(
             "CREATE_REPLICATION_SLOT {} LOGICAL pgoutput EXPORT_SNAPSHOT",
-            identifier(&import.id)
+            identifier(&self.record.id)
         );
         let created = session
             .rows_within(
@@ -235,7 +239,7 @@ impl Replica {
 
         // After a timeout the session is still waiting, so the source can say for what.
         if let Err(error @ PostgresError::Timeout(_)) = &created
-            && let Ok(Some(blockers)) = Box::pin(self.import_blockers(import)).await
+            && let Ok(Some(blockers)) = Box::pin(self.blockers()).await
         {
             return Err(PostgresError::State(format!("{error}: {blockers}")));
         }
@@ -251,9 +255,9 @@ impl Replica {
     }
 
     /// Removes the import's slot, publication and schema from its source, and unseals that unless the unit serves.
-    pub async fn release_source(&self, import: &DatabaseImport) -> Result<(), PostgresError> {
-        let remote = self.source_session(import).await?;
-        let keeps_seal = import.stage == DatabaseImportStage::Switched;
+    pub async fn release_source(self) -> Result<(), PostgresError> {
+        let remote = self.source_session().await?;
+        let keeps_seal = self.record.stage == DatabaseImportStage::Switched;
         let unseal = if keeps_seal {
             ""
         } else {
@@ -261,13 +265,13 @@ impl Replica {
         };
 
         // Clients may be waiting, so this comes first. It is repeated once no cancelled step can seal the source anymore.
-        if is_claimed(&remote, &import.id).await? {
+        if is_claimed(&remote, &self.record.id).await? {
             remote.rows("unseal the source", unseal).await?;
         }
 
         self.stop_subscription().await?;
-        drop_source_slot(&remote, &import.id).await?;
-        if is_claimed(&remote, &import.id).await? {
+        drop_source_slot(&remote, &self.record.id).await?;
+        if is_claimed(&remote, &self.record.id).await? {
             unpublish(&remote).await?;
             remote
                 .rows(

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_database::command::Publisher;
 use dujiang_types::validation::join;
 
+use super::LogicalReplication;
 use super::inventory::{Privileges, compare_schemas};
 use super::publisher::check_published;
 use super::stream::{SCAN_TIMEOUT, Table, marker_sql, tables, write_marker};
 use super::views::refresh_materialized_views;
 use crate::error::PostgresError;
-use crate::replica::Replica;
 use crate::sql::{Session, field};
 
 const BUCKETS: u32 = 4096;
@@ -61,12 +61,12 @@ pub(crate) async fn checksums(
         .collect())
 }
 
-impl Replica {
+impl LogicalReplication<'_> {
     /// Compares the schema and every row with the publisher's, then gathers planner statistics. Returns the number of rows.
     ///
     /// # Errors
     /// Names the objects or tables that differ.
-    pub async fn compare_with(&self, publisher: &Publisher) -> Result<u64, PostgresError> {
+    pub async fn compare_with(self, publisher: &Publisher) -> Result<u64, PostgresError> {
         let remote = self.connect_publisher(publisher).await?;
         let marking = self.connect_publisher(publisher).await?;
         let rows = Box::pin(self.compare_rows(&remote, &marking)).await?;
@@ -80,10 +80,10 @@ impl Replica {
     ///
     /// # Errors
     /// If replication has stopped, or the schemas differ.
-    pub async fn catch_up_with(&self, publisher: &Publisher) -> Result<(), PostgresError> {
+    pub async fn catch_up_with(self, publisher: &Publisher) -> Result<(), PostgresError> {
         let (admin, local, remote) = tokio::try_join!(
-            self.new_session(),
-            self.maintenance_session(),
+            self.replica.new_session(),
+            self.replica.maintenance_session(),
             self.connect_publisher(publisher)
         )?;
 
@@ -97,11 +97,14 @@ impl Replica {
     /// Compares the rows of this database's tables through two sessions on the publisher, then gathers planner statistics.
     /// Returns the number of rows. It changes the output formats of `remote`.
     pub(crate) async fn compare_rows(
-        &self,
+        self,
         remote: &Session,
         marking: &Session,
     ) -> Result<u64, PostgresError> {
-        let (admin, local) = tokio::try_join!(self.new_session(), self.maintenance_session())?;
+        let (admin, local) = tokio::try_join!(
+            self.replica.new_session(),
+            self.replica.maintenance_session()
+        )?;
         for session in [&admin, &local, remote] {
             session
                 .rows("configure the session", SESSION_SETTINGS)
@@ -130,7 +133,7 @@ impl Replica {
                 write_marker(marking),
                 remote.rows("take a snapshot", SNAPSHOT)
             )?;
-            self.wait_for_apply(&self.new_session().await?, APPLY_IS_BLOCKED)
+            self.wait_for_apply(&self.replica.new_session().await?, APPLY_IS_BLOCKED)
                 .await?;
             local.rows("take a snapshot", SNAPSHOT).await?;
             admin.rows("unlock the markers", "COMMIT").await?;

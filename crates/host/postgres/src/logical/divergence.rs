@@ -5,6 +5,7 @@
 use dujiang_database::replication::{ReplicationReport, ReplicationState};
 use tokio::time::Instant;
 
+use super::LogicalReplication;
 use super::inventory::{Privileges, comparison_token, schema_differences};
 use super::publisher::check_published;
 use crate::error::PostgresError;
@@ -71,9 +72,9 @@ impl DivergenceMonitor {
         })
     }
 
-    /// [`Replica::replication_report`], in which a subscription streams only if a cutover would accept its copy.
+    /// [`LogicalReplication::report`], in which a subscription streams only if a cutover would accept its copy.
     pub async fn report(&mut self, replica: &Replica) -> Result<ReplicationReport, PostgresError> {
-        let mut report = replica.replication_report().await?;
+        let mut report = LogicalReplication::new(replica).report().await?;
         if report.subscription == Some(ReplicationState::Streaming) {
             let state = Box::pin(self.examine(replica)).await;
             report.subscription = Some(state.unwrap_or(ReplicationState::Unknown));
@@ -85,7 +86,10 @@ impl DivergenceMonitor {
     }
 
     async fn examine(&mut self, replica: &Replica) -> Result<ReplicationState, PostgresError> {
-        let publisher = replica.connect_publisher(&replica.publisher()?).await?;
+        let replication = LogicalReplication::new(replica);
+        let publisher = replication
+            .connect_publisher(&replication.publisher()?)
+            .await?;
         let subscriber = replica.maintenance_session().await?;
         self.state(&publisher, &subscriber, Privileges::Compared)
             .await

@@ -3,11 +3,11 @@
 use dujiang_types::validation::join;
 use tokio::time::{Instant, sleep};
 
+use super::LogicalReplication;
 use super::preflight::{check_replicable, set_full_identity, tables_without_identity};
 use super::stream::{NAME, SETUP_TIMEOUT, TRUNCATED_PARTITIONS, Table, relations_sql, tables};
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
-use crate::replica::Replica;
 use crate::sql::{STATEMENT_TIMEOUT, Session};
 
 const DROP_PUBLICATION: &str =
@@ -82,7 +82,7 @@ pub(crate) async fn publish(session: &Session) -> Result<(), PostgresError> {
 }
 
 /// Creating a large object is no schema change, so a publisher cannot forbid it.
-pub(crate) async fn check_no_large_objects(session: &Session) -> Result<(), PostgresError> {
+async fn check_no_large_objects(session: &Session) -> Result<(), PostgresError> {
     if session
         .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
         .await?
@@ -123,19 +123,33 @@ pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresErr
     }
 }
 
-impl Replica {
+impl LogicalReplication<'_> {
     /// Returns notes on the objects that logical replication does not leave as they are. Changes nothing.
     ///
     /// # Errors
     /// Names the objects that it cannot copy.
-    pub async fn check_replicable(&self) -> Result<Vec<String>, PostgresError> {
-        check_replicable(&self.new_session().await?).await
+    pub async fn check(self) -> Result<Vec<String>, PostgresError> {
+        check_replicable(&self.replica.new_session().await?).await
     }
 
     /// Forbids schema changes and publishes every table, in place of any earlier publication and its slots.
-    pub async fn publish(&self) -> Result<(), PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn publish(self) -> Result<(), PostgresError> {
+        let session = self.replica.new_session().await?;
         Box::pin(publish(&session)).await?;
         drop_slots(&session).await
+    }
+
+    /// Ends every session that could write, and proves that the closed fence is replicated. No commit of the application
+    /// can follow.
+    pub async fn seal(self) -> Result<(), PostgresError> {
+        if self.replica.drain_sidecars().await.is_none() {
+            return Err(PostgresError::State(
+                "a transaction did not finish in time; `dujiang db sessions` shows it".to_owned(),
+            ));
+        }
+
+        let session = self.replica.new_session().await?;
+        self.replica.end_sessions(&session).await?;
+        check_no_large_objects(&session).await
     }
 }

@@ -8,8 +8,8 @@ use dujiang_pki::postgres::Tls;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
+use super::LogicalReplication;
 use crate::error::PostgresError;
-use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
 use crate::sql::{Session, field, flag, literal};
@@ -132,16 +132,16 @@ pub(crate) fn marker_sql(token: &str) -> String {
     )
 }
 
-impl Replica {
+impl LogicalReplication<'_> {
     /// Opens a maintenance session on the publisher.
     pub(crate) async fn connect_publisher(
-        &self,
+        self,
         publisher: &Publisher,
     ) -> Result<Session, PostgresError> {
-        let tls =
-            Tls::new(&self.settings.identity, &publisher.dc).map_err(PostgresError::Identity)?;
+        let tls = Tls::new(&self.replica.settings.identity, &publisher.dc)
+            .map_err(PostgresError::Identity)?;
         let password = &publisher.maintenance_password.0;
-        let database = self.settings.application.as_str();
+        let database = self.replica.settings.application.as_str();
         Session::connect(
             &tls,
             publisher.address,
@@ -153,8 +153,8 @@ impl Replica {
     }
 
     /// The state of a primary's subscription and of the slot from which it publishes.
-    pub async fn replication_report(&self) -> Result<ReplicationReport, PostgresError> {
-        let session = self.session().await?;
+    pub async fn report(self) -> Result<ReplicationReport, PostgresError> {
+        let session = self.replica.session().await?;
         Ok(ReplicationReport {
             subscription: subscription_state(&session).await?,
             slot: slot_status(&session, NAME).await?,
@@ -162,7 +162,7 @@ impl Replica {
     }
 
     /// Fails if the subscription is missing, keeps failing, or stays disconnected.
-    pub(crate) async fn check_subscription(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(crate) async fn check_subscription(self, session: &Session) -> Result<(), PostgresError> {
         let deadline = Instant::now() + RECONNECT_TIMEOUT;
         loop {
             match subscription_state(session).await? {
@@ -174,7 +174,7 @@ impl Replica {
             }
         }
 
-        let unit = &self.settings.unit;
+        let unit = &self.replica.settings.unit;
         Err(PostgresError::State(format!(
             "logical replication has stopped; `dujiang logs --unit {unit}` shows why"
         )))
@@ -182,7 +182,7 @@ impl Replica {
 
     /// Waits on the subscriber until `query` returns a row, for as long as replication works.
     pub(crate) async fn wait_for_apply(
-        &self,
+        self,
         session: &Session,
         query: &str,
     ) -> Result<(), PostgresError> {

@@ -13,6 +13,7 @@ use dujiang_types::validation::join;
 use dujiang_types::{SlotRange, tolerant};
 use tokio::time::{Instant, sleep};
 
+use super::LogicalReplication;
 use super::comparison::refresh_and_compare;
 use super::dump::{DUMP_ARGS, executable_sql};
 use super::inventory::Privileges;
@@ -23,7 +24,6 @@ use crate::config::conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::options::compare_locales;
-use crate::replica::Replica;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
 use crate::sql::{Session, field, flag, identifier, literal};
 use crate::state::Upstream;
@@ -98,13 +98,13 @@ pub(crate) async fn subscribe(
         .map(drop)
 }
 
-impl Replica {
+impl LogicalReplication<'_> {
     /// Replaces the application's objects by those of the publisher, and starts to copy their rows.
     ///
     /// # Errors
     /// Before any change, if the fence is open or this server lacks one of the publisher's extensions.
-    pub async fn copy_from_publisher(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let local = self.new_session().await?;
+    pub async fn copy_from(self, publisher: &Publisher) -> Result<(), PostgresError> {
+        let local = self.replica.new_session().await?;
         let remote = self.connect_publisher(publisher).await?;
         if !local
             .exists(
@@ -119,14 +119,14 @@ impl Replica {
         }
 
         compare_locales(&remote, &local).await?;
-        let roles = self.copy_roles_sql(&remote).await?;
+        let roles = self.replica.copy_roles_sql(&remote).await?;
         let schema = self.dump_schema(publisher, &local, &remote).await?;
-        self.end_replication().await?;
+        self.end().await?;
 
-        let app = identifier(self.settings.application.as_str());
+        let app = identifier(self.replica.settings.application.as_str());
         let clear = format!(
             "{roles} DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
-            self.read_only_privileges_sql()
+            self.replica.read_only_privileges_sql()
         );
         local
             .rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear)
@@ -140,7 +140,8 @@ impl Replica {
             ""
         };
         let create = format!("SET ROLE {app}; {public} {schema}");
-        self.maintenance_session()
+        self.replica
+            .maintenance_session()
             .await?
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
@@ -159,7 +160,7 @@ impl Replica {
 
     /// Dumps with the later of both major versions, because `pg_dump` cannot read a newer server.
     async fn dump_schema(
-        &self,
+        self,
         publisher: &Publisher,
         local: &Session,
         remote: &Session,
@@ -186,12 +187,13 @@ impl Replica {
         }
 
         let major = major_version(remote).await?;
-        let mut installation = self.settings.installation.clone();
+        let mut installation = self.replica.settings.installation.clone();
         let local_major = major_version(local).await?;
         if major > local_major {
             let version = major.to_string();
             let alternatives = installation.alternatives().await;
-            installation = installation.select(&alternatives, Some(&version), self.files.dir())?;
+            installation =
+                installation.select(&alternatives, Some(&version), self.replica.files.dir())?;
         }
 
         let mut args = DUMP_ARGS.map(str::to_owned).to_vec();
@@ -199,7 +201,7 @@ impl Replica {
 
         let env = BTreeMap::new();
         let input = String::new();
-        let marker = &self.tool_marker();
+        let marker = &self.replica.tool_marker();
         let dump = Invocation {
             program: "pg_dump",
             args,
@@ -214,23 +216,24 @@ impl Replica {
     }
 
     /// The unit to which this one has subscribed.
-    pub(super) fn publisher(&self) -> Result<Publisher, PostgresError> {
-        let file = self.files.dir().join(PUBLISHER_FILE);
+    pub(super) fn publisher(self) -> Result<Publisher, PostgresError> {
+        let file = self.replica.files.dir().join(PUBLISHER_FILE);
         let json = std::fs::read(&file).map_err(file_error("read", &file))?;
         tolerant::from_slice(&json)
             .map_err(|_| PostgresError::State(format!("{} is damaged", file.display())))
     }
 
     /// Records the publisher, writes the password file, and returns the connection string that refers to that.
-    fn publisher_conninfo(&self, publisher: &Publisher) -> Result<String, PostgresError> {
-        self.settings.installation.write_private(
-            &self.files.dir().join(PUBLISHER_FILE),
+    fn publisher_conninfo(self, publisher: &Publisher) -> Result<String, PostgresError> {
+        self.replica.settings.installation.write_private(
+            &self.replica.files.dir().join(PUBLISHER_FILE),
             &serde_json::json!(publisher).to_string(),
         )?;
 
-        let file = self.files.dir().join(PASSWORD_FILE);
+        let file = self.replica.files.dir().join(PASSWORD_FILE);
         let password = &publisher.replication_password.0;
-        self.settings
+        self.replica
+            .settings
             .installation
             .write_private(&file, &format!("*:*:*:{ROLE_REPLICATION}:{password}\n"))?;
 
@@ -239,11 +242,11 @@ impl Replica {
             address: publisher.address,
         };
         let common = conninfo(
-            &self.files,
+            &self.replica.files,
             &upstream,
             &file,
             APPLICATION_NAME,
-            Some(self.settings.application.as_str()),
+            Some(self.replica.settings.application.as_str()),
         );
 
         // An apply worker responds to nothing while it waits for a lock or applies a large transaction.
@@ -253,7 +256,7 @@ impl Replica {
     }
 
     /// Drops the subscription without contacting the publisher, and gives the partitions that it created to the application.
-    pub(crate) async fn unsubscribe(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(crate) async fn unsubscribe(self, session: &Session) -> Result<(), PostgresError> {
         if !session
             .exists(
                 "find the subscription",
@@ -271,30 +274,30 @@ impl Replica {
              DROP SUBSCRIPTION {NAME}; REASSIGN OWNED BY {ROLE_MAINTENANCE} TO {};
              DROP EVENT TRIGGER IF EXISTS dujiang_protect_subscription;
              SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin WHERE roname ~ '^pg_'",
-            identifier(self.settings.application.as_str())
+            identifier(self.replica.settings.application.as_str())
         );
         session
             .rows_within(SETUP_TIMEOUT, "drop the subscription", &drop)
             .await?;
 
         for name in [PASSWORD_FILE, PUBLISHER_FILE] {
-            let file = self.files.dir().join(name);
+            let file = self.replica.files.dir().join(name);
             files::remove_file(&file).map_err(file_error("remove", &file))?;
         }
         Ok(())
     }
 
     /// Removes both ends of logical replication, as far as they exist.
-    pub async fn end_replication(&self) -> Result<(), PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn end(self) -> Result<(), PostgresError> {
+        let session = self.replica.new_session().await?;
         self.unsubscribe(&session).await?;
         unpublish(&session).await?;
         drop_slots(&session).await
     }
 
     /// The state of the initial copy, as soon as it is complete or after 15 seconds. Fails if replication has stopped.
-    pub async fn copy_progress(&self) -> Result<CopyProgress, PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn copy_progress(self) -> Result<CopyProgress, PostgresError> {
+        let session = self.replica.new_session().await?;
         let deadline = Instant::now() + PROGRESS_WAIT;
         let sql =
             "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
@@ -314,8 +317,8 @@ impl Replica {
     }
 
     /// Subscribes to the unit that is about to take over, which proves that the way back works.
-    pub async fn prepare_reverse(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn prepare_reverse(self, publisher: &Publisher) -> Result<(), PostgresError> {
+        let session = self.replica.new_session().await?;
         self.unsubscribe(&session).await?;
         subscribe(
             &session,
@@ -327,8 +330,8 @@ impl Replica {
     }
 
     /// Starts the replication that [`Self::prepare_reverse`] has prepared, and releases the WAL of the opposite one.
-    pub async fn follow_publisher(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let session = self.new_session().await?;
+    pub async fn follow(self, publisher: &Publisher) -> Result<(), PostgresError> {
+        let session = self.replica.new_session().await?;
 
         // The exchange has changed the publisher's port, and the paths of this replica's credentials.
         let redirect = format!(
@@ -349,7 +352,7 @@ impl Replica {
     /// Applies the last commits of a sealed publisher, copies its sequences and unsubscribes. With `split`, it also calls the
     /// application's hook. On success the sync set has all of this, and a repetition with the same `token` changes nothing.
     pub async fn take_over(
-        &self,
+        self,
         publisher: &Publisher,
         token: &str,
         split: Option<(&[Vec<SlotRange>; 2], Option<&SplitHooks>)>,
@@ -360,13 +363,16 @@ impl Replica {
 
     /// [`Self::take_over`] through a session on any publisher.
     pub(crate) async fn take_over_from(
-        &self,
+        self,
         remote: &Session,
         privileges: Privileges,
         token: &str,
         split: Option<(&[Vec<SlotRange>; 2], Option<&SplitHooks>)>,
     ) -> Result<(), PostgresError> {
-        let (admin, local) = tokio::try_join!(self.new_session(), self.maintenance_session())?;
+        let (admin, local) = tokio::try_join!(
+            self.replica.new_session(),
+            self.replica.maintenance_session()
+        )?;
         if !admin
             .exists("find the cutover's marker", &marker_sql(token))
             .await?
@@ -379,7 +385,7 @@ impl Replica {
             local.rows("begin the cutover", "BEGIN").await?;
             copy_sequences(remote, &local).await?;
             if let Some((slots, hooks)) = split {
-                self.prepare_new_unit(&local, hooks, slots).await?;
+                self.replica.prepare_new_unit(&local, hooks, slots).await?;
             }
 
             let finish = format!(

@@ -1,4 +1,4 @@
-//! Keeps the application out of a primary that was promoted without proof, until that is reconciled (ADR 0113).
+//! Reconciles a primary that was promoted without proof, and then admits the application (ADR 0113).
 
 use std::time::Duration;
 
@@ -10,60 +10,34 @@ use dujiang_types::{Epoch, SlotRange};
 use jiff::Timestamp;
 use tokio::time::timeout;
 
+use super::ReplicaReconciler;
 use super::sessions::TIMEOUT;
 use crate::error::PostgresError;
-use crate::replica::Replica;
+use crate::logical::LogicalReplication;
 use crate::sql::{Session, field, literal};
+use crate::unproven_promotion::PENDING;
 
 /// How long a peer's running transactions may take to end.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps a slow attempt from changing a database that a later one has opened.
 const LOCK: &str = "SELECT pg_advisory_lock(1684826985, 113)";
-/// The last pending epoch, and the time of the earliest loss in Unix microseconds.
-const PENDING: &str = "
-    SELECT max(epoch), (extract(epoch FROM min(complete_until)) * 1e6)::bigint FROM dujiang.promotions WHERE is_pending HAVING count(*) > 0";
 const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'dujiang.barrier', '')";
 
-/// A unit's last promotion without proof.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnprovenPromotion {
-    /// Its epoch.
-    pub epoch: Epoch,
-    /// Whether the application must stay out until [`Replica::reconcile_promotion`] has run.
-    pub needs_reconciliation: bool,
-}
-
-impl Replica {
-    /// SQL that records a promotion, unless the data has it. It must run before the new primary's first write probe.
-    pub(crate) fn record_promotion_sql(&self, promotion: UnprovenPromotion) -> String {
-        format!(
-            "INSERT INTO dujiang.promotions SELECT {}, coalesce(min(written_at), 'epoch'), {} FROM dujiang.probe ON CONFLICT DO NOTHING; {}",
-            promotion.epoch,
-            promotion.needs_reconciliation,
-            self.login_sql()
-        )
-    }
-
-    /// Whether the database refuses the application until [`Self::reconcile_promotion`] has run.
-    pub async fn awaits_reconciliation(&self) -> Result<bool, PostgresError> {
-        let session = self.session().await?;
-        session.exists("read the pending promotions", PENDING).await
-    }
-
+impl ReplicaReconciler<'_> {
     /// Reconciles this primary, which owns `slots`, with the serving `peers`, and admits the application. Returns `None` if no
     /// promotion is pending, or the application no longer has the hooks.
     ///
     /// # Errors
     /// If a peer is unreachable or still accepts messages of the lost history, or a hook fails. The application stays out then.
     pub async fn reconcile_promotion(
-        &self,
+        self,
         operation: &str,
         slots: Vec<SlotRange>,
         peers: Vec<Peer>,
         hooks: &HooksSpec,
     ) -> Result<Option<ReconciliationReport>, PostgresError> {
-        let own = self.maintenance_session().await?;
+        let own = self.replica.maintenance_session().await?;
         own.rows("wait for an earlier attempt", LOCK).await?;
         let Some(row) = own
             .rows("read the pending promotions", PENDING)
@@ -94,9 +68,9 @@ impl Replica {
 
         let admit = format!(
             "UPDATE dujiang.promotions SET is_pending = false WHERE epoch <= {epoch}; {}",
-            self.login_sql()
+            self.replica.login_sql()
         );
-        let session = self.new_session().await?;
+        let session = self.replica.new_session().await?;
         session
             .commit_replicated("admit the application", &admit)
             .await?;
@@ -104,7 +78,7 @@ impl Replica {
     }
 
     async fn apply_live_facts(
-        &self,
+        self,
         own: &Session,
         epoch: Epoch,
         reconciliation: &Reconciliation,
@@ -114,7 +88,9 @@ impl Replica {
         reconciler.begin().await?;
 
         for peer in &reconciliation.peers {
-            let session = self.connect_publisher(&peer.publisher).await?;
+            let session = LogicalReplication::new(self.replica)
+                .connect_publisher(&peer.publisher)
+                .await?;
             self.check_peer(peer, &session, epoch).await?;
             session
                 .rows_within(
@@ -138,7 +114,7 @@ impl Replica {
 
     /// Fails unless a peer serves its expected slots, and refuses this unit's messages from before `epoch`.
     async fn check_peer(
-        &self,
+        self,
         peer: &Peer,
         session: &Session,
         epoch: Epoch,
@@ -146,7 +122,7 @@ impl Replica {
         let is_ready = format!(
             "SELECT FROM dujiang.slots WHERE admitted = {}::int4multirange AND (sender_epochs ->> {})::bigint >= {epoch}",
             literal(&multirange(&peer.slots)),
-            literal(self.settings.unit.as_str())
+            literal(self.replica.settings.unit.as_str())
         );
         if session
             .exists("read another unit's fence", &is_ready)

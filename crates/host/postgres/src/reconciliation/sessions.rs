@@ -6,30 +6,33 @@ use dujiang_database::reconciliation::{Reconciliation, ReconciliationReport};
 use dujiang_types::hooks::{HooksSpec, ReconcileHooks};
 use tokio::time::timeout;
 
+use super::ReplicaReconciler;
 use super::reconciler::Reconciler;
 use crate::error::PostgresError;
-use crate::replica::Replica;
+use crate::logical::LogicalReplication;
 use crate::sql::{STATEMENT_TIMEOUT, Session, field};
 
 /// For all statements together. A hook could lift a timeout on the server.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
-impl Replica {
+impl<'a> ReplicaReconciler<'a> {
     /// Reconciles this writable copy. A repeated call books nothing twice.
     ///
     /// # Errors
     /// If a peer is unreachable or a hook fails. Only sequences have changed then.
-    pub async fn reconcile(
-        &self,
+    pub async fn reconcile_copy(
+        self,
         reconciliation: &Reconciliation,
         hooks: &HooksSpec,
     ) -> Result<ReconciliationReport, PostgresError> {
-        let copy = self.maintenance_session().await?;
+        let copy = self.replica.maintenance_session().await?;
         let reconciler = self.reconciler(&copy, reconciliation, hooks);
         let run = async {
             reconciler.begin().await?;
             for peer in &reconciliation.peers {
-                let session = self.connect_publisher(&peer.publisher).await?;
+                let session = LogicalReplication::new(self.replica)
+                    .connect_publisher(&peer.publisher)
+                    .await?;
                 reconciler.load(peer, session.client()).await?;
             }
 
@@ -45,26 +48,28 @@ impl Replica {
     ///
     /// # Errors
     /// If `restore_check` or the `check` hook returns a row.
-    pub async fn check_restored(
-        &self,
+    pub async fn check_copy(
+        self,
         reconciliation: &Reconciliation,
         hooks: &HooksSpec,
     ) -> Result<u64, PostgresError> {
         if let Some(query) = &hooks.restore_check {
-            self.run_check(query).await?;
+            self.replica.run_check(query).await?;
         }
 
         if hooks.reconcile.is_none() {
             return Ok(0);
         }
 
-        let copy = self.maintenance_session().await?;
+        let copy = self.replica.maintenance_session().await?;
         let reconciler = self.reconciler(&copy, reconciliation, hooks);
         let run = async {
             reconciler.begin().await?;
             for peer in &reconciliation.peers {
                 if peer.role.is_kept() {
-                    let session = self.connect_publisher(&peer.publisher).await?;
+                    let session = LogicalReplication::new(self.replica)
+                        .connect_publisher(&peer.publisher)
+                        .await?;
                     reconciler.load_for_check(peer, session.client()).await?;
                 }
             }
@@ -78,11 +83,11 @@ impl Replica {
     }
 
     /// The number of discrepancies that await a correction in the application; `None` if its hook fails.
-    pub async fn unresolved(&self, hooks: &ReconcileHooks) -> Option<u64> {
-        let session = self.maintenance_session().await.ok()?;
+    pub async fn unresolved(self, hooks: &ReconcileHooks) -> Option<u64> {
+        let session = self.replica.maintenance_session().await.ok()?;
         let sql = format!(
             "BEGIN READ ONLY; {}; SELECT {}()::bigint LIMIT 1; ROLLBACK",
-            self.as_application_sql(),
+            self.replica.as_application_sql(),
             hooks.unresolved
         );
         let rows = session
@@ -93,15 +98,15 @@ impl Replica {
         field(rows.first()?, 0)
     }
 
-    pub(super) fn reconciler<'a>(
-        &'a self,
+    pub(super) fn reconciler(
+        self,
         copy: &'a Session,
         reconciliation: &'a Reconciliation,
         hooks: &'a HooksSpec,
     ) -> Reconciler<'a> {
         Reconciler {
             copy: copy.client(),
-            role: self.settings.application.as_str(),
+            role: self.replica.settings.application.as_str(),
             reconciliation,
             hooks: hooks.reconcile.as_ref(),
         }

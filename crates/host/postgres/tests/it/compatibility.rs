@@ -2,7 +2,7 @@
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::platform::TimingProfile;
-use dujiang_postgres::Settings;
+use dujiang_postgres::{LogicalReplication, Settings};
 use tokio_postgres::error::SqlState;
 
 use crate::drift::{run, sqlstate, wait_until};
@@ -104,12 +104,12 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
         assert_holds(&admin, condition).await;
     }
 
-    Box::pin(target.replica.compare_with(&publisher))
+    Box::pin(LogicalReplication::new(&target.replica).compare_with(&publisher))
         .await
         .unwrap();
 
     run(&admin, &["REVOKE USAGE ON SCHEMA public FROM PUBLIC"]).await;
-    let error = Box::pin(target.replica.compare_with(&publisher))
+    let error = Box::pin(LogicalReplication::new(&target.replica).compare_with(&publisher))
         .await
         .unwrap_err()
         .chain();

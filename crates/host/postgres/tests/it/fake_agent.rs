@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use dujiang_postgres::test_promotion::promote_copy;
-use dujiang_postgres::{Settings, Upstream};
+use dujiang_postgres::{Rewind, Settings, Upstream};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::Process;
 use nix::sys::signal::Signal;
@@ -157,7 +157,8 @@ fn run_scenario() {
         match scenario {
             Scenario::Serve { replica, ttl_ms } => serve(&replica, ttl_ms).await,
             Scenario::Rewind { replica, from } => {
-                replica.open().await.replica.rewind(&from).await.unwrap();
+                let node = replica.open().await;
+                Rewind::new(&node.replica, None).run(&from).await.unwrap();
             }
             Scenario::Clone { replica, from } => {
                 replica.open().await.replica.copy_from(&from).await.unwrap();

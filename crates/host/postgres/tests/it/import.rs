@@ -12,7 +12,10 @@ use dujiang_api::database_import::{
 };
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_database::replication::ReplicationState;
-use dujiang_postgres::{DivergenceMonitor, Installation, PostgresError, Replica};
+use dujiang_postgres::dump::Dump;
+use dujiang_postgres::{
+    DivergenceMonitor, Import, Installation, LogicalReplication, PostgresError, Replica,
+};
 use dujiang_service::ports::free_address;
 use dujiang_types::Epoch;
 use nix::sys::signal::Signal;
@@ -222,7 +225,7 @@ async fn copy_during_writes(replica: &Replica, import: &DatabaseImport, source: 
     };
 
     tokio::select! {
-        copied = Box::pin(replica.copy_import(import, false)) => drop(copied.unwrap()),
+        copied = Box::pin(Import::new(replica, import).copy(false)) => drop(copied.unwrap()),
         () = write => panic!("the source has rejected a write"),
     }
 }
@@ -240,17 +243,17 @@ async fn online_import_and_its_rollback_keep_every_write() {
 
     let unreachable = import_from(free_address(), None, replica).source;
     assert_fails(
-        Box::pin(replica.check_import(&unreachable, false)).await,
+        Box::pin(Import::check(replica, &unreachable, false)).await,
         "cannot connect to the source",
     );
     let source = server.connect("postgres", "shop").await.unwrap();
     run(&source, &["CREATE EXTENSION dblink"]).await;
     assert_fails(
-        Box::pin(replica.check_import(&import.source, false)).await,
+        Box::pin(Import::check(replica, &import.source, false)).await,
         "extension dblink is not available",
     );
     run(&source, &["DROP EXTENSION dblink"]).await;
-    Box::pin(replica.check_import(&import.source, false))
+    Box::pin(Import::check(replica, &import.source, false))
         .await
         .unwrap();
     assert_holds(&source, IS_RELEASED).await;
@@ -258,23 +261,26 @@ async fn online_import_and_its_rollback_keep_every_write() {
     // An import that ends during the initial copy has a slot, but no subscription.
     run(&admin, &[CLOSE_FENCE]).await;
     tokio::select! {
-        copied = Box::pin(replica.copy_import(&import, false)) => drop(copied.unwrap()),
+        copied = Box::pin(Import::new(replica, &import).copy(false)) => drop(copied.unwrap()),
         () = wait_until(&source, SLOT_EXISTS) => {}
     }
-    let stage = Box::pin(replica.recover_import(&import)).await.unwrap();
+    let stage = Box::pin(Import::new(replica, &import).recover())
+        .await
+        .unwrap();
     assert_eq!(stage, DatabaseImportStage::Abandoned);
-    Box::pin(replica.release_source(&import)).await.unwrap();
+    Box::pin(Import::new(replica, &import).release_source())
+        .await
+        .unwrap();
     assert_holds(&source, IS_RELEASED).await;
 
     let keeper = server.connect("keeper", "shop").await.unwrap();
     Box::pin(copy_during_writes(replica, &import, &keeper)).await;
-    Box::pin(replica.compare_import(&import)).await.unwrap();
-    Box::pin(replica.prepare_import_cutover(&import))
-        .await
-        .unwrap();
+    let steps = Import::new(replica, &import);
+    Box::pin(steps.compare()).await.unwrap();
+    Box::pin(steps.prepare_cutover()).await.unwrap();
     run(&keeper, &["SELECT record_write(2)"]).await;
-    Box::pin(replica.take_over_import(&import)).await.unwrap();
-    import.stage = Box::pin(replica.recover_import(&import)).await.unwrap();
+    Box::pin(steps.take_over()).await.unwrap();
+    import.stage = Box::pin(steps.recover()).await.unwrap();
     assert_eq!(import.stage, DatabaseImportStage::Switched);
 
     assert!(keeper.batch_execute("SELECT").await.is_err());
@@ -300,7 +306,7 @@ async fn online_import_and_its_rollback_keep_every_write() {
         &["SELECT pg_copy_logical_replication_slot('_transfer', 'before')"],
     )
     .await;
-    let reverse = Box::pin(replica.reverse_replication(&import))
+    let reverse = Box::pin(Import::new(replica, &import).reverse_replication())
         .await
         .unwrap();
     Box::pin(reverse.replay()).await.unwrap();
@@ -324,9 +330,13 @@ async fn online_import_and_its_rollback_keep_every_write() {
     // A failover loses the slot.
     run(&admin, &[drop_slot]).await;
     run(&app, &["SELECT record_write(4)"]).await;
-    Box::pin(replica.hand_back_import(&import)).await.unwrap();
+    Box::pin(Import::new(replica, &import).hand_back())
+        .await
+        .unwrap();
     import.stage = DatabaseImportStage::RolledBack;
-    Box::pin(replica.release_source(&import)).await.unwrap();
+    Box::pin(Import::new(replica, &import).release_source())
+        .await
+        .unwrap();
 
     let keeper = server.connect("keeper", "shop").await.unwrap();
     run(&keeper, &["SELECT record_write(5)"]).await;
@@ -347,37 +357,41 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
 
     let impostor = import_from(server.address, Some(server.tls("other.example")), replica);
     assert_fails(
-        Box::pin(replica.check_import(&impostor.source, true)).await,
+        Box::pin(Import::check(replica, &impostor.source, true)).await,
         "certificate",
     );
 
     let earlier = "CREATE TABLE earlier AS SELECT 7 AS id; ALTER ROLE CURRENT_USER SET timezone = 'Asia/Tokyo'";
     run(&node.connect().await.unwrap(), &[earlier]).await;
     let import = import_from(server.address, None, replica);
-    Box::pin(replica.check_import(&import.source, true))
+    Box::pin(Import::check(replica, &import.source, true))
         .await
         .unwrap();
     run(&admin, &[CLOSE_FENCE]).await;
-    Box::pin(replica.copy_import(&import, true)).await.unwrap();
-    replica.publish().await.unwrap();
-    Box::pin(replica.prepare_import_cutover(&import))
+    Box::pin(Import::new(replica, &import).copy(true))
+        .await
+        .unwrap();
+    LogicalReplication::new(replica).publish().await.unwrap();
+    Box::pin(Import::new(replica, &import).prepare_cutover())
         .await
         .unwrap();
 
     let keeper = server.connect("keeper", "shop").await.unwrap();
     run(&keeper, &["SELECT lo_create(7)"]).await;
-    let status = Box::pin(replica.import_status(&import, &mut DivergenceMonitor::default()))
+    let status = Box::pin(Import::new(replica, &import).status(&mut DivergenceMonitor::default()))
         .await
         .unwrap();
     assert_eq!(status.state, ReplicationState::Diverged);
     assert_fails(
-        Box::pin(replica.prepare_import_cutover(&import)).await,
+        Box::pin(Import::new(replica, &import).prepare_cutover()).await,
         "large objects",
     );
     run(&keeper, &["SELECT lo_unlink(7)"]).await;
 
     for _ in 0..2 {
-        Box::pin(replica.take_over_import(&import)).await.unwrap();
+        Box::pin(Import::new(replica, &import).take_over())
+            .await
+            .unwrap();
     }
 
     let source = server.connect("postgres", "shop").await.unwrap();
@@ -406,7 +420,7 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
         ("TRUNCATE public.closed_alarms", "truncated"),
     ] {
         run(&admin, &[change]).await;
-        let reverse = Box::pin(replica.reverse_replication(&import))
+        let reverse = Box::pin(Import::new(replica, &import).reverse_replication())
             .await
             .unwrap();
         assert_fails(Box::pin(reverse.replay()).await, expected);
@@ -416,11 +430,13 @@ async fn diverged_import_is_reported_and_discarding_it_restores_the_unit() {
         ALTER TABLE works ENABLE ALWAYS TRIGGER dujiang_seal";
     run(&source, &[forced]).await;
     assert_fails(
-        Box::pin(replica.check_import_rollback(&import)).await,
+        Box::pin(Import::new(replica, &import).check_rollback()).await,
         "commits of its own",
     );
 
-    Box::pin(replica.discard_import(&import)).await.unwrap();
+    Box::pin(Import::new(replica, &import).discard())
+        .await
+        .unwrap();
     assert_holds(
         &node.connect().await.unwrap(),
         "id = 7 AND to_regclass('works') IS NULL AND current_setting('TimeZone') = 'Asia/Tokyo' FROM earlier",
@@ -441,11 +457,11 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
     let dump = server.output("pg_dump", "shop");
     let file = server.dir.join("dump.sql");
     fs::write(&file, &dump).unwrap();
-    Box::pin(replica.load_dump(&file, "first", false))
+    Box::pin(Dump::new(replica).load(&file, "first", false))
         .await
         .unwrap();
     assert_fails(
-        Box::pin(replica.load_dump(&file, "second", false)).await,
+        Box::pin(Dump::new(replica).load(&file, "second", false)).await,
         "is not empty",
     );
 
@@ -468,22 +484,22 @@ async fn dump_loads_whole_or_not_at_all_and_returns_to_a_plain_server() {
     ] {
         fs::write(&file, text).unwrap();
         assert_fails(
-            Box::pin(replica.load_dump(&file, "second", true)).await,
+            Box::pin(Dump::new(replica).load(&file, "second", true)).await,
             expected,
         );
     }
-    assert!(replica.has_loaded_dump("first").await.unwrap());
-    assert!(!replica.has_loaded_dump("second").await.unwrap());
+    assert!(Dump::new(replica).has_loaded("first").await.unwrap());
+    assert!(!Dump::new(replica).has_loaded("second").await.unwrap());
 
     run(&node.connect().await.unwrap(), &["SELECT record_write(2)"]).await;
-    Box::pin(replica.export_dump(&file)).await.unwrap();
+    Box::pin(Dump::new(replica).export(&file)).await.unwrap();
     server.installation.chown(&file).unwrap();
     server.output("psql", "-X -v ON_ERROR_STOP=1 -U keeper -f dump.sql copy");
 
     let copy = server.connect("keeper", "copy").await.unwrap();
     assert_writes(&copy, 2).await;
     assert_holds(&copy, "lo_get(7) = 'weir'").await;
-    Box::pin(replica.load_dump(&file, "third", true))
+    Box::pin(Dump::new(replica).load(&file, "third", true))
         .await
         .unwrap();
 }
@@ -531,7 +547,7 @@ async fn declared_roles_keep_exactly_their_privileges() {
     let replica = &node.replica;
     let file = server.dir.join("dump.sql");
     fs::write(&file, server.output("pg_dump", "shop")).unwrap();
-    Box::pin(replica.load_dump(&file, "dump", false))
+    Box::pin(Dump::new(replica).load(&file, "dump", false))
         .await
         .unwrap();
     assert_declared_privileges(&node.connect().await.unwrap()).await;
@@ -542,8 +558,8 @@ async fn declared_roles_keep_exactly_their_privileges() {
     )
     .await;
 
-    Box::pin(replica.export_dump(&file)).await.unwrap();
-    Box::pin(replica.load_dump(&file, "export", true))
+    Box::pin(Dump::new(replica).export(&file)).await.unwrap();
+    Box::pin(Dump::new(replica).load(&file, "export", true))
         .await
         .unwrap();
     assert_declared_privileges(&node.connect().await.unwrap()).await;
@@ -552,12 +568,12 @@ async fn declared_roles_keep_exactly_their_privileges() {
     let indirect = "CREATE ROLE staff ROLE clerk; GRANT SELECT ON journal TO staff";
     run(&source, &[indirect]).await;
     assert_fails(
-        Box::pin(replica.check_import(&import.source, true)).await,
+        Box::pin(Import::check(replica, &import.source, true)).await,
         "the role clerk has SELECT ON table public.journal only through another role",
     );
     let direct = "GRANT SELECT ON journal TO clerk; CREATE EXTENSION hstore VERSION '1.4'";
     run(&source, &[direct]).await;
-    let warnings = Box::pin(replica.check_import(&import.source, true)).await;
+    let warnings = Box::pin(Import::check(replica, &import.source, true)).await;
     let warnings = warnings.unwrap().join("; ");
     assert!(
         warnings.contains("hstore changes from version 1.4"),
@@ -566,7 +582,9 @@ async fn declared_roles_keep_exactly_their_privileges() {
 
     let admin = node.connect_as("dujiang").await.unwrap();
     run(&admin, &[CLOSE_FENCE]).await;
-    Box::pin(replica.copy_import(&import, true)).await.unwrap();
+    Box::pin(Import::new(replica, &import).copy(true))
+        .await
+        .unwrap();
     for (change, reversal, expected) in [
         (
             "REVOKE EXECUTE ON FUNCTION public.post FROM clerk",
@@ -585,10 +603,15 @@ async fn declared_roles_keep_exactly_their_privileges() {
         ),
     ] {
         run(&admin, &[change]).await;
-        assert_fails(Box::pin(replica.compare_import(&import)).await, expected);
+        assert_fails(
+            Box::pin(Import::new(replica, &import).compare()).await,
+            expected,
+        );
         run(&admin, &[reversal]).await;
     }
-    Box::pin(replica.compare_import(&import)).await.unwrap();
+    Box::pin(Import::new(replica, &import).compare())
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -615,7 +638,7 @@ async fn transactions_that_block_an_import_are_named() {
     let prepare = "BEGIN; INSERT INTO works VALUES (9); PREPARE TRANSACTION 'xa1'";
     run(&source, &[prepare]).await;
     assert_fails(
-        Box::pin(replica.check_import(&import.source, false)).await,
+        Box::pin(Import::check(replica, &import.source, false)).await,
         "would wait for the prepared transaction 'xa1'",
     );
     run(&source, &["ROLLBACK PREPARED 'xa1'"]).await;
@@ -624,11 +647,11 @@ async fn transactions_that_block_an_import_are_named() {
         "max(xact_start) < now() - interval '15 s' FROM pg_stat_activity WHERE usename = 'keeper'";
     wait_until(&source, are_old).await;
     assert_fails(
-        Box::pin(replica.check_import(&import.source, false)).await,
+        Box::pin(Import::check(replica, &import.source, false)).await,
         &format!("would wait for {writing}"),
     );
     run(&writer, &["ROLLBACK"]).await;
-    let warnings = Box::pin(replica.check_import(&import.source, false)).await;
+    let warnings = Box::pin(Import::check(replica, &import.source, false)).await;
     let warnings = warnings.unwrap().join("; ");
     assert!(warnings.contains("may have to wait for"), "{warnings}");
     run(&reader, &["COMMIT"]).await;
@@ -643,7 +666,7 @@ async fn transactions_that_block_an_import_are_named() {
         let mut named = Vec::new();
         for _ in 0..2 {
             wait_until(&source, is_waiting).await;
-            let blockers = Box::pin(replica.import_blockers(&import)).await;
+            let blockers = Box::pin(Import::new(replica, &import).blockers()).await;
             let blockers = blockers.unwrap().unwrap();
             if blockers.contains(&writing) {
                 run(&writer, &["ROLLBACK"]).await;
@@ -655,13 +678,16 @@ async fn transactions_that_block_an_import_are_named() {
         }
         named.join("; ")
     };
-    let (copied, named) = tokio::join!(Box::pin(replica.copy_import(&import, false)), unblock);
+    let (copied, named) =
+        tokio::join!(Box::pin(Import::new(replica, &import).copy(false)), unblock);
     copied.unwrap();
     for blocker in [writing.as_str(), "the prepared transaction 'xa2'"] {
         assert_eq!(named.matches(blocker).count(), 1, "{named}");
     }
     assert_eq!(
-        Box::pin(replica.import_blockers(&import)).await.unwrap(),
+        Box::pin(Import::new(replica, &import).blockers())
+            .await
+            .unwrap(),
         None
     );
 }

@@ -3,7 +3,7 @@
 use dujiang_database::command::Publisher;
 use dujiang_database::replication::ReplicationState;
 use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
-use dujiang_postgres::{DivergenceMonitor, ROLE_REPLICATION, Replica};
+use dujiang_postgres::{DivergenceMonitor, LogicalReplication, ROLE_REPLICATION, Replica};
 use dujiang_types::Secret;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -150,7 +150,7 @@ pub(crate) async fn assert_holds(client: &Client, condition: &str) {
 
 /// Copies one primary into another, on which `admin` is a superuser's session.
 pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client) -> Publisher {
-    source.publish().await.unwrap();
+    LogicalReplication::new(source).publish().await.unwrap();
     run(
         admin,
         &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')"],
@@ -165,7 +165,7 @@ pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client
         replication_password: Secret(from.secret.password(&from.unit, ROLE_REPLICATION)),
         maintenance_password: Secret(from.secret.password(&from.unit, MAINTENANCE_DATABASE_ROLE)),
     };
-    Box::pin(target.copy_from_publisher(&publisher))
+    Box::pin(LogicalReplication::new(target).copy_from(&publisher))
         .await
         .unwrap();
 
@@ -187,14 +187,18 @@ async fn copy_has_every_kind_of_object() {
     let admin = target.connect_as("dujiang").await.unwrap();
     run(&app, &[EVERY_OBJECT, "SELECT record_write(1)"]).await;
 
-    let notes = source.replica.check_replicable().await.unwrap().concat();
+    let notes = LogicalReplication::new(&source.replica)
+        .check()
+        .await
+        .unwrap()
+        .concat();
     assert!(notes.contains("public.remarks has no key"), "{notes}");
     assert!(notes.contains("public.atlas is refreshed"), "{notes}");
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
     let refresh = "REFRESH MATERIALIZED VIEW daily_writes";
     run(&app, &["SELECT record_write(2)", refresh]).await;
-    Box::pin(target.replica.compare_with(&publisher))
+    Box::pin(LogicalReplication::new(&target.replica).compare_with(&publisher))
         .await
         .unwrap();
 
@@ -215,7 +219,7 @@ async fn copy_has_every_kind_of_object() {
     // In the application's time zone, that is the next day.
     let backdate = "UPDATE writes SET written_at = '2030-01-01 20:00Z'";
     run(&app, &["SELECT record_write(3)", backdate, refresh]).await;
-    Box::pin(target.replica.take_over(&publisher, "cutover", None))
+    Box::pin(LogicalReplication::new(&target.replica).take_over(&publisher, "cutover", None))
         .await
         .unwrap();
     assert_holds(&admin, "NOT EXISTS (SELECT public.violations())").await;
@@ -228,11 +232,18 @@ async fn copy_has_every_kind_of_object() {
     run(&admin, &["SET ROLE dujiang_readonly"]).await;
     assert_holds(&admin, "count(*) = 3 FROM public.private_notes").await;
 
-    source.replica.end_replication().await.unwrap();
+    LogicalReplication::new(&source.replica)
+        .end()
+        .await
+        .unwrap();
     for (statement, _) in OBSTACLES {
         run(&app, &[*statement]).await;
     }
-    let error = source.replica.check_replicable().await.unwrap_err().chain();
+    let error = LogicalReplication::new(&source.replica)
+        .check()
+        .await
+        .unwrap_err()
+        .chain();
     for (_, finding) in OBSTACLES {
         assert!(error.contains(finding), "{finding}: {error}");
     }
@@ -257,12 +268,11 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     }
 
     let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
-    let catch_up = || Box::pin(target.replica.catch_up_with(&publisher));
+    let catch_up = || Box::pin(LogicalReplication::new(&target.replica).catch_up_with(&publisher));
     catch_up().await.unwrap();
 
-    let slot = source
-        .replica
-        .replication_report()
+    let slot = LogicalReplication::new(&source.replica)
+        .report()
         .await
         .unwrap()
         .slot
@@ -292,7 +302,7 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     for (table, _, change) in ROW_CHANGES {
         run(&admin, &[&format!("UPDATE public.{table} SET {change}")]).await;
     }
-    let error = Box::pin(target.replica.compare_with(&publisher))
+    let error = Box::pin(LogicalReplication::new(&target.replica).compare_with(&publisher))
         .await
         .unwrap_err()
         .chain();
@@ -304,7 +314,10 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     run(&app, &["TRUNCATE open_alarms"]).await;
     let error = catch_up().await.unwrap_err().chain();
     assert!(error.contains("open_alarms was truncated"), "{error}");
-    let report = source.replica.replication_report().await.unwrap();
+    let report = LogicalReplication::new(&source.replica)
+        .report()
+        .await
+        .unwrap();
     assert_eq!(report.slot.unwrap().state, ReplicationState::Failed);
 
     run(&admin, &["SET search_path = public"]).await;
@@ -319,6 +332,9 @@ async fn changed_copy_and_stopped_replication_are_reported() {
     run(&app, &["INSERT INTO remarks VALUES (NULL)"]).await;
     let error = catch_up().await.unwrap_err().chain();
     assert!(error.contains("logical replication has stopped"), "{error}");
-    let report = target.replica.replication_report().await.unwrap();
+    let report = LogicalReplication::new(&target.replica)
+        .report()
+        .await
+        .unwrap();
     assert_eq!(report.subscription, Some(ReplicationState::Failed));
 }

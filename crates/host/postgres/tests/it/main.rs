@@ -16,6 +16,7 @@ mod fixtures;
 mod guard;
 mod host_faults;
 mod import;
+mod layering;
 mod lineage;
 mod logical;
 mod metrics;

@@ -2,7 +2,8 @@
 
 use dujiang_database::command::Publisher;
 use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
-use dujiang_postgres::reconciliation::UnprovenPromotion;
+use dujiang_postgres::UnprovenPromotion;
+use dujiang_postgres::reconciliation::ReplicaReconciler;
 use dujiang_service::clock::boottime_ms;
 use dujiang_types::hooks::{HooksSpec, ReconcileHooks};
 use dujiang_types::{Epoch, Secret};
@@ -101,10 +102,10 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     let mut plan = replacing(&replaced);
     later.batch_execute(SINCE_BACKUP).await.unwrap();
 
-    let replica = &copy.replica;
+    let reconciler = ReplicaReconciler::new(&copy.replica);
     for hostile in [hooks("escalate", "apply"), hooks("export", "escalate")] {
-        let error = replica
-            .reconcile(&plan, &hostile)
+        let error = reconciler
+            .reconcile_copy(&plan, &hostile)
             .await
             .unwrap_err()
             .chain();
@@ -112,8 +113,8 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
     }
 
     let declared = hooks("export", "apply");
-    let report = replica
-        .reconcile(&plan, &declared)
+    let report = reconciler
+        .reconcile_copy(&plan, &declared)
         .await
         .unwrap()
         .to_string();
@@ -121,7 +122,7 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         "discarded: message 1, request 1, withheld delivery 1; replayed: order 1; unresolved: 3;";
     assert!(report.starts_with(expected), "{report}");
     assert_eq!(
-        replica
+        reconciler
             .unresolved(declared.reconcile.as_ref().unwrap())
             .await,
         Some(3)
@@ -136,8 +137,8 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         "71 -26 t 1 3 {/own,/pending} {409,422}"
     );
 
-    let error = replica
-        .check_restored(&plan, &declared)
+    let error = reconciler
+        .check_copy(&plan, &declared)
         .await
         .unwrap_err()
         .chain();
@@ -148,13 +149,16 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
 
     let backdated = "INSERT INTO dujiang_idempotency VALUES ('early', 'hash', 201, '{}', now() - interval '1 hour')";
     later.batch_execute(backdated).await.unwrap();
-    let error = replica.reconcile(&plan, &declared).await.unwrap_err();
+    let error = reconciler
+        .reconcile_copy(&plan, &declared)
+        .await
+        .unwrap_err();
     assert!(error.chain().contains("a clock was wrong"), "{error}");
 
     // Without the replaced database, any value within the margin may have been issued.
     let none = HooksSpec::default();
     plan.peers.clear();
-    let report = replica.reconcile(&plan, &none).await.unwrap();
+    let report = reconciler.reconcile_copy(&plan, &none).await.unwrap();
     assert!(!report.is_complete);
     assert_eq!(report.exhausted_sequences, ["public.narrow"]);
     let skipped = "SELECT (nextval('descending') < -1000000)::text";
@@ -164,11 +168,15 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         to: plan.to + SignedDuration::from_hours(1),
         ..plan.clone()
     };
-    let error = replica.reconcile(&ahead, &none).await.unwrap_err().chain();
+    let error = reconciler
+        .reconcile_copy(&ahead, &none)
+        .await
+        .unwrap_err()
+        .chain();
     assert!(error.contains("the clock of this host"), "{error}");
 
     plan.purpose = Purpose::Clone;
-    replica.reconcile(&plan, &none).await.unwrap();
+    reconciler.reconcile_copy(&plan, &none).await.unwrap();
     let due = "SELECT count(next_attempt_at)::text FROM outbox.pending";
     assert_eq!(text(&client, due).await, "0");
 
@@ -176,7 +184,11 @@ async fn reconciles_sequences_keys_and_messages_without_privileges() {
         INSERT INTO outbox.messages (destination, path, kind) VALUES ('unbatched/0', 'key', 'order');
         SELECT outbox.settle(id) FROM outbox.messages WHERE kind = 'order'";
     client.batch_execute(unreceived).await.unwrap();
-    let error = replica.reconcile(&plan, &none).await.unwrap_err().chain();
+    let error = reconciler
+        .reconcile_copy(&plan, &none)
+        .await
+        .unwrap_err()
+        .chain();
     assert!(error.contains("declare hooks.reconcile"), "{error}");
 }
 
@@ -219,9 +231,12 @@ async fn promotion_without_proof_admits_the_application_only_once_reconciled() {
     let reconcile = async |apply: &str| {
         let slots = vec!["0-99".parse().unwrap()];
         let declared = hooks("export", apply);
-        let run =
-            own.replica
-                .reconcile_promotion("reconcile-1", slots, vec![peer.clone()], &declared);
+        let run = ReplicaReconciler::new(&own.replica).reconcile_promotion(
+            "reconcile-1",
+            slots,
+            vec![peer.clone()],
+            &declared,
+        );
         Box::pin(run).await
     };
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dujiang_postgres::wal::{DivergedWal, SEGMENT_MB};
-use dujiang_postgres::{Installation, Replica, WalCompatibility};
+use dujiang_postgres::{Installation, Replica, Rewind, WalCompatibility};
 use dujiang_types::Epoch;
 use dujiang_types::loss::{LOSSES_FILE, LossManifest};
 use dujiang_unit::agent::{Data, Process};
@@ -145,7 +145,10 @@ async fn rewind_archives_diverged_wal() {
     assert!(standbys.is_empty());
 
     let end = a.position().await;
-    a.replica.rewind(&b.upstream()).await.unwrap();
+    Rewind::new(&a.replica, None)
+        .run(&b.upstream())
+        .await
+        .unwrap();
     assert_eq!(
         (a.replica.data(), a.replica.state().primary_epoch),
         (Data::Present, None)
@@ -226,7 +229,10 @@ async fn rewind_under_load_is_consistent() {
     });
     a.replica.start().await.unwrap();
     a.position().await;
-    a.replica.rewind(&b.upstream()).await.unwrap();
+    Rewind::new(&a.replica, None)
+        .run(&b.upstream())
+        .await
+        .unwrap();
     assert!(!writing.is_finished());
 
     a.replica.start().await.unwrap();
@@ -246,7 +252,10 @@ async fn failed_rewind_marks_data_broken() {
     let history = a.data().join("pg_wal/00000002.history");
     fs::write(&history, "1\t0/100\tnot true\n").unwrap();
 
-    let error = a.replica.rewind(&b.upstream()).await.unwrap_err();
+    let error = Rewind::new(&a.replica, None)
+        .run(&b.upstream())
+        .await
+        .unwrap_err();
     assert!(error.chain().contains("pg_rewind"), "{}", error.chain());
     assert_eq!(a.replica.data(), Data::Broken);
     assert_eq!(archives(&a).len(), 1, "archived before the rewind");

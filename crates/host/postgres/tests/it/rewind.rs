@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dujiang_api::health::RepairStep;
 use dujiang_postgres::backup::{Archiver, Repository};
-use dujiang_postgres::{PostgresError, ROLE_AGENT, Replica};
+use dujiang_postgres::{PostgresError, ROLE_AGENT, Replica, Rewind};
 use dujiang_unit::agent::Data;
 use nix::sys::signal::Signal;
 use serde_json::{from_value, json};
@@ -141,10 +141,8 @@ async fn replays_own_wal_that_the_new_primary_has_removed() {
     failover.b.replica.checkpoint().await.unwrap();
     assert!(!failover.has_redo_segment(&failover.b));
 
-    failover
-        .a
-        .replica
-        .rewind(&failover.b.upstream())
+    Rewind::new(&failover.a.replica, None)
+        .run(&failover.b.upstream())
         .await
         .unwrap();
     failover.assert_rejoins().await;
@@ -163,10 +161,8 @@ async fn new_primary_retains_the_wal() {
     failover.b.replica.checkpoint().await.unwrap();
     assert!(!failover.has_redo_segment(&failover.a));
 
-    failover
-        .a
-        .replica
-        .rewind(&failover.b.upstream())
+    Rewind::new(&failover.a.replica, None)
+        .run(&failover.b.upstream())
         .await
         .unwrap();
     failover.assert_rejoins().await;
@@ -197,10 +193,7 @@ async fn fetches_removed_wal_from_the_archive() {
 
     let archive = Box::pin(repository(&failover.a, path.path())).await;
     let upstream = failover.b.upstream();
-    let rewind = failover
-        .a
-        .replica
-        .rewind_with_archive(&upstream, Some(&archive));
+    let rewind = Rewind::new(&failover.a.replica, Some(&archive)).run(&upstream);
     Box::pin(rewind).await.unwrap();
     failover.assert_rejoins().await;
 }
@@ -214,7 +207,10 @@ async fn gives_up_before_rewinding_if_the_wal_is_gone() {
     failover.b.replica.checkpoint().await.unwrap();
 
     let replica = &failover.a.replica;
-    let error = replica.rewind(&failover.b.upstream()).await.unwrap_err();
+    let error = Rewind::new(replica, None)
+        .run(&failover.b.upstream())
+        .await
+        .unwrap_err();
     assert!(
         matches!(error, PostgresError::WalRemoved(_)),
         "{}",

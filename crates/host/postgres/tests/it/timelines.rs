@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_postgres::{WalCompatibility, wal};
+use dujiang_postgres::{Rewind, WalCompatibility, wal};
 use dujiang_types::Position;
 use dujiang_unit::agent::Process;
 use tokio::time::{Instant, sleep};
@@ -503,7 +503,10 @@ async fn independent_promotions_have_distinct_timelines() {
         b.replica.check_upstream(&c.upstream()).await.unwrap(),
         WalCompatibility::Diverged
     );
-    b.replica.rewind(&c.upstream()).await.unwrap();
+    Rewind::new(&b.replica, None)
+        .run(&c.upstream())
+        .await
+        .unwrap();
     b.replica.start().await.unwrap();
     b.follow(&c).await;
     // The old primary has not diverged.

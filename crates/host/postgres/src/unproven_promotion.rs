@@ -1,0 +1,39 @@
+//! Keeps the application out of a primary that was promoted without proof, until that primary is reconciled (ADR 0113).
+//!
+//! The promotion is recorded in the database itself, so the application stays out after a restart or a failover too.
+
+use dujiang_types::Epoch;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+
+/// The last pending epoch, and the time of the earliest loss in Unix microseconds.
+pub(crate) const PENDING: &str = "
+    SELECT max(epoch), (extract(epoch FROM min(complete_until)) * 1e6)::bigint FROM dujiang.promotions WHERE is_pending HAVING count(*) > 0";
+
+/// A unit's last promotion without proof.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnprovenPromotion {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// Whether the application must stay out until the promotion is reconciled.
+    pub needs_reconciliation: bool,
+}
+
+impl Replica {
+    /// SQL that records a promotion, unless the data has it. It must run before the new primary's first write probe.
+    pub(crate) fn record_promotion_sql(&self, promotion: UnprovenPromotion) -> String {
+        format!(
+            "INSERT INTO dujiang.promotions SELECT {}, coalesce(min(written_at), 'epoch'), {} FROM dujiang.probe ON CONFLICT DO NOTHING; {}",
+            promotion.epoch,
+            promotion.needs_reconciliation,
+            self.login_sql()
+        )
+    }
+
+    /// Whether the database refuses the application until a promotion is reconciled.
+    pub async fn awaits_reconciliation(&self) -> Result<bool, PostgresError> {
+        let session = self.session().await?;
+        session.exists("read the pending promotions", PENDING).await
+    }
+}
