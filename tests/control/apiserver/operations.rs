@@ -90,6 +90,7 @@ impl Params for Reserve {
 impl Workflow for Reserve {
     type Params = Self;
     type Step = bool;
+    type State = ();
 
     const STEPS: &'static [Step<bool>] = &[Step::new(true, "write"), Step::new(false, "wait")];
     const EXECUTION: Execution = Execution::Background;
@@ -104,6 +105,7 @@ impl Workflow for Reserve {
         params: &Self,
         writes: bool,
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         if !writes {
             return Ok(Progress::Waiting);
@@ -112,7 +114,7 @@ impl Workflow for Reserve {
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &Self, writes: bool) -> ApiResult<()> {
+    async fn undo(ctx: &mut Context, params: &Self, writes: bool, (): &()) -> ApiResult<()> {
         if writes {
             ctx.txn = Txn::new().delete(&params.key);
         }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::Operation;
 use dujiang_api::unknown_fields::KnownPart;
 use dujiang_control_core::Extensions;
 use dujiang_control_core::cache::ResourceCache;
@@ -71,9 +71,19 @@ fn fault(services: &Extensions, key: &str, stored: &Value) -> Option<String> {
     }
 
     if key.starts_with("operations/") {
-        let spec: OperationSpec = tolerant::from_value(&record["spec"]).unwrap();
-        if !services.workflows.accepts(&spec) {
+        let operation: Operation = tolerant::from_value(&record).unwrap();
+        if !services.workflows.accepts(&operation.spec) {
             return Some("its workflow rejects it".to_owned());
+        }
+
+        if let Some(result) = &operation.status.result {
+            match services.workflows.known_state(&operation).unwrap() {
+                Err(error) => return Some(error.0.detail),
+                Ok(state) if !keeps(&state, result) => {
+                    return Some(format!("its state is read as {state}"));
+                }
+                Ok(_) => {}
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! Fault injection into workflows. Each service has a file of cases, and [`faults`] fails every step of each case.
 
 pub(crate) mod faults;
+mod locks;
+mod state;
 
 use dujiang_api::operation::WorkflowInfo;
 use dujiang_harness::server::TestServer;

@@ -8,9 +8,9 @@ use dujiang_api::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_hosts::tasks;
-use dujiang_types::{AppId, Code, HostId};
+use dujiang_types::{AppId, HostId};
 use jiff::SignedDuration;
 
 /// The timeout of a step that runs a command. The host enforces the command's own.
@@ -30,10 +30,6 @@ pub struct Command<'a> {
     pub process: &'a ProcessSpec,
     /// Whether its output also goes to the application's log.
     pub is_logged: bool,
-}
-
-pub(crate) fn rejected(detail: String) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
 }
 
 /// The application; an error if it is suspended or deleted.

@@ -13,16 +13,17 @@ use dujiang_assignment::TaskState;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, state_of};
 use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
+use dujiang_service::routes;
 use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
-use serde_json::{from_value, to_value};
+use serde_json::from_value;
 
 use crate::admission::check_command;
-use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};
+use crate::commands::{Command, STEP_TIMEOUT_S, require_active};
 use crate::keys::ApplicationCredentials;
 
 /// Commands are outside the quota, so an application runs only this many at a time.
@@ -41,6 +42,7 @@ pub(crate) struct ExecWorkflow;
 impl Workflow for ExecWorkflow {
     type Params = ExecCommand;
     type Step = ();
+    type State = CommandResult;
 
     const STEPS: &'static [Step<()>] = STEPS;
     const EXECUTION: Execution = Execution::Background;
@@ -97,6 +99,7 @@ impl Workflow for ExecWorkflow {
         params: &ExecCommand,
         (): (),
         operation: &mut Operation,
+        result: &mut CommandResult,
     ) -> ApiResult<Progress> {
         let application = require_active(&ctx.cluster, &params.application).await?;
         let process = ProcessSpec {
@@ -105,7 +108,7 @@ impl Workflow for ExecWorkflow {
             ..ProcessSpec::default()
         };
 
-        advance(&ctx.cluster, &application, &process, operation).await
+        advance(&ctx.cluster, &application, &process, operation, result).await
     }
 }
 
@@ -114,6 +117,7 @@ pub(crate) struct ScheduledRunWorkflow;
 impl Workflow for ScheduledRunWorkflow {
     type Params = RunScheduled;
     type Step = ();
+    type State = CommandResult;
 
     const STEPS: &'static [Step<()>] = STEPS;
     const EXECUTION: Execution = Execution::Background;
@@ -129,6 +133,7 @@ impl Workflow for ScheduledRunWorkflow {
         params: &RunScheduled,
         (): (),
         operation: &mut Operation,
+        result: &mut CommandResult,
     ) -> ApiResult<Progress> {
         let application = require_active(&ctx.cluster, &params.application).await?;
         let process = application
@@ -137,12 +142,8 @@ impl Workflow for ScheduledRunWorkflow {
             .get(&params.process)
             .ok_or_else(|| rejected(format!("the process {} was removed", params.process)))?;
 
-        advance(&ctx.cluster, &application, process, operation).await
+        advance(&ctx.cluster, &application, process, operation, result).await
     }
-}
-
-fn result_of(operation: &Operation) -> CommandResult {
-    from_value(operation.status.result.clone().unwrap_or_default()).unwrap_or_default()
 }
 
 async fn advance(
@@ -150,6 +151,7 @@ async fn advance(
     application: &Application,
     process: &ProcessSpec,
     operation: &mut Operation,
+    result: &mut CommandResult,
 ) -> ApiResult<Progress> {
     let command = Command {
         application,
@@ -157,7 +159,6 @@ async fn advance(
         process,
         is_logged: operation.spec.is::<RunScheduled>(),
     };
-    let mut result = result_of(operation);
     result.output = command.poll(cluster, operation, &mut result.host).await?;
 
     let mut progress = Progress::Waiting;
@@ -185,7 +186,6 @@ async fn advance(
         }
     }
 
-    operation.status.result = Some(to_value(result).map_err(ApiError::internal)?);
     Ok(progress)
 }
 
@@ -200,7 +200,7 @@ async fn get_command_output(
     let application = cluster.require::<ApplicationSpec>(&name).await?;
     let operation = own_command(&cluster, &caller, &name, &id).await?;
 
-    if let Some(mut output) = result_of(&operation).output {
+    if let Some(mut output) = state_of::<CommandResult>(&operation)?.output {
         let key = ApplicationCredentials::of(&cluster).application_keys(&application.metadata);
         output.text = key
             .decrypt(&operation.key(), &output.text)

@@ -3,16 +3,17 @@
 use dujiang_access::Action;
 use dujiang_api::ConditionStatus;
 use dujiang_api::command::RestartApplication;
-use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_workflow::{Progress, Step};
 
-use crate::commands::{rejected, require_active};
+use crate::commands::require_active;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestartStep {
@@ -25,6 +26,7 @@ pub(crate) struct RestartWorkflow;
 impl Workflow for RestartWorkflow {
     type Params = RestartApplication;
     type Step = RestartStep;
+    type State = ();
 
     const STEPS: &'static [Step<RestartStep>] = &[
         Step::new(RestartStep::Start, "start").timeout_s(60),
@@ -34,6 +36,10 @@ impl Workflow for RestartWorkflow {
     const ACTION: Option<Action> = Some(Action::ApplicationsRestart);
     const EVIDENCE: bool = false;
 
+    fn locks(_: &ResourceCache, params: &RestartApplication) -> Vec<Lock> {
+        vec![Lock::exclusive("restart", params.application.as_str()).counting_awaiting()]
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
@@ -41,14 +47,6 @@ impl Workflow for RestartWorkflow {
     ) -> ApiResult<Admission> {
         let application = require_active(&ctx.cluster, &params.application).await?;
         check_no_canary(&ctx.cluster, &application).await?;
-
-        let target = params.target();
-        let others = ctx.active(move |other| {
-            other.spec.is::<RestartApplication>() && other.spec.target == target
-        });
-        if let Some(other) = others.first() {
-            return Err(rejected(format!("{} already restarts it", other.name())));
-        }
 
         Ok(Admission::harmless(format!(
             "restart the instances of {}",
@@ -61,6 +59,7 @@ impl Workflow for RestartWorkflow {
         params: &RestartApplication,
         step: RestartStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut application = require_active(&ctx.cluster, &params.application).await?;
         check_no_canary(&ctx.cluster, &application).await?;
@@ -91,7 +90,12 @@ impl Workflow for RestartWorkflow {
     }
 
     /// Returns to the old instances, if any still run.
-    async fn undo(ctx: &mut Context, params: &RestartApplication, _: RestartStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &RestartApplication,
+        _: RestartStep,
+        (): &(),
+    ) -> ApiResult<()> {
         let stored = ctx
             .cluster
             .resources

@@ -3,9 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::{ConditionStatus, Document, Kind as _, Object};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, Workflows};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, Workflows};
 use dujiang_control_core::{Cluster, deletion};
 use dujiang_iaas::kinds::{
     EnvironmentSpec, PoolMemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
@@ -13,9 +14,9 @@ use dujiang_iaas::kinds::{
 use dujiang_iaas::requests::{DrainMember, FenceMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_iaas::retention::undelete;
 use dujiang_store::{Txn, resources};
-use dujiang_types::Code;
 use dujiang_workflow::{Progress, Step};
 use reqwest::Method;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::incus::{self, Error, Incus};
@@ -35,24 +36,22 @@ pub(crate) fn register(workflows: &mut Workflows) {
     workflows.register::<FenceWorkflow>();
 }
 
-fn rejected(detail: String) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
+/// The background operation of Incus that a step is waiting for.
+#[derive(Serialize, Deserialize)]
+struct EngineOperation {
+    engine_operation: String,
 }
 
 /// Starts a background operation of Incus, or polls the one that an earlier attempt started. An error of the engine fails
 /// the step, whereas an unreachable engine is retried.
 async fn drive(
     incus: &Incus,
-    operation: &mut Operation,
+    state: &mut Option<EngineOperation>,
     method: Method,
     path: &str,
     body: Value,
 ) -> ApiResult<Progress> {
-    let id = operation
-        .status
-        .result
-        .take()
-        .and_then(|result| result["engine_operation"].as_str().map(str::to_owned));
+    let id = state.take().map(|started| started.engine_operation);
     let pending = match id {
         None => incus.start(method, path, &body).await,
         Some(id) => match incus.poll(&id).await {
@@ -67,7 +66,9 @@ async fn drive(
     match pending {
         Ok(None) => Ok(Progress::Done),
         Ok(Some(id)) => {
-            operation.status.result = Some(json!({"engine_operation": id}));
+            *state = Some(EngineOperation {
+                engine_operation: id,
+            });
             Ok(Progress::Waiting)
         }
         Err(Error::Failed { message, .. }) => Err(rejected(message)),
@@ -80,6 +81,7 @@ struct RestoreWorkflow;
 impl Workflow for RestoreWorkflow {
     type Params = RestoreSnapshot;
     type Step = ();
+    type State = Option<EngineOperation>;
 
     const STEPS: &'static [Step<()>] = ENGINE_STEP;
     const EXECUTION: Execution = Execution::Background;
@@ -128,7 +130,8 @@ impl Workflow for RestoreWorkflow {
         ctx: &mut Context,
         params: &RestoreSnapshot,
         (): (),
-        operation: &mut Operation,
+        _: &mut Operation,
+        state: &mut Option<EngineOperation>,
     ) -> ApiResult<Progress> {
         let snapshot = ctx
             .cluster
@@ -138,7 +141,7 @@ impl Workflow for RestoreWorkflow {
         let path = source_path(&incus, &snapshot.spec);
         let progress = drive(
             &incus,
-            operation,
+            state,
             Method::PUT,
             &path,
             json!({"restore": snapshot_name(&snapshot)}),
@@ -186,6 +189,7 @@ struct UndeleteWorkflow;
 impl Workflow for UndeleteWorkflow {
     type Params = Undelete;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "undelete")];
     const EXECUTION: Execution = Execution::Inline;
@@ -208,6 +212,7 @@ impl Workflow for UndeleteWorkflow {
         Undelete { kind, object }: &Undelete,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let document = restored(&ctx.cluster, kind, object).await?;
         let key = format!("{kind}/{object}");
@@ -218,7 +223,7 @@ impl Workflow for UndeleteWorkflow {
     }
 }
 
-/// Checks that the member exists, and that no other drain or undrain of the cluster is in progress.
+/// Checks that the member exists, and that another member can take the machines of a drained member.
 async fn admit_member_change(
     ctx: &Context,
     name: &str,
@@ -243,30 +248,28 @@ async fn admit_member_change(
         )));
     }
 
-    let pools = ctx.cluster.resources.list::<PoolSpec>().await?;
-    let is_same_cluster = |name: &str| {
-        pools.iter().any(|candidate| {
-            candidate.name() == name
-                && candidate.spec.incus.fingerprint == pool.spec.incus.fingerprint
-        })
+    Ok(())
+}
+
+/// Only one member of an Incus cluster is drained or undrained at a time. Several pools may share a cluster.
+fn member_locks(cache: &ResourceCache, name: &str) -> Vec<Lock> {
+    let mut locks = vec![Lock::exclusive(PoolSpec::PLURAL, name).counting_awaiting()];
+    let Some(pool) = cache.get::<PoolSpec>(name) else {
+        return locks;
     };
 
-    let active = ctx.active(|other| other.spec.target.kind == PoolSpec::PLURAL);
-    match active
-        .iter()
-        .find(|other| is_same_cluster(&other.spec.target.name))
-    {
-        Some(other) => Err(rejected(format!(
-            "{} is in progress on this cluster; wait for it",
-            other.name()
-        ))),
-        None => Ok(()),
+    for other in cache.list::<PoolSpec>() {
+        if other.spec.incus.fingerprint == pool.spec.incus.fingerprint {
+            locks.push(Lock::check(PoolSpec::PLURAL, other.name()).counting_awaiting());
+        }
     }
+
+    locks
 }
 
 async fn change_member(
     ctx: &Context,
-    operation: &mut Operation,
+    state: &mut Option<EngineOperation>,
     pool: &str,
     member: &str,
     drains: bool,
@@ -275,20 +278,13 @@ async fn change_member(
     let path = format!("/cluster/members/{member}");
 
     // Incus rejects a repeated request.
-    let is_started = operation.status.result.is_none()
-        && (incus.get(&path).await?["status"] == "Evacuated") == drains;
+    let is_started =
+        state.is_none() && (incus.get(&path).await?["status"] == "Evacuated") == drains;
     let is_engine_busy = if is_started {
         incus.is_evacuating().await?
     } else {
         let body = json!({"action": if drains { "evacuate" } else { "restore" }});
-        let progress = drive(
-            &incus,
-            operation,
-            Method::POST,
-            &format!("{path}/state"),
-            body,
-        )
-        .await?;
+        let progress = drive(&incus, state, Method::POST, &format!("{path}/state"), body).await?;
         !matches!(progress, Progress::Done)
     };
 
@@ -307,10 +303,15 @@ macro_rules! member_workflow {
         impl Workflow for $name {
             type Params = $params;
             type Step = ();
+            type State = Option<EngineOperation>;
 
             const STEPS: &'static [Step<()>] = ENGINE_STEP;
             const EXECUTION: Execution = Execution::Background;
             const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+            fn locks(cache: &ResourceCache, params: &$params) -> Vec<Lock> {
+                member_locks(cache, &params.pool)
+            }
 
             async fn admit(
                 ctx: &mut Context,
@@ -328,9 +329,10 @@ macro_rules! member_workflow {
                 ctx: &mut Context,
                 params: &$params,
                 (): (),
-                operation: &mut Operation,
+                _: &mut Operation,
+                state: &mut Option<EngineOperation>,
             ) -> ApiResult<Progress> {
-                change_member(ctx, operation, &params.pool, &params.member, $drains).await
+                change_member(ctx, state, &params.pool, &params.member, $drains).await
             }
         }
     };
@@ -364,10 +366,15 @@ struct FenceWorkflow;
 impl Workflow for FenceWorkflow {
     type Params = FenceMember;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "fence")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    fn locks(_: &ResourceCache, params: &FenceMember) -> Vec<Lock> {
+        vec![Lock::hold(PoolSpec::PLURAL, &params.pool)]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FenceMember) -> ApiResult<Admission> {
         pool_to_fence(&ctx.cluster, params).await?;
@@ -383,6 +390,7 @@ impl Workflow for FenceWorkflow {
         params: &FenceMember,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut pool = pool_to_fence(&ctx.cluster, params).await?;
         pool.status

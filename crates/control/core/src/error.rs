@@ -80,6 +80,11 @@ impl ApiError {
     }
 }
 
+/// A 409 error: the request is valid, but the current state does not allow it. In a workflow, this error fails the step.
+pub fn rejected(detail: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::Rejected, detail.to_string())
+}
+
 /// The response of a follower to a request that needs the leader.
 pub fn not_leader() -> ApiError {
     ApiError::retry_after(1, Code::NotLeader, "retry on another control server")

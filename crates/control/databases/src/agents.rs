@@ -1,7 +1,6 @@
 //! The hosts of a unit's replicas: what they report, and the commands that they run as tasks.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
@@ -9,13 +8,13 @@ use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_database::command::Command;
 use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
-use dujiang_types::{Code, DcId, HostId, UnitId};
+use dujiang_types::{DcId, HostId, UnitId};
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 
@@ -27,10 +26,6 @@ pub(crate) enum Poll<T> {
     Running,
     /// The command continues or restarts once the agent and its replica are back.
     Unreachable(String),
-}
-
-pub(crate) fn rejected(detail: impl Display) -> ApiError {
-    ApiError::new(Code::Rejected, detail.to_string())
 }
 
 /// The host of the replica in `dc`, and the task that runs a command there.

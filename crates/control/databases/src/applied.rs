@@ -4,15 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::Migration;
+use dujiang_api::migration::{Migration, replaced_versions};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::{Cluster, codec};
 use dujiang_database::schema::checksum;
 use dujiang_store::Txn;
-
-use crate::agents::rejected;
 
 /// Records of removed units that one write deletes.
 const PRUNED_MAX: usize = 16;
@@ -64,12 +62,13 @@ pub(crate) fn put(txn: Txn, unit: &Unit, applied: &Checksums) -> ApiResult<Txn> 
 }
 
 /// Fails with 409 if replacing `old` by `new` edits or removes a migration that one of the named units has applied.
-/// The oldest migrations may be omitted once every unit has them.
+/// The oldest migrations may be omitted once every unit has them, and so may a migration that a new one replaces.
 pub fn check_migration_change(
     old: &[Migration],
     new: &[Migration],
     units: &BTreeMap<String, Checksums>,
 ) -> ApiResult<()> {
+    let replaced = replaced_versions(new);
     for Migration { version, .. } in old.iter().filter(|migration| !new.contains(migration)) {
         let is_retired = new.first().is_some_and(|first| *version < first.version)
             && units.values().all(|applied| applied.contains_key(version));
@@ -81,6 +80,10 @@ pub fn check_migration_change(
             .iter()
             .find(|migration| migration.version == *version)
             .map(checksum);
+        if replacement.is_none() && replaced.contains(version) {
+            continue;
+        }
+
         for (unit, applied) in units {
             if applied
                 .get(version)
@@ -129,6 +132,17 @@ mod tests {
                 true,
             ),
             (vec![migration(1, "a"), migration(2, "edited")], false),
+            (
+                vec![migration(1, "a"), migration(4, "-- dujiang: replaces 2")],
+                true,
+            ),
+            (
+                vec![
+                    migration(2, "edited"),
+                    migration(4, "-- dujiang: replaces 2"),
+                ],
+                false,
+            ),
             (old[1..].to_vec(), true),
             (old[2..].to_vec(), false),
             (old[..1].to_vec(), false),

@@ -15,7 +15,7 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::cluster::unit_state::ObservedState;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::deletion::PURGE_FINALIZER;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::fence::FenceMismatch;
 use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
@@ -26,7 +26,7 @@ use dujiang_store::Txn;
 use dujiang_unit::controller::sender_epochs;
 use jiff::SignedDuration;
 
-use crate::agents::{self, rejected};
+use crate::agents;
 use crate::{conditions, dependencies, import_adoption, lineage, reconciliation};
 
 pub(crate) const NAME: &str = "database-catalog";

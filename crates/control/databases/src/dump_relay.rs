@@ -18,17 +18,16 @@ use dujiang_api::operation::{OperationSpec, OperationState, Params as _};
 use dujiang_assignment::Work;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::router::Routes;
 use dujiang_database::import::{ExportDatabase, ImportDump};
 use dujiang_hosts::assigned_work;
 use dujiang_service::lock;
+use dujiang_service::routes;
 use dujiang_types::{Code, HostId};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
-
-use crate::agents::rejected;
 
 /// The frames of one dump that a server holds in memory.
 const FRAMES_MAX: usize = 8;

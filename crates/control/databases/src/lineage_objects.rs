@@ -10,14 +10,13 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::platform::Application;
 use dujiang_backup::{Error, Repository};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult, chain};
+use dujiang_control_core::error::{ApiError, ApiResult, chain, rejected};
 use dujiang_control_core::keys::RepositoryCipher;
 use dujiang_database::lineage::Lineage;
 use dujiang_types::tolerant;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use crate::agents::rejected;
 use crate::keys::DatabaseKeys;
 
 /// No unit's directory starts with an underscore.

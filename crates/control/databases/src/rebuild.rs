@@ -16,7 +16,7 @@ use dujiang_control_core::admission::{
 };
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::kinds::{Database, DatabaseSpec};
 use dujiang_database::lineage::Lineage;
@@ -26,7 +26,6 @@ use dujiang_types::validation::join;
 use dujiang_types::{Scope, SlotRange, UnitId};
 use jiff::SignedDuration;
 
-use crate::agents::rejected;
 use crate::lineage_objects::LineageObjects;
 use crate::{conditions, lineage};
 

@@ -14,12 +14,11 @@ use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
 use dujiang_control_core::deletion::PURGE_FINALIZER;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::lineage::Lineage;
 use dujiang_types::AppId;
 
-use crate::agents::rejected;
 use crate::lineage_objects::LineageObjects;
 use crate::{catalog, conditions, lineage};
 

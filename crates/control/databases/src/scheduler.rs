@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::Kind as _;
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::controller_operation;
+use dujiang_control_core::operations::{Workflows, controller_operation};
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
 use dujiang_service::lock;
@@ -20,7 +20,7 @@ use dujiang_types::validation::join;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::agents;
-use crate::workflows::verify::{CONFLICTS, tested_with};
+use crate::workflows::verify::tested_with;
 
 const INTERVAL: Duration = Duration::from_secs(300);
 /// Time before a unit's failed test restore is repeated.
@@ -87,13 +87,14 @@ impl Controller for TestRestores {
         let earliest = due.into_iter().find_map(|(_, id)| {
             let tested = tested_with(&cache, cache.units.get(id)?);
             let has_backups = tested.keys().all(|other| times.contains_key(other));
-            let application = cache.units.get(id)?.spec.application.as_str();
-            let is_busy = cache.operations.values().any(|other| {
-                let target = other.spec.target.name.as_str();
-                CONFLICTS.contains(&other.spec.kind.as_str())
-                    && other.status.state != OperationState::Awaiting
-                    && (target == application || tested.keys().any(|unit| unit.as_str() == target))
+            let request = OperationSpec::new(&VerifyBackup {
+                database: id.clone(),
             });
+            let workflows = cluster.extension::<Workflows>();
+            let is_busy = cache
+                .operations
+                .values()
+                .any(|holder| workflows.excludes(&cache, holder, &request));
 
             (has_backups && !is_busy).then(|| (id.clone(), tested))
         });

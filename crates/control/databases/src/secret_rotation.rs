@@ -5,13 +5,13 @@
 use async_trait::async_trait;
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::keys::{KeyConsumer, Stage};
 use dujiang_control_core::operations::Context;
 use dujiang_database::report::DatabaseView;
 use dujiang_types::keys::{KeyName, RotateKeys};
 
-use crate::agents::{self, rejected};
+use crate::agents;
 
 pub(crate) struct DatabaseSecrets;
 

@@ -3,7 +3,7 @@
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_database::command::Command;
 use dujiang_database::kinds::{DatabaseSpec, DatabaseState};
 use dujiang_database::lineage::BackupSource;
@@ -12,7 +12,7 @@ use dujiang_database::series::{BackupSet, RecoveryTarget, Series, describe_windo
 use dujiang_types::DcId;
 use jiff::Timestamp;
 
-use crate::agents::{self, Poll, rejected};
+use crate::agents::{self, Poll};
 
 /// The unit that still writes the series. After an upgrade, that is a shadow.
 fn writer(cluster: &Cluster, source: &BackupSource) -> Option<Unit> {

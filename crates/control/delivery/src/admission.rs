@@ -8,14 +8,14 @@ use dujiang_applications::encrypt_values;
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
 use dujiang_control_core::approval::Requirement;
 use dujiang_control_core::cache::Reader;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::scopes::is_implicit_name;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
 use dujiang_types::{Code, Scope};
 
 use crate::keys::DeliveryKeys;
-use crate::support::{is_production, rejected};
+use crate::support::is_production;
 
 /// The transports with which Git uses neither the files nor the SSH keys of the build host.
 const REMOTE_SCHEMES: [&str; 3] = ["https://", "http://", "git://"];

@@ -13,7 +13,7 @@ use dujiang_artifact::{
     ArtifactError, Layout, LayoutIndex, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata,
     registry, sha256_of_file, validate,
 };
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, admission};
 use dujiang_pki::ReleaseKey;
@@ -33,7 +33,7 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
 
 use crate::keys::DeliveryKeys;
-use crate::support::{build_zone, rejected};
+use crate::support::build_zone;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a directory without a release may still belong to an upload in progress.

@@ -8,7 +8,7 @@ use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::controller_operation;
+use dujiang_control_core::operations::{controller_operation, state_of};
 use dujiang_release::build::BuildProgress;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
 use dujiang_release::operation::{
@@ -19,7 +19,6 @@ use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, 
 use dujiang_store::Txn;
 
 use crate::admission::releases_in_use;
-use crate::support::result_of;
 use crate::{artifacts, source};
 
 /// Deployments leave the metrics' window without any event.
@@ -280,7 +279,11 @@ fn last_reason(operation: &Operation) -> &str {
 
 /// Reports a run's outcome to the Git server.
 async fn conclude_run(cluster: &Cluster, run: Operation) {
-    let BuildProgress { commit, .. } = result_of(&run);
+    let Ok(BuildProgress { commit, .. }) = state_of(&run) else {
+        // The run has failed with that decoding error, and its commit is unknown.
+        return;
+    };
+
     let pipeline = &run.spec.target.name;
     let is_failed = run.status.state.is_unsuccessful();
 
@@ -335,9 +338,11 @@ async fn record_failure(cluster: &Cluster, operation: &Operation) -> ApiResult<(
     } else {
         StageOutcome::Failed
     };
-    let exposed = result_of::<RolloutProgress>(operation)
-        .steps
+
+    // The failure is recorded even if its cause is an undecodable state.
+    let exposed = state_of::<RolloutProgress>(operation)
         .into_iter()
+        .flat_map(|progress| progress.steps)
         .find(|step| step.canary.requests() > 0);
 
     let mut txn = Txn::new();

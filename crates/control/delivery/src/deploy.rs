@@ -6,7 +6,7 @@ use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_control_core::{Cluster, admission};
 use dujiang_release::operation::RunPipeline;
@@ -15,7 +15,7 @@ use dujiang_store::Txn;
 use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Code, Scope, ScopeLevel};
 
-use crate::support::{has_isolation, rejected};
+use crate::support::has_isolation;
 use crate::{artifacts, source};
 
 /// Stores the source in `body`, and returns the run that builds it.

@@ -12,7 +12,8 @@ use dujiang_access::Action;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::state_of;
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::scopes::RequestScope;
 use dujiang_control_core::shares::Activity;
@@ -22,6 +23,7 @@ use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
+use dujiang_service::routes;
 use dujiang_types::keys::KeyName;
 use dujiang_types::{AppId, Code, Scope};
 use ring::hmac;
@@ -29,7 +31,7 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::support::{rejected, result_of, send_package};
+use crate::support::send_package;
 use crate::{artifacts, copies, deploy, source};
 
 /// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
@@ -208,7 +210,7 @@ async fn get_run_log(
     Path((name, id)): Path<(String, String)>,
     Query(range): Query<LogRange>,
 ) -> ApiResult<Json<BuildLog>> {
-    let BuildProgress { host, .. } = result_of(&own_operation(&cluster, &name, &id).await?);
+    let BuildProgress { host, .. } = state_of(&own_operation(&cluster, &name, &id).await?)?;
     let offset = range.offset.unwrap_or_default();
     if host.is_empty() {
         return Ok(Json(BuildLog {

@@ -10,7 +10,7 @@ use dujiang_access::Action;
 use dujiang_api::operation::OperationSpec;
 use dujiang_assignment::Work;
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::router::Routes;
 use dujiang_hosts::assigned_work;
 use dujiang_release::build::BuildRequest;
@@ -19,10 +19,11 @@ use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{
     GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
 };
+use dujiang_service::routes;
 use dujiang_types::{Code, HostId};
 use serde_json::json;
 
-use crate::support::{build_zone, is_production, rejected, send_package};
+use crate::support::{build_zone, is_production, send_package};
 use crate::{artifacts, handlers, source};
 
 pub(crate) fn routes(all: &mut Routes) {

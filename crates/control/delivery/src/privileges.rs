@@ -2,10 +2,8 @@
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_applications::{Privilege, check_privileges, required_privileges};
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_release::pipeline::Stage;
-
-use crate::support::rejected;
 
 /// What one release may do in one stage.
 pub(crate) struct Grants<'a> {

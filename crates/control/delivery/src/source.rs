@@ -8,7 +8,7 @@ use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::cache::transaction;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::controller_operation;
 use dujiang_control_core::{Cluster, proxy};
 use dujiang_hosts::tasks;
@@ -24,7 +24,7 @@ use dujiang_types::scope::name_of;
 use dujiang_types::{Code, HostId, Scope, Secret};
 use serde_json::json;
 
-use crate::support::{has_isolation, pipeline_key, rejected};
+use crate::support::{has_isolation, pipeline_key};
 
 /// Unfinished runs of one pipeline.
 const QUEUED_RUNS_MAX: usize = 10;

@@ -1,11 +1,9 @@
 //! Helpers that the handlers, the controller and the workflows share.
 
-use std::fmt::Display;
 use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use dujiang_api::operation::{Operation, OperationState};
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, approval};
@@ -13,20 +11,10 @@ use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;
-use dujiang_types::{Code, Scope};
-use dujiang_workflow::Progress;
-use jiff::Timestamp;
-use serde::de::DeserializeOwned;
+use dujiang_types::Scope;
 use tokio_util::io::ReaderStream;
 
 use crate::keys::DeliveryKeys;
-
-/// Bounds the size of an operation that waits for changing reasons.
-const WAITING_EVENTS_MAX: usize = 100;
-
-pub(crate) fn rejected(detail: impl Display) -> ApiError {
-    ApiError::new(Code::Rejected, detail.to_string())
-}
 
 /// Whether programs get users of their own. All agents of an installation run as root, or none does.
 pub(crate) fn has_isolation() -> bool {
@@ -56,63 +44,6 @@ pub(crate) async fn build_zone(
 pub(crate) async fn pipeline_key(cluster: &Cluster, id: &str) -> ApiResult<ApplicationKeys> {
     let pipeline = cluster.require::<PipelineSpec>(id).await?;
     Ok(DeliveryKeys::of(cluster).pipeline_keys(&pipeline))
-}
-
-/// An operation's result, or the default before it has one.
-pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) -> T {
-    operation
-        .status
-        .result
-        .as_ref()
-        .and_then(|result| T::deserialize(result).ok())
-        .unwrap_or_default()
-}
-
-/// Makes a step wait, and logs the reason if it is new.
-pub(crate) fn wait(
-    operation: &mut Operation,
-    reason: impl Into<String>,
-    now: Timestamp,
-) -> Progress {
-    let reason = reason.into();
-    let events = &operation.status.events;
-    if !reason.is_empty()
-        && events.len() < WAITING_EVENTS_MAX
-        && events.last().is_none_or(|last| last.reason != reason)
-    {
-        operation.status.log("waiting", reason, now);
-    }
-
-    Progress::Waiting
-}
-
-/// An older and a newer approved, unfinished operation that `competes` with this one.
-pub(crate) fn competitors(
-    cluster: &Cluster,
-    operation: &Operation,
-    competes: impl Fn(&Operation) -> bool,
-) -> [Option<Operation>; 2] {
-    let cache = cluster.unguarded_snapshot();
-    let order = |operation: &Operation| {
-        (
-            operation.metadata.created_at,
-            operation.metadata.uid.clone(),
-        )
-    };
-    let others = || {
-        cache.operations.values().filter(|operation| {
-            operation.status.state != OperationState::Awaiting && competes(operation)
-        })
-    };
-
-    let newer =
-        others().find(|other| order(other) > order(operation) && other.status.abort.is_none());
-    [
-        others()
-            .find(|other| order(other) < order(operation))
-            .cloned(),
-        newer.cloned(),
-    ]
 }
 
 /// Streams a file as the response.

@@ -5,9 +5,10 @@
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, Target, export};
 use dujiang_types::import::ImportState;
@@ -20,8 +21,7 @@ use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
 use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_wave, run_job,
-    set_phase, start_pause,
+    APPROVAL_TTL, Session, cutover_locks, end_pause, failed, require_wave, run_job, set_phase,
 };
 
 /// The export and the reconciliation cover the whole wave.
@@ -104,6 +104,7 @@ async fn unload(target: &Target) -> Result<(), Error> {
 impl Workflow for FallbackWorkflow {
     type Params = FallBack;
     type Step = FallbackStep;
+    type State = WaveProgress;
 
     const STEPS: &'static [Step<FallbackStep>] = &[
         Step::new(FallbackStep::Start, "start"),
@@ -131,6 +132,10 @@ impl Workflow for FallbackWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &FallBack) -> Vec<Lock> {
+        cutover_locks(cache, &params.wave)
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
         let spec = require_wave(
             &ctx.cluster,
@@ -140,8 +145,6 @@ impl Workflow for FallbackWorkflow {
         )
         .await?
         .spec;
-        require_no_other(ctx)?;
-        require_no_restore(ctx, &spec.application)?;
         Session::open(&ctx.cluster, &spec, &params.wave).await?;
 
         if spec.mapping.fallback.is_none() {
@@ -162,6 +165,7 @@ impl Workflow for FallbackWorkflow {
         params: &FallBack,
         step: FallbackStep,
         operation: &mut Operation,
+        progress: &mut WaveProgress,
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster.clone();
         if step == FallbackStep::Start {
@@ -205,7 +209,7 @@ impl Workflow for FallbackWorkflow {
             }
             FallbackStep::Drain | FallbackStep::Seal => {
                 if step == FallbackStep::Drain {
-                    start_pause(operation);
+                    progress.hold = RequestHold::begin(&operation.status);
                 }
 
                 let state = if step == FallbackStep::Drain {
@@ -220,7 +224,7 @@ impl Workflow for FallbackWorkflow {
             }
             FallbackStep::Export => {
                 let job = |progress, _| send_export(session, progress);
-                return run_job(cluster, operation, "exported", job).await;
+                return run_job(cluster, operation, progress, "exported", job).await;
             }
             FallbackStep::Reconcile => {
                 let name = format!(
@@ -228,7 +232,7 @@ impl Workflow for FallbackWorkflow {
                     wave.status.import, operation.metadata.uid
                 );
                 let job = |progress, reporter| reconcile(session, name, progress, reporter);
-                return run_job(cluster, operation, "reconciled", job).await;
+                return run_job(cluster, operation, progress, "reconciled", job).await;
             }
             FallbackStep::Archive => return archive_reconciled(ctx, operation, &wave).await,
             FallbackStep::RecordBarrier => {
@@ -236,7 +240,7 @@ impl Workflow for FallbackWorkflow {
             }
             FallbackStep::Switch => {
                 switch(&session).await.map_err(failed)?;
-                end_pause(operation, &wave.spec.source, ctx.cluster.now());
+                end_pause(operation, progress, &wave.spec.source, ctx.cluster.now());
             }
             FallbackStep::Unload => {
                 require_no_restore(ctx, application)?;
@@ -251,7 +255,12 @@ impl Workflow for FallbackWorkflow {
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &FallBack, step: FallbackStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &FallBack,
+        step: FallbackStep,
+        _: &WaveProgress,
+    ) -> ApiResult<()> {
         let wave = ctx.cluster.require::<WaveSpec>(&params.wave).await?;
         match step {
             FallbackStep::Start if wave.status.phase == WavePhase::FallingBack => {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use dujiang_api::Object;
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_types::AppId;
 use dujiang_types::import::{ImportState, OpenImport};
 
 use crate::kind::{WavePhase, WaveSpec};
 use crate::legacy::LegacyState;
-use crate::session::{failed, rejected, target};
+use crate::session::{failed, target};
 
 /// Starts the name of each import that belongs to a wave.
 pub const IMPORT_PREFIX: &str = "wave-";

@@ -3,9 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_databases::barrier;
 use dujiang_migration::{Error, Scope, load};
 use dujiang_types::import::ImportState;
@@ -18,8 +19,7 @@ use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_wave, run_job, set_phase,
-    start_pause,
+    APPROVAL_TTL, Session, cutover_locks, end_pause, failed, require_wave, run_job, set_phase,
 };
 
 /// An application's records can be outdated after a day, so a longer load could never be switched.
@@ -62,6 +62,7 @@ pub(crate) struct MigrateWorkflow;
 impl Workflow for MigrateWorkflow {
     type Params = MigrateWave;
     type Step = MigrateStep;
+    type State = WaveProgress;
 
     const STEPS: &'static [Step<MigrateStep>] = &[
         Step::new(MigrateStep::Start, "start"),
@@ -90,6 +91,10 @@ impl Workflow for MigrateWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &MigrateWave) -> Vec<Lock> {
+        cutover_locks(cache, &params.wave)
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &MigrateWave) -> ApiResult<Admission> {
         let spec = require_wave(
             &ctx.cluster,
@@ -99,8 +104,6 @@ impl Workflow for MigrateWorkflow {
         )
         .await?
         .spec;
-        require_no_other(ctx)?;
-        require_no_restore(ctx, &spec.application)?;
         Session::open(&ctx.cluster, &spec, &params.wave).await?;
 
         let accepted = spec.mapping.explained.iter().map(|explanation| {
@@ -133,6 +136,7 @@ impl Workflow for MigrateWorkflow {
         params: &MigrateWave,
         step: MigrateStep,
         operation: &mut Operation,
+        progress: &mut WaveProgress,
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster.clone();
         if step == MigrateStep::Start {
@@ -167,7 +171,7 @@ impl Workflow for MigrateWorkflow {
         match step {
             MigrateStep::Check => return barrier::check(ctx, operation, application).await,
             MigrateStep::Hold => {
-                start_pause(operation);
+                progress.hold = RequestHold::begin(&operation.status);
                 session
                     .target
                     .set_state(ImportState::Held)
@@ -200,7 +204,12 @@ impl Workflow for MigrateWorkflow {
                     .set_state(ImportState::Live)
                     .await
                     .map_err(failed)?;
-                end_pause(operation, wave.spec.application.as_str(), ctx.cluster.now());
+                end_pause(
+                    operation,
+                    progress,
+                    wave.spec.application.as_str(),
+                    ctx.cluster.now(),
+                );
             }
             MigrateStep::ArchiveSwitch => {
                 require_no_restore(ctx, application)?;
@@ -215,9 +224,13 @@ impl Workflow for MigrateWorkflow {
                 return release(ctx, operation, wave, WavePhase::Migrated).await;
             }
             _ => {
-                return run_job(cluster, operation, step.event(), |progress, reporter| {
-                    transfer(session, import, step, progress, reporter)
-                })
+                return run_job(
+                    cluster,
+                    operation,
+                    progress,
+                    step.event(),
+                    |progress, reporter| transfer(session, import, step, progress, reporter),
+                )
                 .await;
             }
         }
@@ -225,7 +238,12 @@ impl Workflow for MigrateWorkflow {
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &MigrateWave,
+        step: MigrateStep,
+        _: &WaveProgress,
+    ) -> ApiResult<()> {
         let wave = ctx.cluster.require::<WaveSpec>(&params.wave).await?;
         let import = import_name(&wave.spec.selector, &ctx.operation_uid);
         match step {

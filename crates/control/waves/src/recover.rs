@@ -5,9 +5,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_databases::barrier;
 use dujiang_types::import::ImportState;
 use dujiang_workflow::{Progress, Step};
@@ -18,7 +19,7 @@ use crate::legacy::{Legacy, LegacyState};
 use crate::migrate::HELD_TIMEOUT_S;
 use crate::restores::{archive_reconciled, release, require_no_restore, set_barrier};
 use crate::session::{
-    APPROVAL_TTL, Session, failed, rejected, require_no_other, require_wave, set_phase, target,
+    APPROVAL_TTL, Session, cutover_locks, failed, require_wave, set_phase, target,
 };
 
 const READY: [WavePhase; 1] = [WavePhase::Interrupted];
@@ -105,6 +106,7 @@ pub(crate) struct RecoverWorkflow;
 impl Workflow for RecoverWorkflow {
     type Params = RecoverWave;
     type Step = RecoverStep;
+    type State = ();
 
     const STEPS: &'static [Step<RecoverStep>] = &[
         Step::new(RecoverStep::Start, "start"),
@@ -117,6 +119,10 @@ impl Workflow for RecoverWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &RecoverWave) -> Vec<Lock> {
+        cutover_locks(cache, &params.wave)
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &RecoverWave) -> ApiResult<Admission> {
         let spec = require_wave(
             &ctx.cluster,
@@ -126,8 +132,6 @@ impl Workflow for RecoverWorkflow {
         )
         .await?
         .spec;
-        require_no_other(ctx)?;
-        require_no_restore(ctx, &spec.application)?;
 
         let summary = format!(
             "end the interrupted cutover of {} between {} and {}",
@@ -141,6 +145,7 @@ impl Workflow for RecoverWorkflow {
         params: &RecoverWave,
         step: RecoverStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster.clone();
         let mut wave = cluster.require::<WaveSpec>(&params.wave).await?;
@@ -196,7 +201,12 @@ impl Workflow for RecoverWorkflow {
         }
     }
 
-    async fn undo(ctx: &mut Context, params: &RecoverWave, step: RecoverStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &RecoverWave,
+        step: RecoverStep,
+        (): &(),
+    ) -> ApiResult<()> {
         match ctx.cluster.resources.get::<WaveSpec>(&params.wave).await? {
             Some(wave)
                 if step == RecoverStep::Start && wave.status.phase == WavePhase::Recovering =>

@@ -8,7 +8,7 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Context;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_databases::barrier;
@@ -16,7 +16,7 @@ use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 
 use crate::kind::{WavePhase, WaveSpec};
-use crate::session::{rejected, set_phase};
+use crate::session::set_phase;
 
 /// Rejects the request for a restore to a time while one of the application's waves is being cut over.
 pub(crate) struct KeepCutovers;
@@ -62,18 +62,7 @@ impl AdmissionStep for KeepCutovers {
 
 /// Fails while the application has an unfinished restore, even one that awaits approval: it was admitted without this cutover.
 pub(crate) fn require_no_restore(ctx: &Context, application: &AppId) -> ApiResult<()> {
-    let target = application.clone();
-    let restores = ctx.active(move |other| {
-        other.spec.is::<RestoreApplication>() && other.spec.target.name == target.as_str()
-    });
-
-    match restores.first() {
-        Some(restore) => Err(rejected(format!(
-            "{} is unfinished; wait for it, or cancel it",
-            restore.name()
-        ))),
-        None => Ok(()),
-    }
+    ctx.check_lock(&barrier::no_restore(application), None)
 }
 
 /// Keeps restores from discarding what the wave's operation has done so far.

@@ -3,21 +3,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use dujiang_api::Object;
 use dujiang_api::backend::BackendSpec;
-use dujiang_api::cutover::RequestHold;
-use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult, chain};
-use dujiang_control_core::operations::Context;
+use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::error::{ApiError, ApiResult, chain, rejected};
+use dujiang_control_core::operations::{Context, Lock};
+use dujiang_databases::barrier;
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Endpoints, Error, Extract, Scope, Target, reconcile};
 use dujiang_pki::{anonymous_http_client, read_token_file};
-use dujiang_types::{AppId, Code};
+use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
-use serde::Deserialize as _;
 use serde_json::json;
 
 use crate::jobs::{JobState, Jobs, Outcome, Reporter};
@@ -31,10 +31,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(45);
 /// A full extract may take this long to start.
 const LEGACY_READ_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
-}
 
 /// Fails the step.
 #[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
@@ -66,18 +62,19 @@ pub(crate) async fn require_wave(
     Ok(wave)
 }
 
-/// Allows one wave at a time, because transfers between two held waves would wait for each other.
-pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
-    let waves = ctx.active(|other| other.spec.target.kind == WaveSpec::PLURAL);
-    let other = waves
-        .iter()
-        .find(|other| other.status.state != OperationState::Awaiting);
-    // It may be another tenant's, so it is not named.
-    other.map_or(Ok(()), |_| {
-        Err(rejected(
-            "the cutover of a wave is running; wait for it".to_owned(),
-        ))
-    })
+/// The locks of a cutover. Only one wave is cut over at a time, because transfers between two held waves would wait for
+/// each other.
+pub(crate) fn cutover_locks(cache: &ResourceCache, wave: &str) -> Vec<Lock> {
+    // The holder may belong to another tenant, so the message does not name the holder.
+    let cutover = Lock::exclusive("cutover", "")
+        .explained(|_, _| "the cutover of a wave is running; wait for it".to_owned());
+
+    let mut locks = vec![cutover];
+    if let Some(wave) = cache.get::<WaveSpec>(wave) {
+        locks.push(barrier::no_restore(&wave.spec.application));
+    }
+
+    locks
 }
 
 /// Stages a change of the wave's phase.
@@ -90,29 +87,14 @@ pub(crate) fn set_phase(
     Ok(ctx.txn.save(&wave)?)
 }
 
-pub(crate) fn progress_of(operation: &Operation) -> WaveProgress {
-    operation
-        .status
-        .result
-        .as_ref()
-        .and_then(|result| WaveProgress::deserialize(result).ok())
-        .unwrap_or_default()
-}
-
-/// Records that requests are held from the start of the current step.
-pub(crate) fn start_pause(operation: &mut Operation) {
-    let hold = RequestHold::begin(&operation.status);
-    operation.status.result = Some(json!(WaveProgress {
-        hold,
-        ..progress_of(operation)
-    }));
-}
-
 /// Records the end of the hold.
-pub(crate) fn end_pause(operation: &mut Operation, server: &str, now: Timestamp) {
-    let mut progress = progress_of(operation);
+pub(crate) fn end_pause(
+    operation: &mut Operation,
+    progress: &mut WaveProgress,
+    server: &str,
+    now: Timestamp,
+) {
     let pause_ms = progress.hold.release(now);
-    operation.status.result = Some(json!(progress));
     operation.status.log(
         "switched",
         format!("{server} serves the wave; its requests were held for {pause_ms} ms"),
@@ -321,6 +303,7 @@ impl Session {
 pub(crate) async fn run_job<F>(
     cluster: &Cluster,
     operation: &mut Operation,
+    state: &mut WaveProgress,
     event: &str,
     start: impl FnOnce(WaveProgress, Reporter) -> F,
 ) -> ApiResult<Progress>
@@ -329,7 +312,6 @@ where
 {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
     let key = format!("{}/{step}", operation.metadata.uid);
-    let progress = progress_of(operation);
     let Outcome {
         progress,
         summary,
@@ -337,24 +319,22 @@ where
         is_failure,
     } = match cluster
         .extension::<Jobs>()
-        .poll(key, |reporter| start(progress.clone(), reporter))
+        .poll(key, |reporter| start(state.clone(), reporter))
         .await
     {
         JobState::Running(activity) => {
-            operation.status.result = Some(json!(WaveProgress {
-                activity,
-                ..progress
-            }));
+            state.activity = activity;
             return Ok(Progress::Waiting);
         }
         JobState::Finished(result) => result.map_err(|error| rejected(error.to_string()))?,
     };
 
-    let status = &mut operation.status;
-    status.result = Some(json!(WaveProgress {
+    *state = WaveProgress {
         activity: String::new(),
         ..progress
-    }));
+    };
+
+    let status = &mut operation.status;
     status.log(event, &summary, cluster.now());
     if let Some(event) = status.events.last_mut() {
         event.rules = verdicts;

@@ -18,6 +18,7 @@ pub(crate) struct RevokeHostKeyWorkflow;
 impl Workflow for RevokeHostKeyWorkflow {
     type Params = RevokeHostKey;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "revoke")];
     const EXECUTION: Execution = Execution::Inline;
@@ -51,6 +52,7 @@ impl Workflow for RevokeHostKeyWorkflow {
         params: &RevokeHostKey,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let host = ctx
             .cluster

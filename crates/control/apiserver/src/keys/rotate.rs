@@ -7,14 +7,16 @@ use std::time::Duration;
 use dujiang_access::Action;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::upgrade;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult, chain};
 use dujiang_control_core::keys::{
     KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts,
 };
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow,
+};
 use dujiang_pki::{KeyMaterial, RootKeys, seal};
 use dujiang_types::Code;
 use dujiang_types::keys::{KeyName, RotateKeys};
@@ -54,6 +56,7 @@ pub(crate) struct RotateKeysWorkflow;
 impl Workflow for RotateKeysWorkflow {
     type Params = RotateKeys;
     type Step = RotationStep;
+    type State = ();
 
     const STEPS: &'static [Step<RotationStep>] = &[
         Step::new(RotationStep::Generate, "generate").timeout_s(300),
@@ -67,6 +70,19 @@ impl Workflow for RotateKeysWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::KeysRotate);
 
+    fn locks(_: &ResourceCache, _: &RotateKeys) -> Vec<Lock> {
+        vec![
+            Lock::exclusive("key-rotation", "").counting_awaiting(),
+            // An upgrade restarts the processes that a rotation needs to stay up.
+            Lock::check(PLATFORM_UPGRADE, "").counting_awaiting(),
+        ]
+    }
+
+    /// A rotation in its overlap yields, because an exposed key cannot wait for weeks.
+    fn overrides(params: &RotateKeys, holder: &Operation) -> bool {
+        is_superseded_by(holder, params)
+    }
+
     async fn admit(
         ctx: &mut Context,
         caller: &Caller,
@@ -78,15 +94,6 @@ impl Workflow for RotateKeysWorkflow {
             return Err(ApiError::new(Code::Forbidden, detail));
         }
 
-        // A rotation in its overlap yields, because an exposed key cannot wait for weeks.
-        // An upgrade restarts the processes that a rotation needs to stay up.
-        let others = ctx.active(|other| {
-            other.spec.is::<RotateKeys>() || other.spec.target == upgrade::target()
-        });
-        if let Some(other) = others.iter().find(|other| !is_superseded_by(other, params)) {
-            let detail = format!("{} is in progress; wait for it to finish", other.name());
-            return Err(ApiError::new(Code::Rejected, detail));
-        }
         check_hosts(&ctx.cluster, params).await?;
 
         let keys = KeyChange::begin(&ctx.cluster).await?.keys;
@@ -114,6 +121,7 @@ impl Workflow for RotateKeysWorkflow {
         params: &RotateKeys,
         step: RotationStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         // An unreadable host or unit would neither get the new keys nor be waited for.
         if ctx.cluster.unguarded_snapshot().is_incomplete() {
@@ -155,7 +163,12 @@ impl Workflow for RotateKeysWorkflow {
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &RotateKeys, step: RotationStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &RotateKeys,
+        step: RotationStep,
+        (): &(),
+    ) -> ApiResult<()> {
         if matches!(step, RotationStep::Generate) {
             change(ctx, params, RootKeys::cancel).await?;
         }

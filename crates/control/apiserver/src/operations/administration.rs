@@ -7,10 +7,11 @@ use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::admission::{self, AdmissionRequest};
 use dujiang_control_core::approval::APPROVAL_TTL;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::DependencyGraph;
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, Workflows};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, Workflows};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
@@ -36,6 +37,7 @@ struct ChangeUserWorkflow;
 impl Workflow for ChangeUserWorkflow {
     type Params = ChangeUser;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "apply")];
     const EXECUTION: Execution = Execution::Inline;
@@ -53,6 +55,7 @@ impl Workflow for ChangeUserWorkflow {
         params: &ChangeUser,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let plan = user_changes::plan(
             &ctx.cluster,
@@ -145,11 +148,17 @@ struct ApplyWorkflow;
 impl Workflow for ApplyWorkflow {
     type Params = Apply;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "apply")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = None;
     const EVIDENCE: bool = false;
+
+    /// A workflow can wait for a pending change of a resource, with a lock whose kind is the plural of the resource's kind.
+    fn locks(_: &ResourceCache, params: &Apply) -> Vec<Lock> {
+        vec![Lock::hold(&params.kind, &params.object)]
+    }
 
     async fn admit(_: &mut Context, _: &Caller, params: &Apply) -> ApiResult<Admission> {
         let verb = if params.base.is_some() {
@@ -168,6 +177,7 @@ impl Workflow for ApplyWorkflow {
         params: &Apply,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         ctx.txn = readmit(
             &ctx.cluster,
@@ -186,11 +196,16 @@ struct DeleteWorkflow;
 impl Workflow for DeleteWorkflow {
     type Params = Delete;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "delete")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = None;
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, params: &Delete) -> Vec<Lock> {
+        vec![Lock::hold(&params.kind, &params.object)]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Delete) -> ApiResult<Admission> {
         let key = format!("{}/{}", params.kind, params.object);
@@ -213,6 +228,7 @@ impl Workflow for DeleteWorkflow {
         params: &Delete,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         ctx.txn = readmit(&ctx.cluster, operation, &params.kind, &params.object, None).await?;
         Ok(Progress::Done)
@@ -224,6 +240,7 @@ struct JoinWorkflow;
 impl Workflow for JoinWorkflow {
     type Params = Join;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "activate")];
     const EXECUTION: Execution = Execution::Inline;
@@ -243,6 +260,7 @@ impl Workflow for JoinWorkflow {
         params: &Join,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         ctx.txn = join_tokens::approve(&ctx.cluster, &params.token).await?;
         Ok(Progress::Done)

@@ -34,6 +34,7 @@ pub(super) struct CertifyOperatorWorkflow;
 impl Workflow for CertifyOperatorWorkflow {
     type Params = CertifyOperator;
     type Step = ();
+    type State = Option<Certificate>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "sign").point_of_no_return()];
     const EXECUTION: Execution = Execution::Inline;
@@ -74,11 +75,10 @@ impl Workflow for CertifyOperatorWorkflow {
         ctx: &mut Context,
         params: &CertifyOperator,
         (): (),
-        operation: &mut Operation,
+        _: &mut Operation,
+        state: &mut Option<Certificate>,
     ) -> ApiResult<Progress> {
-        let certificate = sign(&ctx.cluster, params)?;
-        operation.status.result =
-            Some(serde_json::to_value(certificate).map_err(ApiError::internal)?);
+        *state = Some(sign(&ctx.cluster, params)?);
 
         Ok(Progress::Done)
     }

@@ -83,6 +83,7 @@ pub(super) struct IssueTokenWorkflow;
 impl Workflow for IssueTokenWorkflow {
     type Params = IssueToken;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "activate")];
     const EXECUTION: Execution = Execution::Inline;
@@ -112,6 +113,7 @@ impl Workflow for IssueTokenWorkflow {
         params: &IssueToken,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
         let requested_at = persons::requested_at(operation);

@@ -121,14 +121,8 @@ impl Driver for ServerDriver {
     ) -> Result<(), StepError> {
         self.reset(true);
         self.ctx.operation_uid.clone_from(&operation.metadata.uid);
-        self.ctx
-            .operation_result
-            .clone_from(&operation.status.result);
 
-        let attempt = self
-            .entry
-            .workflow
-            .undo(&mut self.ctx, step.id, &operation.spec.params);
+        let attempt = self.entry.workflow.undo(&mut self.ctx, step.id, operation);
         timeout(ATTEMPT_TIMEOUT, self.transaction.run(attempt))
             .await?
             .map_err(|error| StepError::Failed(error.0))

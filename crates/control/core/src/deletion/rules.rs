@@ -5,13 +5,13 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, DynKind, Kind as _};
 use dujiang_store::{Txn, resources};
+use dujiang_types::ObjectMeta;
 use dujiang_types::validation::join;
-use dujiang_types::{Code, ObjectMeta};
 
 use super::graph::{DependencyGraph, defined_scope};
 use super::tombstones;
 use crate::Cluster;
-use crate::error::{ApiError, ApiResult};
+use crate::error::{ApiError, ApiResult, rejected};
 
 /// Set before the first part is removed. From then on the deletion is final, whatever the clock or the zone says.
 pub const PURGE_FINALIZER: &str = "dujiang/purge";
@@ -20,10 +20,6 @@ pub const PURGE_FINALIZER: &str = "dujiang/purge";
 const LISTED_MAX: usize = 20;
 /// The types of the operations that can target a deleted resource.
 const LIFECYCLE_OPERATIONS: [&str; 3] = ["apply", "delete", "undelete"];
-
-fn rejected(detail: String) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
-}
 
 fn deleted(name: &str) -> ApiError {
     rejected(format!(

@@ -1,4 +1,45 @@
 //! The [`Workflow`] trait that each operation type implements, and the registry of workflows.
+//!
+//! A workflow is a list of steps, and an operation is one run of a workflow. The engine stores the operation after each
+//! step, so another leader can resume the operation. If a step fails, the engine undoes the started steps in reverse order.
+//! Besides its steps, a workflow declares two things that the engine handles for it:
+//!
+//! * Its **state** is what one step leaves for later steps, for the undos and for clients. The engine decodes the state
+//!   from `status.result` before each attempt, and stores the state together with the step's other writes.
+//! * Its **locks** say which operations must not run at the same time. The engine refuses a request while another
+//!   operation holds a lock that the request needs. See [`Lock`].
+//!
+//! For example, this workflow resizes a unit's disk, and returns to the old size if the second step fails. While the
+//! workflow runs on `unit-1`, a second resize of `unit-1` is refused, and a resize of `unit-2` is not.
+//!
+//! ```text
+//! impl Workflow for ResizeWorkflow {
+//!     type Params = Resize;
+//!     type Step = ResizeStep;
+//!     type State = Option<OldSize>;
+//!
+//!     fn locks(_: &ResourceCache, params: &Resize) -> Vec<Lock> {
+//!         vec![Lock::exclusive("disk", params.unit.as_str())]
+//!     }
+//!
+//!     async fn run(ctx, params, step, operation, state: &mut Option<OldSize>) -> ApiResult<Progress> {
+//!         match step {
+//!             ResizeStep::Measure => *state = Some(measure(ctx, &params.unit).await?),
+//!             ResizeStep::Resize => resize(ctx, &params.unit, params.gib).await?,
+//!         }
+//!         Ok(Progress::Done)
+//!     }
+//!
+//!     async fn undo(ctx, params, step, state: &Option<OldSize>) -> ApiResult<()> {
+//!         match (step, state) {
+//!             (ResizeStep::Resize, Some(old)) => resize(ctx, &params.unit, old.gib).await,
+//!             _ => Ok(()),
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! The example omits the constants and `admit`. `CONTRIBUTING.md` has a complete workflow.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -18,11 +59,16 @@ use dujiang_store::Txn;
 use dujiang_types::rule::Verdict;
 use dujiang_types::{UnitId, tolerant, validation};
 use dujiang_workflow::{Progress, Step};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use utoipa::ToSchema as _;
 
+use super::locks::Lock;
+use super::state::{state_for_undo, state_of, store};
 use crate::Cluster;
 use crate::approval::Requirement;
+use crate::cache::ResourceCache;
 use crate::caller::Caller;
 use crate::cluster::cell::WriteGuard;
 use crate::error::{ApiError, ApiResult};
@@ -33,6 +79,11 @@ pub trait Workflow: Send + Sync + 'static {
     type Params: Params;
     /// Its step enum; `()` for a single step.
     type Step: Copy + Send + Sync;
+    /// What the steps record, which clients read as `status.result`; `()` if nothing. An operation starts with the default.
+    ///
+    /// If only a step can compute the first value, use an `Option` and [`recorded`](super::recorded). A new field needs a
+    /// serde default, because an operation of the previous version may be running.
+    type State: Serialize + DeserializeOwned + Default + Send + Sync;
 
     /// Its steps, in order.
     const STEPS: &'static [Step<Self::Step>];
@@ -42,6 +93,18 @@ pub trait Workflow: Send + Sync + 'static {
     const ACTION: Option<Action>;
     /// Whether the server signs a report when an operation finishes.
     const EVIDENCE: bool = true;
+
+    /// The locks of an operation with these parameters. The engine checks them after [`Self::admit`].
+    ///
+    /// The engine also calls this for every unfinished operation, to find the holders of a lock, so it must be cheap.
+    fn locks(_cache: &ResourceCache, _params: &Self::Params) -> Vec<Lock> {
+        Vec::new()
+    }
+
+    /// Whether an operation may start although `holder` has one of its locks, as a forced promotion may during a failover.
+    fn overrides(_params: &Self::Params, _holder: &Operation) -> bool {
+        false
+    }
 
     /// Validates a request and decides whether it needs approval. Runs again after a conflict, and on approval.
     fn admit(
@@ -60,11 +123,13 @@ pub trait Workflow: Send + Sync + 'static {
     }
 
     /// Makes one short, idempotent attempt at a step. A 5xx error is retried; any other error fails the step.
+    /// After an error, the changes of `operation` and `state` are discarded.
     fn run(
         ctx: &mut Context,
         params: &Self::Params,
         step: Self::Step,
         operation: &mut Operation,
+        state: &mut Self::State,
     ) -> impl Future<Output = ApiResult<Progress>> + Send;
 
     /// Reverts a step, idempotently. Not needed for the uncommitted [`Context::txn`] of a failed step.
@@ -72,6 +137,7 @@ pub trait Workflow: Send + Sync + 'static {
         _ctx: &mut Context,
         _params: &Self::Params,
         _step: Self::Step,
+        _state: &Self::State,
     ) -> impl Future<Output = ApiResult<()>> + Send {
         async { Ok(()) }
     }
@@ -145,8 +211,6 @@ pub struct Context {
     pub password_share: Option<String>,
     /// During an undo, the operation's UID.
     pub operation_uid: String,
-    /// During an undo, the result that the operation's steps have recorded.
-    pub operation_result: Option<Value>,
     /// Set while an operation is admitted again for its approval.
     pub is_approval: bool,
     unit_lock: Option<WriteGuard>,
@@ -162,7 +226,6 @@ impl Context {
             retry_after: None,
             password_share: None,
             operation_uid: String::new(),
-            operation_result: None,
             unit_lock: None,
         }
     }
@@ -211,6 +274,12 @@ impl Context {
 pub trait DynWorkflow: Send + Sync {
     /// Validates and defaults the parameters.
     fn decode(&self, params: &Value) -> ApiResult<OperationSpec>;
+    /// See [`Workflow::locks`]. An operation whose parameters cannot be decoded runs no step, and has no locks.
+    fn locks(&self, cache: &ResourceCache, params: &Value) -> Vec<Lock>;
+    /// See [`Workflow::overrides`].
+    fn overrides(&self, params: &Value, holder: &Operation) -> bool;
+    /// See [`Workflows::known_state`].
+    fn known_state(&self, operation: &Operation) -> ApiResult<Value>;
     /// See [`Workflow::admit`].
     async fn admit(
         &self,
@@ -228,7 +297,12 @@ pub trait DynWorkflow: Send + Sync {
         operation: &mut Operation,
     ) -> ApiResult<Progress>;
     /// See [`Workflow::undo`].
-    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()>;
+    async fn undo(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<()>;
 }
 
 fn decode<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
@@ -246,13 +320,31 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
         Ok(OperationSpec::new(&decode::<W>(params)?))
     }
 
+    fn locks(&self, cache: &ResourceCache, params: &Value) -> Vec<Lock> {
+        admitted::<W>(params).map_or_else(|_| Vec::new(), |params| W::locks(cache, &params))
+    }
+
+    fn overrides(&self, params: &Value, holder: &Operation) -> bool {
+        admitted::<W>(params).is_ok_and(|params| W::overrides(&params, holder))
+    }
+
+    fn known_state(&self, operation: &Operation) -> ApiResult<Value> {
+        let state: W::State = state_of(operation)?;
+        serde_json::to_value(state).map_err(ApiError::internal)
+    }
+
     async fn admit(
         &self,
         ctx: &mut Context,
         caller: &Caller,
         params: &Value,
     ) -> ApiResult<Admission> {
-        W::admit(ctx, caller, &decode::<W>(params)?).await
+        let params = decode::<W>(params)?;
+        let admission = W::admit(ctx, caller, &params).await?;
+
+        // Last, so that only a caller who may make the request learns the name of a holder.
+        ctx.check_declared_locks(&OperationSpec::new(&params), None)?;
+        Ok(admission)
     }
 
     async fn dry_run(&self, cluster: &Cluster, params: &Value) -> ApiResult<Vec<String>> {
@@ -265,17 +357,30 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
         step: usize,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        W::run(
-            ctx,
-            &admitted::<W>(&operation.spec.params)?,
-            W::STEPS[step].id,
-            operation,
-        )
-        .await
+        let params = admitted::<W>(&operation.spec.params)?;
+        if step == 0 {
+            ctx.check_declared_locks(&operation.spec, Some(&*operation))?;
+        }
+
+        let mut state: W::State = state_of(operation)?;
+        let before = serde_json::to_value(&state).map_err(ApiError::internal)?;
+
+        let progress = W::run(ctx, &params, W::STEPS[step].id, operation, &mut state).await?;
+
+        let after = serde_json::to_value(&state).map_err(ApiError::internal)?;
+        store(operation, &before, after);
+        Ok(progress)
     }
 
-    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()> {
-        W::undo(ctx, &admitted::<W>(params)?, W::STEPS[step].id).await
+    async fn undo(
+        &self,
+        ctx: &mut Context,
+        step: usize,
+        operation: &mut Operation,
+    ) -> ApiResult<()> {
+        let params = admitted::<W>(&operation.spec.params)?;
+        let state: W::State = state_for_undo(operation, ctx.cluster.now());
+        W::undo(ctx, &params, W::STEPS[step].id, &state).await
     }
 }
 
@@ -346,6 +451,24 @@ impl Workflows {
     pub fn accepts(&self, spec: &OperationSpec) -> bool {
         let entry = self.0.get(spec.kind.as_str());
         entry.is_some_and(|entry| entry.workflow.decode(&spec.params).is_ok())
+    }
+
+    /// An operation's state as this version would store it again; `None` if the operation's type is not registered.
+    ///
+    /// It differs from `status.result` if this version would lose a field while it resumes the operation.
+    pub fn known_state(&self, operation: &Operation) -> Option<ApiResult<Value>> {
+        let entry = self.0.get(operation.spec.kind.as_str())?;
+        Some(entry.workflow.known_state(operation))
+    }
+
+    pub(super) fn locks(&self, cache: &ResourceCache, spec: &OperationSpec) -> Vec<Lock> {
+        let entry = self.0.get(spec.kind.as_str());
+        entry.map_or_else(Vec::new, |entry| entry.workflow.locks(cache, &spec.params))
+    }
+
+    pub(super) fn overrides(&self, request: &OperationSpec, holder: &Operation) -> bool {
+        let entry = self.0.get(request.kind.as_str());
+        entry.is_some_and(|entry| entry.workflow.overrides(&request.params, holder))
     }
 
     /// True if the server signs a report for operations of this type.

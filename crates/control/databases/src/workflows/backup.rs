@@ -4,16 +4,15 @@ use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Phase;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, recorded, wait};
 use dujiang_database::command::Command;
 use dujiang_database::operation::BackupDatabase;
 use dujiang_database::series::BackupSet;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
 
-use super::steps::{COPY_TIMEOUT_S, await_lineage, require_repository, stored, wait};
-use crate::agents::{self, Poll, rejected};
+use super::steps::{COPY_TIMEOUT_S, await_lineage, require_repository};
+use crate::agents::{self, Poll};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackupStep {
@@ -26,6 +25,7 @@ pub(super) struct BackupWorkflow;
 impl Workflow for BackupWorkflow {
     type Params = BackupDatabase;
     type Step = BackupStep;
+    type State = Option<BackupSet>;
 
     const STEPS: &'static [Step<BackupStep>] = &[
         Step::new(BackupStep::BackUp, "backup").timeout_s(COPY_TIMEOUT_S),
@@ -45,12 +45,13 @@ impl Workflow for BackupWorkflow {
         params: &BackupDatabase,
         step: BackupStep,
         operation: &mut Operation,
+        state: &mut Option<BackupSet>,
     ) -> ApiResult<Progress> {
         let unit = require_repository(&ctx.cluster, &params.database).await?;
         if step == BackupStep::RecordLineage {
             let progress = await_lineage(ctx, operation, &unit).await;
             if progress == Progress::Done {
-                let BackupSet { label, .. } = stored(operation)?;
+                let BackupSet { label, .. } = recorded(state)?;
                 let reason = format!("backup {label} and its WAL are in the repository");
                 operation.status.log("completed", reason, ctx.cluster.now());
             }
@@ -101,7 +102,7 @@ impl Workflow for BackupWorkflow {
             )));
         }
 
-        operation.status.result = Some(json!(backup));
+        *state = Some(backup);
         Ok(Progress::Done)
     }
 }

@@ -8,8 +8,8 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::Context;
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Context, Lock, wait};
 use dujiang_database::command::Command;
 use dujiang_database::kinds::RestoreBarrier;
 use dujiang_database::report::BackupStatus;
@@ -18,9 +18,10 @@ use dujiang_workflow::Progress;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
+use super::locks::RESTORE;
 use super::recovery::owners;
-use super::steps::{CALL_INTERVAL, wait};
-use crate::agents::{self, rejected};
+use super::steps::CALL_INTERVAL;
+use crate::agents;
 use crate::{lineage, recorder};
 
 /// Clients are waiting while the lineage is written.
@@ -71,6 +72,13 @@ async fn archive(
             None
         }
     }
+}
+
+/// The lock for a workflow that must not overlap a restore of the application.
+///
+/// A restore that awaits approval counts too, because it was admitted without knowing the workflow's barrier.
+pub fn no_restore(application: &AppId) -> Lock {
+    Lock::check(RESTORE, application.as_str()).counting_awaiting()
 }
 
 /// Proves that a barrier could be set and recorded now, before a workflow holds requests for that.

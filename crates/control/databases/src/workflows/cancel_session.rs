@@ -4,21 +4,22 @@ use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::CancelSession;
+use dujiang_types::Epoch;
 use dujiang_workflow::{Progress, Step};
-use serde_json::Value;
 
 use super::steps::run_job;
-use crate::agents::rejected;
 
 pub(super) struct CancelSessionWorkflow;
 
 impl Workflow for CancelSessionWorkflow {
     type Params = CancelSession;
     type Step = ();
+    /// The unit's epoch at the first attempt.
+    type State = Option<Epoch>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "signal").timeout_s(10)];
     const EXECUTION: Execution = Execution::Background;
@@ -48,6 +49,7 @@ impl Workflow for CancelSessionWorkflow {
         params: &CancelSession,
         (): (),
         operation: &mut Operation,
+        state: &mut Option<Epoch>,
     ) -> ApiResult<Progress> {
         let unit = ctx
             .cluster
@@ -60,8 +62,8 @@ impl Workflow for CancelSessionWorkflow {
         };
 
         // On another primary, the process ID would be that of another session.
-        let epoch = Value::from(unit.status.epoch.0);
-        let is_same_primary = *operation.status.result.get_or_insert(epoch.clone()) == epoch;
+        let epoch = unit.status.epoch;
+        let is_same_primary = *state.get_or_insert(epoch) == epoch;
         if !is_same_primary {
             return Err(rejected(format!(
                 "the primary of {} has changed; list its sessions again",

@@ -1,18 +1,20 @@
 //! The `delete-copy` workflow.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
-use dujiang_database::operation::{DeleteCopy, RestoreApplication};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
+use dujiang_database::operation::DeleteCopy;
 use dujiang_database::report::REPLACED_COPY_PREFIX;
 use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
-use super::steps::{APPROVAL_TTL, check_exclusive, delete_everywhere};
-use crate::agents::{self, rejected};
+use super::locks::RESTORE;
+use super::steps::{APPROVAL_TTL, delete_everywhere};
+use crate::agents;
 use crate::lineage;
 
 pub(super) struct DeleteCopyWorkflow;
@@ -20,11 +22,20 @@ pub(super) struct DeleteCopyWorkflow;
 impl Workflow for DeleteCopyWorkflow {
     type Params = DeleteCopy;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "delete").timeout_s(3600)];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
     const EVIDENCE: bool = false;
+
+    fn locks(cache: &ResourceCache, params: &DeleteCopy) -> Vec<Lock> {
+        let Some(unit) = cache.units.get(&params.database) else {
+            return Vec::new();
+        };
+
+        vec![Lock::check(RESTORE, unit.spec.application.as_str())]
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -35,7 +46,6 @@ impl Workflow for DeleteCopyWorkflow {
         agents::view(&ctx.cluster, &unit)
             .find_copy(copy)
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
-        check_exclusive(&ctx.cluster, database, &[RestoreApplication::TYPE], None)?;
 
         // Replaced data may hold the only record of the commits that a restore discarded.
         let approval = copy
@@ -49,6 +59,7 @@ impl Workflow for DeleteCopyWorkflow {
         DeleteCopy { database, copy }: &DeleteCopy,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let unreachable = delete_everywhere(&ctx.cluster, database, copy, false).await?;
         if !unreachable.is_empty() {

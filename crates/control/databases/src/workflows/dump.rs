@@ -1,25 +1,25 @@
 //! The workflows `import-dump` and `export-database`. The dump itself passes through [`crate::dump_relay`].
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::deletion::require_live;
 use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_database::import::{DumpReport, DumpTask, ExportDatabase, ImportDump};
 use dujiang_hosts::tasks;
 use dujiang_types::{OperationId, UnitId};
 use dujiang_workflow::{Progress, Step};
 
 use super::import_steps::{admit_import, check_open, import_target, log_warnings};
-use super::steps::{COPY_TIMEOUT_S, EXCLUSIVE, check_exclusive, wait};
+use super::locks::{self, DATABASE, DUMP};
+use super::steps::COPY_TIMEOUT_S;
 
 const SHA256_DIGITS: usize = 64;
-/// A unit has one relay, and one directory for a dump.
-const DUMPS: &[&str] = &[ImportDump::TYPE, ExportDatabase::TYPE];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoadStep {
@@ -32,6 +32,7 @@ pub(super) struct ImportDumpWorkflow;
 impl Workflow for ImportDumpWorkflow {
     type Params = ImportDump;
     type Step = LoadStep;
+    type State = Option<DumpReport>;
 
     // A cancellation could not tell whether the load has committed.
     const STEPS: &'static [Step<LoadStep>] = &[
@@ -42,6 +43,11 @@ impl Workflow for ImportDumpWorkflow {
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    fn locks(_: &ResourceCache, params: &ImportDump) -> Vec<Lock> {
+        let unit = params.database.as_str();
+        vec![locks::change(unit), Lock::exclusive(DUMP, unit)]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ImportDump) -> ApiResult<Admission> {
         let sha256 = &params.sha256;
@@ -55,7 +61,6 @@ impl Workflow for ImportDumpWorkflow {
             )));
         }
 
-        check_exclusive(&ctx.cluster, &params.database, DUMPS, None)?;
         let subject = format!("the dump with the SHA-256 {sha256}");
         admit_import(&ctx.cluster, &params.database, &subject, params.replace).await
     }
@@ -65,13 +70,21 @@ impl Workflow for ImportDumpWorkflow {
         params: &ImportDump,
         step: LoadStep,
         operation: &mut Operation,
+        state: &mut Option<DumpReport>,
     ) -> ApiResult<Progress> {
         if step == LoadStep::Preflight {
-            import_target(&ctx.cluster, &params.database, Some(operation)).await?;
+            import_target(&ctx.cluster, &params.database).await?;
             return Ok(Progress::Done);
         }
 
-        transfer(&ctx.cluster, operation, &params.database, Some(params)).await
+        transfer(
+            &ctx.cluster,
+            operation,
+            &params.database,
+            Some(params),
+            state,
+        )
+        .await
     }
 }
 
@@ -80,10 +93,16 @@ pub(super) struct ExportWorkflow;
 impl Workflow for ExportWorkflow {
     type Params = ExportDatabase;
     type Step = ();
+    type State = Option<DumpReport>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "dump").timeout_s(COPY_TIMEOUT_S)];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    fn locks(_: &ResourceCache, params: &ExportDatabase) -> Vec<Lock> {
+        let unit = params.database.as_str();
+        vec![Lock::check(DATABASE, unit), Lock::exclusive(DUMP, unit)]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ExportDatabase) -> ApiResult<Admission> {
         let unit = ctx
@@ -91,12 +110,6 @@ impl Workflow for ExportWorkflow {
             .require::<UnitSpec>(params.database.as_str())
             .await?;
         require_live(&unit.metadata)?;
-        check_exclusive(
-            &ctx.cluster,
-            &params.database,
-            &[EXCLUSIVE, DUMPS].concat(),
-            None,
-        )?;
         check_open(&unit)?;
 
         Ok(Admission::new(format!(
@@ -110,8 +123,9 @@ impl Workflow for ExportWorkflow {
         params: &ExportDatabase,
         (): (),
         operation: &mut Operation,
+        state: &mut Option<DumpReport>,
     ) -> ApiResult<Progress> {
-        transfer(&ctx.cluster, operation, &params.database, None).await
+        transfer(&ctx.cluster, operation, &params.database, None, state).await
     }
 }
 
@@ -121,6 +135,7 @@ async fn transfer(
     operation: &mut Operation,
     id: &UnitId,
     import: Option<&ImportDump>,
+    state: &mut Option<DumpReport>,
 ) -> ApiResult<Progress> {
     let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     let status = &unit.status;
@@ -151,9 +166,8 @@ async fn transfer(
             Ok(Progress::Done)
         }
         TaskState::Succeeded(result) => {
-            let report: DumpReport =
-                serde_json::from_value(result.clone()).map_err(ApiError::internal)?;
-            log_warnings(cluster, operation, Some(report.warnings));
+            let report: DumpReport = serde_json::from_value(result).map_err(ApiError::internal)?;
+            log_warnings(cluster, operation, Some(report.warnings.clone()));
 
             let verb = if import.is_some() { "loaded" } else { "sent" };
             let reason = format!(
@@ -162,7 +176,7 @@ async fn transfer(
                 report.sha256
             );
             operation.status.log("completed", reason, cluster.now());
-            operation.status.result = Some(result);
+            *state = Some(report);
             Ok(Progress::Done)
         }
     }

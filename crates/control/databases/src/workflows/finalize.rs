@@ -3,9 +3,10 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, recorded};
 use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::FinalizeUpgrade;
@@ -14,13 +15,11 @@ use dujiang_store::Check;
 use dujiang_types::UnitId;
 use dujiang_unit::controller::handover;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
 
-use super::steps::{
-    EXCLUSIVE, change_approval, check_exclusive, retry_on_primary, run_job, stored,
-};
+use super::locks;
+use super::steps::{change_approval, retry_on_primary, run_job};
 use super::transfer_plan::{slot_owner, upgrade_peer};
-use crate::agents::{self, rejected};
+use crate::agents;
 use crate::lineage;
 
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +34,8 @@ pub(super) struct FinalizeWorkflow;
 impl Workflow for FinalizeWorkflow {
     type Params = FinalizeUpgrade;
     type Step = FinalizeStep;
+    /// The unit that is kept, once its shadow is deleted.
+    type State = Option<UnitId>;
 
     const STEPS: &'static [Step<FinalizeStep>] = &[
         Step::new(FinalizeStep::Archive, "archive").timeout_s(3600),
@@ -44,12 +45,16 @@ impl Workflow for FinalizeWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &FinalizeUpgrade) -> Vec<Lock> {
+        locks::change_with_peer(cache, &params.database)
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         params: &FinalizeUpgrade,
     ) -> ApiResult<Admission> {
-        let (owner, retired) = units(&ctx.cluster, params, None).await?;
+        let (owner, retired) = units(&ctx.cluster, params).await?;
         let summary = format!(
             "keep {}, and delete {}, which ends the possibility to switch",
             owner.name(),
@@ -63,14 +68,15 @@ impl Workflow for FinalizeWorkflow {
         params: &FinalizeUpgrade,
         step: FinalizeStep,
         operation: &mut Operation,
+        state: &mut Option<UnitId>,
     ) -> ApiResult<Progress> {
         if let FinalizeStep::Unpublish = step {
-            let owner: UnitId = stored(operation)?;
-            return retry_on_primary(&ctx.cluster, operation, &owner, TransferCommand::Confirm)
+            let owner = recorded(state)?;
+            return retry_on_primary(&ctx.cluster, operation, owner, TransferCommand::Confirm)
                 .await;
         }
 
-        let (mut owner, retired) = units(&ctx.cluster, params, Some(operation)).await?;
+        let (mut owner, retired) = units(&ctx.cluster, params).await?;
         if let FinalizeStep::Archive = step {
             return archive(&ctx.cluster, operation, &retired).await;
         }
@@ -90,7 +96,7 @@ impl Workflow for FinalizeWorkflow {
             owner.name()
         );
         operation.status.log("finalized", reason, ctx.cluster.now());
-        operation.status.result = Some(json!(owner.id()));
+        *state = Some(UnitId::new(owner.id()).map_err(ApiError::internal)?);
         Ok(Progress::Done)
     }
 }
@@ -135,21 +141,9 @@ async fn archive(
 }
 
 /// The unit with the slots, and the other one.
-async fn units(
-    cluster: &Cluster,
-    params: &FinalizeUpgrade,
-    own: Option<&Operation>,
-) -> ApiResult<(Unit, Unit)> {
+async fn units(cluster: &Cluster, params: &FinalizeUpgrade) -> ApiResult<(Unit, Unit)> {
     let owner = slot_owner(cluster, &params.database).await?;
     let retired = upgrade_peer(cluster, &owner).await?;
-    for unit in [&owner, &retired] {
-        check_exclusive(
-            cluster,
-            &UnitId::new(unit.id()).map_err(ApiError::internal)?,
-            EXCLUSIVE,
-            own,
-        )?;
-    }
 
     Ok((owner, retired))
 }

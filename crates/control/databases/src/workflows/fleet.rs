@@ -12,8 +12,10 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::approval::{self, Requirement};
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Workflow, child_operation, recorded,
+};
 use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };
@@ -21,12 +23,11 @@ use dujiang_types::UnitId;
 use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 use futures_util::future::try_join_all;
-use serde_json::json;
 
-use super::steps::{change_approval, require_repository, stored};
+use super::steps::{change_approval, require_repository};
 use super::transfer_plan::preflight;
 use super::{migrate, update, verify};
-use crate::agents::{self, rejected};
+use crate::agents;
 
 /// A wave starts in one store transaction.
 const WAVE_SIZE_MAX: u16 = 32;
@@ -46,6 +47,7 @@ pub(super) struct FleetWorkflow;
 impl Workflow for FleetWorkflow {
     type Params = FleetOperation;
     type Step = FleetStep;
+    type State = Option<FleetProgress>;
 
     const STEPS: &'static [Step<FleetStep>] = &[
         Step::new(FleetStep::Plan, "plan"),
@@ -111,21 +113,17 @@ impl Workflow for FleetWorkflow {
         params: &FleetOperation,
         step: FleetStep,
         operation: &mut Operation,
+        state: &mut Option<FleetProgress>,
     ) -> ApiResult<Progress> {
-        let mut progress = match step {
+        match step {
             FleetStep::Plan => {
-                FleetProgress::new(select(&ctx.cluster, params)?, params.wave_size.into())
+                let units = select(&ctx.cluster, params)?;
+                *state = Some(FleetProgress::new(units, params.wave_size.into()));
+                Ok(Progress::Done)
             }
-            _ => stored(operation)?,
-        };
-        let outcome = match step {
-            FleetStep::Plan => Progress::Done,
-            FleetStep::Preflight => check_next(&ctx.cluster, &params.job, &mut progress).await?,
-            FleetStep::Waves => advance(ctx, &params.job, &mut progress, operation).await?,
-        };
-        operation.status.result = Some(json!(progress));
-
-        Ok(outcome)
+            FleetStep::Preflight => check_next(&ctx.cluster, &params.job, recorded(state)?).await,
+            FleetStep::Waves => advance(ctx, &params.job, recorded(state)?, operation).await,
+        }
     }
 }
 

@@ -11,9 +11,10 @@ use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::import::{ImportCommand, ImportDatabase};
 use dujiang_types::Code;
@@ -25,8 +26,9 @@ use super::import_steps::{
     admit_import, close, import_command, import_job, import_step, import_target, log_warnings,
     require_import, set_import, set_stage,
 };
-use super::steps::{COPY_TIMEOUT_S, retry_on_primary, run_job, stored};
-use crate::agents::{self, rejected};
+use super::locks;
+use super::steps::{COPY_TIMEOUT_S, retry_on_primary, run_job};
+use crate::agents;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ImportStep {
@@ -42,7 +44,7 @@ pub(super) enum ImportStep {
 
 /// The operation's result.
 #[derive(Default, Serialize, Deserialize)]
-struct ImportResult {
+pub(super) struct ImportResult {
     rows_compared: u64,
     /// The time in which neither side accepted writes.
     #[serde(flatten)]
@@ -54,6 +56,7 @@ pub(super) struct ImportWorkflow;
 impl Workflow for ImportWorkflow {
     type Params = ImportDatabase;
     type Step = ImportStep;
+    type State = ImportResult;
 
     const STEPS: &'static [Step<ImportStep>] = &[
         Step::new(ImportStep::Preflight, "preflight").timeout_s(120),
@@ -71,6 +74,10 @@ impl Workflow for ImportWorkflow {
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
+
+    fn locks(_: &ResourceCache, params: &ImportDatabase) -> Vec<Lock> {
+        vec![locks::change(params.database.as_str())]
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -110,14 +117,14 @@ impl Workflow for ImportWorkflow {
         params: &ImportDatabase,
         step: ImportStep,
         operation: &mut Operation,
+        result: &mut ImportResult,
     ) -> ApiResult<Progress> {
-        let mut result = stored::<Option<ImportResult>>(operation)?.unwrap_or_default();
         let cluster = &ctx.cluster;
         let id = &params.database;
 
         let progress = match step {
             ImportStep::Preflight => {
-                let unit = import_target(cluster, id, Some(operation)).await?;
+                let unit = import_target(cluster, id).await?;
                 let warnings = run_job(
                     cluster,
                     operation,
@@ -128,7 +135,7 @@ impl Workflow for ImportWorkflow {
                 log_warnings(cluster, operation, warnings)
             }
             ImportStep::Close => {
-                let mut unit = import_target(cluster, id, Some(operation)).await?;
+                let mut unit = import_target(cluster, id).await?;
                 let import = DatabaseImport {
                     id: import_id(&operation.metadata.uid),
                     source: params.server.clone(),
@@ -160,14 +167,18 @@ impl Workflow for ImportWorkflow {
                 }
                 progress
             }
-            _ => Box::pin(replicate(ctx, params, step, operation, &mut result)).await?,
+            _ => Box::pin(replicate(ctx, params, step, operation, result)).await?,
         };
 
-        operation.status.result = Some(serde_json::to_value(result).map_err(ApiError::internal)?);
         Ok(progress)
     }
 
-    async fn undo(ctx: &mut Context, params: &ImportDatabase, step: ImportStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &ImportDatabase,
+        step: ImportStep,
+        _: &Self::State,
+    ) -> ApiResult<()> {
         let cluster = &ctx.cluster;
         let id = import_id(&ctx.operation_uid);
         let unit = cluster

@@ -4,16 +4,18 @@ use dujiang_access::Action;
 use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::import::{FinalizeImport, ImportCommand};
 use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 
 use super::import_steps::{import_job, import_step, require_import, set_import, set_stage};
-use super::steps::{EXCLUSIVE, check_exclusive, retry_on_primary};
+use super::locks;
+use super::steps::retry_on_primary;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FinalizeImportStep {
@@ -29,6 +31,7 @@ pub(super) struct FinalizeImportWorkflow;
 impl Workflow for FinalizeImportWorkflow {
     type Params = FinalizeImport;
     type Step = FinalizeImportStep;
+    type State = ();
 
     const STEPS: &'static [Step<FinalizeImportStep>] = &[
         Step::new(FinalizeImportStep::Recover, "recover").timeout_s(300),
@@ -40,8 +43,11 @@ impl Workflow for FinalizeImportWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
+    fn locks(_: &ResourceCache, params: &FinalizeImport) -> Vec<Lock> {
+        vec![locks::change(params.database.as_str())]
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &FinalizeImport) -> ApiResult<Admission> {
-        check_exclusive(&ctx.cluster, &params.database, EXCLUSIVE, None)?;
         let unit = ctx
             .cluster
             .require::<UnitSpec>(params.database.as_str())
@@ -66,6 +72,7 @@ impl Workflow for FinalizeImportWorkflow {
         params: &FinalizeImport,
         step: FinalizeImportStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
         let id = &params.database;
@@ -73,7 +80,6 @@ impl Workflow for FinalizeImportWorkflow {
             return retry_on_primary(cluster, operation, id, TransferCommand::Confirm).await;
         }
 
-        check_exclusive(cluster, id, EXCLUSIVE, Some(operation))?;
         let mut unit = cluster.require::<UnitSpec>(id.as_str()).await?;
         let import = require_import(&unit)?;
         let is_switched = import.stage == DatabaseImportStage::Switched;

@@ -5,9 +5,10 @@ use dujiang_api::database_import::DatabaseImportStage;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_database::import::{ImportCommand, RollBackImport};
 use dujiang_hosts::tasks;
 use dujiang_types::UnitId;
@@ -15,8 +16,8 @@ use dujiang_unit::controller::closure;
 use dujiang_workflow::{Progress, Step};
 
 use super::import_steps::{check_open, close, import_job, import_step, require_import, set_stage};
-use super::steps::{COPY_TIMEOUT_S, EXCLUSIVE, check_exclusive, wait};
-use crate::agents::rejected;
+use super::locks;
+use super::steps::COPY_TIMEOUT_S;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollbackStep {
@@ -32,6 +33,7 @@ pub(super) struct RollBackImportWorkflow;
 impl Workflow for RollBackImportWorkflow {
     type Params = RollBackImport;
     type Step = RollbackStep;
+    type State = ();
 
     const STEPS: &'static [Step<RollbackStep>] = &[
         Step::new(RollbackStep::Preflight, "preflight").timeout_s(3600),
@@ -46,8 +48,12 @@ impl Workflow for RollBackImportWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
+    fn locks(_: &ResourceCache, params: &RollBackImport) -> Vec<Lock> {
+        vec![locks::change(params.database.as_str())]
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &RollBackImport) -> ApiResult<Admission> {
-        let unit = switched_unit(&ctx.cluster, &params.database, None).await?;
+        let unit = switched_unit(&ctx.cluster, &params.database).await?;
         let source = &require_import(&unit)?.source.database;
         Ok(Admission::new(format!(
             "close {}, and return its data to {source}",
@@ -60,11 +66,12 @@ impl Workflow for RollBackImportWorkflow {
         params: &RollBackImport,
         step: RollbackStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
         let mut unit = match step {
             RollbackStep::Preflight | RollbackStep::Close => {
-                switched_unit(cluster, &params.database, Some(operation)).await?
+                switched_unit(cluster, &params.database).await?
             }
             _ => {
                 cluster
@@ -126,7 +133,12 @@ impl Workflow for RollBackImportWorkflow {
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &RollBackImport, step: RollbackStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &RollBackImport,
+        step: RollbackStep,
+        (): &(),
+    ) -> ApiResult<()> {
         // Only an operation that has reached this step has closed the unit.
         if step == RollbackStep::HandBack {
             let mut unit = ctx
@@ -141,8 +153,7 @@ impl Workflow for RollBackImportWorkflow {
 }
 
 /// The unit, if it serves the data of an import that is not finalized.
-async fn switched_unit(cluster: &Cluster, id: &UnitId, own: Option<&Operation>) -> ApiResult<Unit> {
-    check_exclusive(cluster, id, EXCLUSIVE, own)?;
+async fn switched_unit(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
     let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
 
     let stage = require_import(&unit)?.stage;

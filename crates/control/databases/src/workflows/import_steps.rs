@@ -7,7 +7,7 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Closure, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::deletion::require_live;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Admission;
 use dujiang_database::command::Command;
 use dujiang_database::import::ImportCommand;
@@ -16,18 +16,12 @@ use dujiang_unit::controller::closure;
 use dujiang_workflow::Progress;
 use serde::de::DeserializeOwned;
 
-use super::steps::{APPROVAL_TTL, EXCLUSIVE, check_exclusive, check_unlinked, run_job};
-use crate::agents::rejected;
+use super::steps::{APPROVAL_TTL, check_unlinked, run_job};
 
 /// The unit, if an import can fill it now.
-pub(super) async fn import_target(
-    cluster: &Cluster,
-    id: &UnitId,
-    own: Option<&Operation>,
-) -> ApiResult<Unit> {
+pub(super) async fn import_target(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
     let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
     require_live(&unit.metadata)?;
-    check_exclusive(cluster, id, EXCLUSIVE, own)?;
     check_unlinked(&unit)?;
     check_open(&unit)?;
 
@@ -65,7 +59,7 @@ pub(super) async fn admit_import(
     subject: &str,
     replace: bool,
 ) -> ApiResult<Admission> {
-    let unit = import_target(cluster, id, None).await?;
+    let unit = import_target(cluster, id).await?;
     if !replace {
         return Ok(Admission::new(format!(
             "import {subject} into {}",

@@ -5,20 +5,21 @@ use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, recorded, wait,
+};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
 use dujiang_database::schema::{SchemaDrift, checksum};
 use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
 
-use super::steps::{
-    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
-};
-use crate::agents::{self, Poll, rejected};
+use super::locks;
+use super::steps::{COPY_TIMEOUT_S, change_approval, check_unlinked};
+use crate::agents::{self, Poll};
 use crate::applied::{self, Checksums};
 
 /// Requests queue behind a waiting migration, and the SDK fails them after two seconds.
@@ -37,6 +38,8 @@ pub(super) struct MigrateWorkflow;
 impl Workflow for MigrateWorkflow {
     type Params = MigrateDatabase;
     type Step = MigrateStep;
+    /// The versions that the unit has yet to apply.
+    type State = Option<Vec<i32>>;
 
     // A failure or a cancellation keeps the migrations that are complete.
     const STEPS: &'static [Step<MigrateStep>] = &[
@@ -46,13 +49,16 @@ impl Workflow for MigrateWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(_: &ResourceCache, params: &MigrateDatabase) -> Vec<Lock> {
+        vec![locks::change(params.database.as_str())]
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         MigrateDatabase { database, plan }: &MigrateDatabase,
     ) -> ApiResult<Admission> {
         ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
         let summary = format!("{database}: {}", describe(&ctx.cluster, plan).await?);
         Ok(Admission::new(summary).approval(change_approval(&ctx.cluster)))
     }
@@ -70,18 +76,18 @@ impl Workflow for MigrateWorkflow {
         MigrateDatabase { database, plan }: &MigrateDatabase,
         step: MigrateStep,
         operation: &mut Operation,
+        state: &mut Option<Vec<i32>>,
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster;
         let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
         if let MigrateStep::Preflight = step {
-            check_exclusive(cluster, database, EXCLUSIVE, Some(operation))?;
             let (versions, checksums) = pending(cluster, &unit, plan).await?;
             ctx.txn = applied::record(cluster, &unit, &checksums)?;
-            operation.status.result = Some(json!(versions));
+            *state = Some(versions);
             return Ok(Progress::Done);
         }
 
-        let mut remaining: Vec<i32> = stored(operation)?;
+        let remaining = recorded(state)?;
         let next = migrations(cluster, plan)
             .await?
             .into_iter()
@@ -131,7 +137,6 @@ impl Workflow for MigrateWorkflow {
                 ctx.txn = applied::record(cluster, &unit, &checksums)?;
 
                 remaining.retain(|pending| *pending != version);
-                operation.status.result = Some(json!(remaining));
                 operation.status.log(
                     "applied",
                     format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),

@@ -11,6 +11,7 @@ mod import;
 mod import_finalize;
 mod import_rollback;
 mod import_steps;
+mod locks;
 mod migrate;
 mod reconcile;
 mod recovery;

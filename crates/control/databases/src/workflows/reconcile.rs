@@ -5,13 +5,13 @@ use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, wait};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::operation::ReconcileUnit;
 use dujiang_database::reconciliation::{Peer, PeerRole, ReconciliationReport};
 use dujiang_workflow::{Progress, Step};
 
-use super::steps::{CALL_INTERVAL, COPY_TIMEOUT_S, retry_for_result, wait};
+use super::steps::{CALL_INTERVAL, COPY_TIMEOUT_S, retry_for_result};
 use super::transfer::publisher;
 use crate::lineage;
 
@@ -20,6 +20,7 @@ pub(super) struct ReconcileWorkflow;
 impl Workflow for ReconcileWorkflow {
     type Params = ReconcileUnit;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "reconcile").timeout_s(COPY_TIMEOUT_S)];
     const EXECUTION: Execution = Execution::Background;
@@ -38,6 +39,7 @@ impl Workflow for ReconcileWorkflow {
         params: &ReconcileUnit,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         ctx.retry_after = Some(CALL_INTERVAL);
         let cluster = &ctx.cluster;

@@ -10,27 +10,29 @@ use dujiang_api::dependency::DependencyKind;
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::unit::{Closure, Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, child_operation, recorded, wait,
+};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::ReindexDatabase;
 use dujiang_database::report::ReindexOutcome;
 use dujiang_types::validation::join;
-use dujiang_types::{DcId, OperationId, UnitId, tolerant};
+use dujiang_types::{DcId, OperationId, UnitId};
 use dujiang_unit::controller::{closure, mismatch, move_rejection};
 use dujiang_unit::safety::RuleViolation;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::import_steps::check_open;
+use super::locks::DATABASE;
 use super::steps::{
-    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked,
-    is_platform_upgrading, retry_on_primary, stored, wait,
+    COPY_TIMEOUT_S, change_approval, check_unlinked, is_platform_upgrading, retry_on_primary,
 };
-use crate::agents::{self, Poll, rejected};
+use crate::agents::{self, Poll};
 
 /// More moves mean that they keep failing, while the unit is closed.
 const MOVES_MAX: usize = 3;
@@ -46,7 +48,7 @@ pub(super) enum ReindexStep {
 
 /// The result of an operation that closes its unit.
 #[derive(Debug, Serialize, Deserialize)]
-struct ReindexProgress {
+pub(super) struct ReindexProgress {
     /// The operation's name, by which an undo recognizes the closure.
     operation: OperationId,
     /// The moves that the operation has started.
@@ -58,6 +60,7 @@ pub(super) struct ReindexWorkflow;
 impl Workflow for ReindexWorkflow {
     type Params = ReindexDatabase;
     type Step = ReindexStep;
+    type State = Option<ReindexProgress>;
 
     const STEPS: &'static [Step<ReindexStep>] = &[
         Step::new(ReindexStep::Close, "close").timeout_s(60),
@@ -69,13 +72,17 @@ impl Workflow for ReindexWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(_: &ResourceCache, params: &ReindexDatabase) -> Vec<Lock> {
+        // Not checked at the start, because an update that starts a reindex holds the lock itself.
+        vec![Lock::exclusive(DATABASE, params.database.as_str())]
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         ReindexDatabase { database, to }: &ReindexDatabase,
     ) -> ApiResult<Admission> {
         let unit = ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
-        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
         if is_platform_upgrading(&ctx.cluster) {
             return Err(rejected(
                 "hosts of the previous version cannot reindex; run `dujiang platform finalize` first",
@@ -97,26 +104,30 @@ impl Workflow for ReindexWorkflow {
         ReindexDatabase { database, to }: &ReindexDatabase,
         step: ReindexStep,
         operation: &mut Operation,
+        state: &mut Option<ReindexProgress>,
     ) -> ApiResult<Progress> {
         match (step, to) {
             (ReindexStep::Reindex, _) => reindex(&ctx.cluster, database, operation).await,
             (ReindexStep::Reopen, _) => reopen(ctx, database, operation).await,
             (_, None) => Ok(Progress::Done),
-            (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation).await,
+            (ReindexStep::Close, Some(to)) => close(ctx, database, to, operation, state).await,
             (ReindexStep::Seal, Some(_)) => {
                 retry_on_primary(&ctx.cluster, operation, database, TransferCommand::Close).await
             }
-            (ReindexStep::Move, Some(to)) => move_to(ctx, database, to, operation).await,
+            (ReindexStep::Move, Some(to)) => {
+                move_to(ctx, database, to, operation, recorded(state)?).await
+            }
         }
     }
 
     /// A unit that has moved stays where it is, and stays closed until it is reindexed.
-    async fn undo(ctx: &mut Context, params: &ReindexDatabase, step: ReindexStep) -> ApiResult<()> {
-        let result = ctx.operation_result.as_ref();
-        let progress: Option<ReindexProgress> =
-            result.and_then(|result| tolerant::from_value(result).ok());
-
-        match (step, progress) {
+    async fn undo(
+        ctx: &mut Context,
+        params: &ReindexDatabase,
+        step: ReindexStep,
+        state: &Self::State,
+    ) -> ApiResult<()> {
+        match (step, state) {
             (ReindexStep::Close, Some(progress)) => {
                 undo_close(ctx, &params.database, &progress.operation).await
             }
@@ -161,7 +172,8 @@ async fn close(
     ctx: &mut Context,
     id: &UnitId,
     to: &DcId,
-    operation: &mut Operation,
+    operation: &Operation,
+    state: &mut Option<ReindexProgress>,
 ) -> ApiResult<Progress> {
     let name = OperationId::new(operation.name()).map_err(ApiError::internal)?;
     let mut unit = ctx.lock_unit(id).await?;
@@ -177,10 +189,10 @@ async fn close(
         ctx.txn.save(&unit)?;
     }
 
-    operation.status.result = Some(json!(ReindexProgress {
+    *state = Some(ReindexProgress {
         operation: name,
-        moves: Vec::new()
-    }));
+        moves: Vec::new(),
+    });
     Ok(Progress::Done)
 }
 
@@ -238,8 +250,8 @@ async fn move_to(
     id: &UnitId,
     to: &DcId,
     operation: &mut Operation,
+    progress: &mut ReindexProgress,
 ) -> ApiResult<Progress> {
-    let mut progress: ReindexProgress = stored(operation)?;
     let unit = ctx.cluster.require::<UnitSpec>(id.as_str()).await?;
     let now = ctx.cluster.now();
     if !ctx.active_on(id).is_empty() || unit.status.phase != Phase::Serving {
@@ -252,7 +264,7 @@ async fn move_to(
     if progress.moves.len() >= MOVES_MAX {
         return Err(rejected(format!(
             "the moves keep failing; see {}",
-            join(progress.moves)
+            join(&progress.moves)
         )));
     }
 
@@ -269,7 +281,6 @@ async fn move_to(
     let child = child_operation(operation, spec, &reason, now);
     ctx.txn.save(&child)?;
     progress.moves.push(child.name().to_owned());
-    operation.status.result = Some(json!(progress));
     operation.status.log("moving", reason, now);
 
     Ok(Progress::Waiting)

@@ -1,12 +1,13 @@
 //! The `restore` workflow: point-in-time recovery of a unit's database into a new copy.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, recorded};
 use dujiang_database::command::Command;
 use dujiang_database::lineage::{BackupSource, LineageError};
 use dujiang_database::operation::RestoreDatabase;
@@ -16,20 +17,29 @@ use dujiang_types::DcId;
 use dujiang_types::ids::check_name;
 use dujiang_workflow::{Progress, Step};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::steps::{
-    CALL_INTERVAL, COPY_TIMEOUT_S, check_exclusive, delete_everywhere, require_repository, run_job,
-    stored,
-};
-use crate::agents::{self, rejected};
+use super::locks::COPY;
+use super::steps::{CALL_INTERVAL, COPY_TIMEOUT_S, delete_everywhere, require_repository, run_job};
+use crate::agents;
 use crate::{lineage, sources};
 
 /// The source and destination of a restore.
 #[derive(Debug, Serialize, Deserialize)]
-struct RestorePlan {
+pub(super) struct RestorePlan {
     dc: DcId,
     source: BackupSource,
+}
+
+/// The plan, and in the end the copy.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum RestoreState {
+    Planned(Box<RestorePlan>),
+    Restored {
+        dc: DcId,
+        series: String,
+        copy: Box<DatabaseCopy>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +53,7 @@ pub(super) struct RestoreWorkflow;
 impl Workflow for RestoreWorkflow {
     type Params = RestoreDatabase;
     type Step = RestoreStep;
+    type State = Option<RestoreState>;
 
     const STEPS: &'static [Step<RestoreStep>] = &[
         Step::new(RestoreStep::Preflight, "preflight").timeout_s(3600),
@@ -50,6 +61,10 @@ impl Workflow for RestoreWorkflow {
     ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    fn locks(_: &ResourceCache, params: &RestoreDatabase) -> Vec<Lock> {
+        vec![Lock::exclusive(COPY, params.database.as_str()).checked_at_start()]
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -72,7 +87,6 @@ impl Workflow for RestoreWorkflow {
         }
 
         let unit = require_repository(&ctx.cluster, database).await?;
-        check_exclusive(&ctx.cluster, database, &[RestoreDatabase::TYPE], None)?;
 
         let view = agents::view(&ctx.cluster, &unit);
         if let Some((dc, _)) = view.find_copy(copy) {
@@ -121,6 +135,7 @@ impl Workflow for RestoreWorkflow {
         params: &RestoreDatabase,
         step: RestoreStep,
         operation: &mut Operation,
+        state: &mut Option<RestoreState>,
     ) -> ApiResult<Progress> {
         let RestoreDatabase {
             database, copy, to, ..
@@ -128,17 +143,15 @@ impl Workflow for RestoreWorkflow {
         let unit = require_repository(&ctx.cluster, database).await?;
 
         if step == RestoreStep::Preflight {
-            check_exclusive(
-                &ctx.cluster,
-                database,
-                &[RestoreDatabase::TYPE],
-                Some(operation),
-            )?;
             ctx.retry_after = Some(CALL_INTERVAL);
-            return Box::pin(plan(&ctx.cluster, operation, &unit, params)).await;
+            return Box::pin(plan(&ctx.cluster, operation, &unit, params, state)).await;
         }
 
-        let RestorePlan { dc, source } = stored(operation)?;
+        let RestoreState::Planned(planned) = recorded(state)? else {
+            return Ok(Progress::Done);
+        };
+
+        let RestorePlan { dc, source } = &**planned;
         let command = Command::Restore {
             copy: copy.clone(),
             source: Box::new(source.clone()),
@@ -147,30 +160,37 @@ impl Workflow for RestoreWorkflow {
         };
 
         let Some(restored) =
-            run_job::<DatabaseCopy>(&ctx.cluster, operation, (&unit, &dc), command).await?
+            run_job::<DatabaseCopy>(&ctx.cluster, operation, (&unit, dc), command).await?
         else {
             return Ok(Progress::Waiting);
         };
 
-        lineage::record_restore(ctx, &unit, &restored, &source)?;
+        lineage::record_restore(ctx, &unit, &restored, source)?;
 
         let reason = format!(
             "the copy {copy} in {dc} holds {database} as of {:.0}",
             restored.recovered_until.unwrap_or_default()
         );
         operation.status.log("restored", reason, ctx.cluster.now());
-        operation.status.result =
-            Some(json!({"dc": dc, "series": source.series, "copy": restored}));
+        *state = Some(RestoreState::Restored {
+            dc: dc.clone(),
+            series: source.series.clone(),
+            copy: Box::new(restored),
+        });
         Ok(Progress::Done)
     }
 
-    async fn undo(ctx: &mut Context, params: &RestoreDatabase, step: RestoreStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &RestoreDatabase,
+        step: RestoreStep,
+        state: &Self::State,
+    ) -> ApiResult<()> {
         if step == RestoreStep::Restore {
             delete_everywhere(&ctx.cluster, &params.database, &params.copy, true).await?;
 
-            let plan = ctx.operation_result.clone().map(serde_json::from_value);
-            if let Some(Ok(RestorePlan { source, .. })) = plan {
-                Box::pin(sources::request_verification(&ctx.cluster, &source)).await;
+            if let Some(RestoreState::Planned(planned)) = state {
+                Box::pin(sources::request_verification(&ctx.cluster, &planned.source)).await;
             }
         }
         Ok(())
@@ -225,6 +245,7 @@ async fn plan(
     operation: &mut Operation,
     unit: &Unit,
     params: &RestoreDatabase,
+    state: &mut Option<RestoreState>,
 ) -> ApiResult<Progress> {
     let RestorePlan { dc, source } = place(cluster, unit, params)?;
     let Some(backup) =
@@ -235,6 +256,6 @@ async fn plan(
 
     let reason = format!("restoring backup {} in {dc}", backup.label);
     operation.status.log("restoring", reason, cluster.now());
-    operation.status.result = Some(json!(RestorePlan { dc, source }));
+    *state = Some(RestoreState::Planned(Box::new(RestorePlan { dc, source })));
     Ok(Progress::Done)
 }

@@ -4,18 +4,22 @@ use dujiang_access::Action;
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Operation;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_database::kinds::derived_name;
 use dujiang_database::operation::RestoreApplication;
 use dujiang_workflow::{Progress, Step};
 
-use super::barrier;
-use super::recovery::{Attempt, unconfirmed_gateways, undo_close, undo_restore};
-use super::restore_checks::{self, AFTER_REOPENING};
-use super::steps::{APPROVAL_TTL, CALL_INTERVAL, COPY_TIMEOUT_S, wait};
+use super::recovery::{Attempt, Recovery, unconfirmed_gateways, undo_close, undo_restore};
+use super::restore_checks;
+use super::steps::{APPROVAL_TTL, CALL_INTERVAL, COPY_TIMEOUT_S};
+use super::{barrier, locks};
 use crate::recorder;
+
+/// The steps in which a restore does not exclude another, because it may be stuck on a copy that is lost.
+const AFTER_REOPENING: [&str; 3] = ["promote", "back-up", "record-lineage"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RecoveryStep {
@@ -43,6 +47,7 @@ pub(super) struct RestoreApplicationWorkflow;
 impl Workflow for RestoreApplicationWorkflow {
     type Params = RestoreApplication;
     type Step = RecoveryStep;
+    type State = Option<Recovery>;
 
     const STEPS: &'static [Step<RecoveryStep>] = &[
         Step::new(RecoveryStep::Plan, "plan").timeout_s(3600),
@@ -77,20 +82,30 @@ impl Workflow for RestoreApplicationWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesTransfer);
 
+    fn locks(cache: &ResourceCache, params: &RestoreApplication) -> Vec<Lock> {
+        locks::restore(cache, &params.application)
+    }
+
+    fn overrides(_: &RestoreApplication, holder: &Operation) -> bool {
+        let step = holder.status.step.as_ref();
+        holder.spec.is::<RestoreApplication>()
+            && step.is_some_and(|step| AFTER_REOPENING.contains(&step.name.as_str()))
+    }
+
     async fn admit(
         ctx: &mut Context,
         caller: &Caller,
         params: &RestoreApplication,
     ) -> ApiResult<Admission> {
         Box::pin(restore_checks::authorize_source(ctx, caller, params)).await?;
-        let request = Box::pin(restore_checks::validate(&ctx.cluster, params, None)).await?;
+        let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
         request.check_reports(&ctx.cluster)?;
 
         Ok(Admission::new(restore_checks::summary(params)).approval(APPROVAL_TTL))
     }
 
     async fn dry_run(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Vec<String>> {
-        let request = Box::pin(restore_checks::validate(cluster, params, None)).await?;
+        let request = Box::pin(restore_checks::validate(cluster, params)).await?;
         Box::pin(request.check_repositories(cluster)).await?;
         Ok(Vec::new())
     }
@@ -100,6 +115,7 @@ impl Workflow for RestoreApplicationWorkflow {
         params: &RestoreApplication,
         step: RecoveryStep,
         operation: &mut Operation,
+        state: &mut Option<Recovery>,
     ) -> ApiResult<Progress> {
         // Safety needs only the last of these checks. The others avoid the copies and the outage of a restore that would fail it.
         if matches!(
@@ -116,14 +132,9 @@ impl Workflow for RestoreApplicationWorkflow {
         }
 
         if step == RecoveryStep::Plan {
-            let request = Box::pin(restore_checks::validate(
-                &ctx.cluster,
-                params,
-                Some(&*operation),
-            ))
-            .await?;
+            let request = Box::pin(restore_checks::validate(&ctx.cluster, params)).await?;
             let copy = derived_name("restore", operation.id());
-            return Box::pin(request.plan(ctx, operation, copy)).await;
+            return Box::pin(request.plan(ctx, operation, copy, state)).await;
         }
 
         // Only the steps of a closed application run during a pause.
@@ -134,8 +145,8 @@ impl Workflow for RestoreApplicationWorkflow {
             Box::pin(restore_checks::source(&ctx.cluster, params)).await?;
         }
 
-        let mut attempt = Attempt::resume(ctx, operation)?;
-        let progress = match step {
+        let mut attempt = Attempt::resume(ctx, operation, state)?;
+        match step {
             RecoveryStep::Plan | RecoveryStep::Restore => Box::pin(attempt.restore()).await,
             RecoveryStep::Open => Box::pin(attempt.open()).await,
             RecoveryStep::Prepare => Box::pin(attempt.prepare(params.keep_schema)).await,
@@ -156,17 +167,24 @@ impl Workflow for RestoreApplicationWorkflow {
             RecoveryStep::Promote => Box::pin(attempt.promote()).await,
             RecoveryStep::BackUp => Box::pin(attempt.back_up()).await,
             RecoveryStep::RecordLineage => Box::pin(attempt.record_lineage()).await,
-        };
-
-        attempt.finish(progress?)
+        }
     }
 
-    async fn undo(ctx: &mut Context, _: &RestoreApplication, step: RecoveryStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        _: &RestoreApplication,
+        step: RecoveryStep,
+        state: &Self::State,
+    ) -> ApiResult<()> {
+        let Some(recovery) = state else {
+            return Ok(());
+        };
+
         // The first undo reopens the units, and leaves nothing for the others.
         if step >= RecoveryStep::Close {
-            Box::pin(undo_close(ctx)).await?;
+            Box::pin(undo_close(ctx, recovery)).await?;
         } else if step == RecoveryStep::Restore {
-            Box::pin(undo_restore(ctx)).await;
+            Box::pin(undo_restore(ctx, recovery)).await;
         }
 
         Ok(())

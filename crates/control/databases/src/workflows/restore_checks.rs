@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use dujiang_access::Action;
 use dujiang_api::Kind as _;
-use dujiang_api::operation::{Operation, OperationState, Params as _, Target};
+use dujiang_api::operation::Target;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::publication::SubscriptionSpec;
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::audit::also_audit_in;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::Context;
 use dujiang_control_core::{Cluster, approval, authz};
 use dujiang_database::lineage::Lineage;
@@ -23,12 +23,8 @@ use dujiang_types::scope::name_of;
 use dujiang_types::{AppId, Scope, UnitId};
 
 use super::recovery::{Request, check_former_hosts, owners};
-use super::steps::{EXCLUSIVE, check_exclusive, check_unlinked};
-use crate::agents::rejected;
+use super::steps::check_unlinked;
 use crate::lineage;
-
-/// The steps in which a restore does not exclude another, because it may be stuck on a copy that is lost.
-pub(super) const AFTER_REOPENING: [&str; 3] = ["promote", "back-up", "record-lineage"];
 
 /// The scope and the id of the application that `reference` names.
 fn resolve(target: &Application, reference: &str) -> ApiResult<(Scope, String)> {
@@ -141,12 +137,8 @@ pub(super) async fn source(cluster: &Cluster, params: &RestoreApplication) -> Ap
     )))
 }
 
-/// Checks a request against the store, and against the operations that were created before `own` if that is given.
-pub(super) async fn validate(
-    cluster: &Cluster,
-    params: &RestoreApplication,
-    own: Option<&Operation>,
-) -> ApiResult<Request> {
+/// Checks a request against the store.
+pub(super) async fn validate(cluster: &Cluster, params: &RestoreApplication) -> ApiResult<Request> {
     let application = cluster
         .require::<ApplicationSpec>(params.application.as_str())
         .await?;
@@ -168,7 +160,7 @@ pub(super) async fn validate(
     if units.is_empty() {
         return Err(rejected(format!("{name} has no database")));
     }
-    check_idle(cluster, &params.application, &units, own)?;
+    units.values().try_for_each(check_unlinked)?;
     check_barrier(&lineage::of(&cache, &params.application), params)?;
 
     let mut live = Vec::new();
@@ -216,37 +208,6 @@ fn check_barrier(own: &Lineage, params: &RestoreApplication) -> ApiResult<()> {
     }
 
     Ok(())
-}
-
-fn check_idle(
-    cluster: &Cluster,
-    application: &AppId,
-    units: &BTreeMap<UnitId, Unit>,
-    own: Option<&Operation>,
-) -> ApiResult<()> {
-    let mut kinds = EXCLUSIVE.to_vec();
-    kinds.retain(|kind| *kind != RestoreApplication::TYPE);
-    for (id, unit) in units {
-        check_exclusive(cluster, id, &kinds, own)?;
-        check_unlinked(unit)?;
-    }
-
-    let target = application.clone();
-    let reader = cluster.cache.reader();
-    let restores = reader.unfinished(move |other| {
-        other.spec.is::<RestoreApplication>() && other.spec.target.name == target.as_str()
-    });
-    let conflicts = |other: &&Operation| {
-        let step = other.status.step.as_ref();
-        other.status.state != OperationState::Awaiting
-            && step.is_none_or(|step| !AFTER_REOPENING.contains(&step.name.as_str()))
-            && own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)
-    };
-
-    match restores.into_iter().find(conflicts) {
-        Some(other) => Err(rejected(format!("{} is in progress", other.name()))),
-        None => Ok(()),
-    }
 }
 
 /// Checks that `unit` can be made to agree with `others`, which keep their data.

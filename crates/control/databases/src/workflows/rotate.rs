@@ -23,6 +23,7 @@ pub(super) struct RotateWorkflow;
 impl Workflow for RotateWorkflow {
     type Params = RotateCredentials;
     type Step = RotateStep;
+    type State = ();
 
     const STEPS: &'static [Step<RotateStep>] = &[
         Step::new(RotateStep::Rotate, "rotate").timeout_s(60),
@@ -49,6 +50,7 @@ impl Workflow for RotateWorkflow {
         RotateCredentials { database }: &RotateCredentials,
         step: RotateStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         if let RotateStep::Rotate = step {
             let mut unit = ctx.lock_unit(database).await?;

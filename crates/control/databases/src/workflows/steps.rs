@@ -3,24 +3,18 @@
 use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::operation::{Operation, OperationState, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::Context;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Context, wait};
 use dujiang_database::command::{Command, TransferCommand};
-use dujiang_database::import::{FinalizeImport, ImportDatabase, ImportDump, RollBackImport};
-use dujiang_database::operation::{
-    FinalizeUpgrade, MigrateDatabase, ReindexDatabase, RestoreApplication, RollBackUpgrade,
-    SplitUnit, UpdateDatabase, UpgradeDatabase,
-};
 use dujiang_hosts::tasks;
 use dujiang_types::{DcId, UnitId};
 use dujiang_workflow::Progress;
-use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
-use crate::agents::{self, Poll, rejected};
+use crate::agents::{self, Poll};
 use crate::recorder;
 
 /// Long enough to find an approver, short enough that the request still describes the situation.
@@ -29,24 +23,6 @@ pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
 pub(super) const COPY_TIMEOUT_S: u64 = 24 * 3600;
 /// The delay between attempts at a step that calls a host each time.
 pub(super) const CALL_INTERVAL: Duration = Duration::from_millis(250);
-/// Bounds an operation's record if the reason for waiting keeps changing.
-const WAITING_EVENTS_MAX: usize = 200;
-
-/// The operations of which only one may change a unit's database at a time.
-pub(super) const EXCLUSIVE: &[&str] = &[
-    FinalizeImport::TYPE,
-    FinalizeUpgrade::TYPE,
-    ImportDatabase::TYPE,
-    ImportDump::TYPE,
-    MigrateDatabase::TYPE,
-    ReindexDatabase::TYPE,
-    RestoreApplication::TYPE,
-    RollBackImport::TYPE,
-    RollBackUpgrade::TYPE,
-    SplitUnit::TYPE,
-    UpdateDatabase::TYPE,
-    UpgradeDatabase::TYPE,
-];
 
 /// The approval that a change of a serving database needs. It follows the policy for moves.
 pub(super) fn change_approval(cluster: &Cluster) -> Option<Duration> {
@@ -129,15 +105,6 @@ pub(super) async fn retry_for_result<T: DeserializeOwned + Send>(
     }
 }
 
-/// Records why a step waits, unless the last event does.
-pub(super) fn wait(operation: &mut Operation, reason: String, now: Timestamp) -> Progress {
-    let events = &operation.status.events;
-    if events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
-        operation.status.log("waiting", reason, now);
-    }
-    Progress::Waiting
-}
-
 /// Starts or polls the command of the operation's current step. `None` means that the step must wait.
 pub(super) async fn run_job<T: DeserializeOwned>(
     cluster: &Cluster,
@@ -157,12 +124,6 @@ pub(super) async fn run_job<T: DeserializeOwned>(
     Ok(None)
 }
 
-/// What an earlier step has stored in the operation's result.
-pub(super) fn stored<T: DeserializeOwned>(operation: &Operation) -> ApiResult<T> {
-    let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
-    result.map_err(|error| rejected(format!("the operation's result is invalid: {error}")))
-}
-
 /// The unit, if it has a backup repository.
 pub(super) async fn require_repository(cluster: &Cluster, id: &UnitId) -> ApiResult<Unit> {
     let unit = cluster.require::<UnitSpec>(id.as_str()).await?;
@@ -179,39 +140,6 @@ pub(super) async fn require_repository(cluster: &Cluster, id: &UnitId) -> ApiRes
     }
 
     Ok(unit)
-}
-
-/// Fails if an operation of one of these types is running on the unit or its application, and was created before `own` if that is given.
-pub(super) fn check_exclusive(
-    cluster: &Cluster,
-    id: &UnitId,
-    kinds: &[&str],
-    own: Option<&Operation>,
-) -> ApiResult<()> {
-    let conflicts = |other: &&Operation| {
-        kinds.contains(&other.spec.kind.as_str())
-            && other.status.state != OperationState::Awaiting
-            && own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)
-    };
-
-    let target = id.clone();
-    let reader = cluster.cache.reader();
-    let application = cluster
-        .unguarded_snapshot()
-        .units
-        .get(id)
-        .map(|unit| unit.spec.application.to_string());
-    let unfinished = reader.unfinished(move |other| {
-        if other.spec.is::<RestoreApplication>() {
-            Some(&other.spec.target.name) == application.as_ref()
-        } else {
-            other.spec.target.name == target.as_str()
-        }
-    });
-    match unfinished.into_iter().find(conflicts) {
-        Some(other) => Err(rejected(format!("{} is in progress on {id}", other.name()))),
-        None => Ok(()),
-    }
 }
 
 /// Deletes a copy wherever an agent is reachable, and returns the data centers in which none is.

@@ -17,10 +17,13 @@ use dujiang_api::parameters::major_version;
 use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::{ConditionStatus, Kind as _};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, recorded, wait,
+};
 use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
 use dujiang_database::kinds::DatabaseOrigin;
 use dujiang_database::series::BackupSet;
@@ -32,14 +35,11 @@ use dujiang_unit::controller::{exchange, handover};
 use dujiang_unit::durability;
 use dujiang_workflow::{Progress, Step};
 use serde::de::DeserializeOwned;
-use serde_json::json;
 
-use super::steps::{
-    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary,
-    run_job, stored, wait,
-};
+use super::locks::{self, TEST_RESTORE};
+use super::steps::{COPY_TIMEOUT_S, change_approval, on_primary, retry_on_primary, run_job};
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
-use crate::agents::{self, Poll, rejected};
+use crate::agents::{self, Poll};
 use crate::lineage;
 use crate::secret_rotation::check_may_link;
 
@@ -73,6 +73,7 @@ pub(super) struct TransferWorkflow<R>(PhantomData<R>);
 impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     type Params = R;
     type Step = TransferStep;
+    type State = Option<Transfer>;
 
     // The unit's controller bounds the steps from `hold` to `switch`.
     const STEPS: &'static [Step<TransferStep>] = &[
@@ -109,6 +110,15 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &R) -> Vec<Lock> {
+        let mut locks = locks::change_with_peer(cache, params.unit());
+        if R::IS_SPLIT {
+            locks.push(Lock::hold(TEST_RESTORE, params.unit().as_str()));
+        }
+
+        locks
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &R) -> ApiResult<Admission> {
         let transfer = params
             .plan(
@@ -116,7 +126,9 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                 &slot_owner(&ctx.cluster, params.unit()).await?,
             )
             .await?;
-        check_idle(&ctx.cluster, &transfer, None)?;
+
+        // Only the plan knows the target, which may remain from an earlier attempt.
+        ctx.check_lock(&locks::change(transfer.target.as_str()), None)?;
         Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.cluster)))
     }
 
@@ -129,14 +141,15 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         params: &R,
         step: TransferStep,
         operation: &mut Operation,
+        state: &mut Option<Transfer>,
     ) -> ApiResult<Progress> {
-        let mut transfer = match step {
-            TransferStep::Preflight => preflight(&ctx.cluster, params).await?,
-            _ => stored(operation)?,
+        let transfer = match step {
+            TransferStep::Preflight => state.insert(preflight(&ctx.cluster, params).await?),
+            _ => recorded(state)?,
         };
         let progress = match step {
             TransferStep::Preflight => {
-                check_idle(&ctx.cluster, &transfer, Some(operation))?;
+                ctx.check_lock(&locks::change(transfer.target.as_str()), Some(operation))?;
                 for note in &transfer.notes {
                     operation
                         .status
@@ -144,9 +157,9 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                 }
                 Progress::Done
             }
-            TransferStep::Create => create_target(ctx, &transfer, operation).await?,
+            TransferStep::Create => create_target(ctx, transfer, operation).await?,
             TransferStep::OpenTarget | TransferStep::FinishSource | TransferStep::FinishTarget => {
-                finish(&ctx.cluster, step, &transfer, operation).await?
+                finish(&ctx.cluster, step, transfer, operation).await?
             }
             _ => {
                 let source = ctx
@@ -162,7 +175,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                     Attempt {
                         ctx,
                         operation,
-                        transfer: &mut transfer,
+                        transfer,
                         source,
                         target,
                     }
@@ -178,11 +191,15 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
             operation.status.log("released", reason, now);
         }
 
-        operation.status.result = Some(json!(transfer));
         Ok(progress)
     }
 
-    async fn undo(ctx: &mut Context, params: &R, step: TransferStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &R,
+        step: TransferStep,
+        _: &Self::State,
+    ) -> ApiResult<()> {
         if matches!(step, TransferStep::Preflight | TransferStep::Create) {
             return Ok(());
         }
@@ -204,12 +221,6 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
 
         Ok(ctx.txn.save(&source)?)
     }
-}
-
-fn check_idle(cluster: &Cluster, transfer: &Transfer, own: Option<&Operation>) -> ApiResult<()> {
-    [&transfer.source, &transfer.target]
-        .into_iter()
-        .try_for_each(|unit| check_exclusive(cluster, unit, EXCLUSIVE, own))
 }
 
 /// Creates a unit without slots that is otherwise like the source.

@@ -7,7 +7,7 @@ use dujiang_api::ownership::{compress, expand};
 use dujiang_api::parameters::major_version;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, deletion};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::steps::check_unlinked;
 use super::update::check_installed;
-use crate::agents::{self, rejected};
+use crate::agents;
 use crate::secret_rotation::check_may_link;
 
 /// The result of a transfer's operation. In an upgrade or a rollback, the target is the source's shadow.
@@ -91,6 +91,9 @@ impl Transfer {
 
 /// The parameters of a workflow that transfers slots.
 pub(super) trait TransferRequest: Params {
+    /// Whether the source keeps some of its slots.
+    const IS_SPLIT: bool = false;
+
     /// The unit that the request names.
     fn unit(&self) -> &UnitId;
 
@@ -274,6 +277,8 @@ impl TransferRequest for RollBackUpgrade {
 }
 
 impl TransferRequest for SplitUnit {
+    const IS_SPLIT: bool = true;
+
     fn unit(&self) -> &UnitId {
         &self.database
     }

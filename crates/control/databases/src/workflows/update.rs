@@ -13,10 +13,13 @@ use dujiang_api::parameters;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, child_operation, recorded, wait,
+};
 use dujiang_database::command::Command;
 use dujiang_database::operation::{DatabaseChange, ReindexDatabase, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
@@ -26,13 +29,11 @@ use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::{Progress, Step};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
+use super::locks;
 use super::reindex::closed_move_rejection;
-use super::steps::{
-    CALL_INTERVAL, EXCLUSIVE, change_approval, check_exclusive, is_platform_upgrading, stored, wait,
-};
-use crate::agents::{self, rejected};
+use super::steps::{CALL_INTERVAL, change_approval, is_platform_upgrading};
+use crate::agents;
 use crate::dependencies::reported;
 
 /// Two moves are needed. More mean that they keep failing.
@@ -47,7 +48,7 @@ pub(super) enum UpdateStep {
 
 /// The operation's result.
 #[derive(Debug, Serialize, Deserialize)]
-struct UpdateProgress {
+pub(super) struct UpdateProgress {
     /// The home before the update.
     home: DcId,
     /// The moves that the update has started.
@@ -71,6 +72,7 @@ pub(super) struct UpdateWorkflow;
 impl Workflow for UpdateWorkflow {
     type Params = UpdateDatabase;
     type Step = UpdateStep;
+    type State = Option<UpdateProgress>;
 
     // A cancellation keeps the new settings, and leaves the remaining restarts pending.
     const STEPS: &'static [Step<UpdateStep>] = &[
@@ -81,13 +83,16 @@ impl Workflow for UpdateWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(_: &ResourceCache, params: &UpdateDatabase) -> Vec<Lock> {
+        vec![locks::change(params.database.as_str())]
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         UpdateDatabase { database, change }: &UpdateDatabase,
     ) -> ApiResult<Admission> {
         validate(change)?;
-        check_exclusive(&ctx.cluster, database, EXCLUSIVE, None)?;
         ctx.cluster.require::<UnitSpec>(database.as_str()).await?;
         Ok(Admission::new(format!("{database}: {change}")).approval(change_approval(&ctx.cluster)))
     }
@@ -105,10 +110,10 @@ impl Workflow for UpdateWorkflow {
         UpdateDatabase { database, change }: &UpdateDatabase,
         step: UpdateStep,
         operation: &mut Operation,
+        state: &mut Option<UpdateProgress>,
     ) -> ApiResult<Progress> {
         match step {
             UpdateStep::Preflight => {
-                check_exclusive(&ctx.cluster, database, EXCLUSIVE, Some(operation))?;
                 preflight(
                     &ctx.cluster,
                     &ctx.cluster.require::<UnitSpec>(database.as_str()).await?,
@@ -126,13 +131,15 @@ impl Workflow for UpdateWorkflow {
                 unit.metadata.generation += u64::from(unit.spec.parameters != before);
                 unit.status.version = change.version.clone().or(unit.status.version);
                 ctx.txn.save(&unit)?;
-                operation.status.result = Some(json!(UpdateProgress {
+                *state = Some(UpdateProgress {
                     home: unit.status.home,
                     moves: Vec::new(),
-                    reindex: None
-                }));
+                    reindex: None,
+                });
             }
-            UpdateStep::Restart => return restart(ctx, database, change, operation).await,
+            UpdateStep::Restart => {
+                return restart(ctx, database, change, operation, recorded(state)?).await;
+            }
         }
         Ok(Progress::Done)
     }
@@ -277,10 +284,10 @@ async fn restart(
     id: &UnitId,
     change: &DatabaseChange,
     operation: &mut Operation,
+    progress: &mut UpdateProgress,
 ) -> ApiResult<Progress> {
-    let mut progress: UpdateProgress = stored(operation)?;
     let cluster = &ctx.cluster;
-    if !ctx.active_on(id).is_empty() || is_reindexing(cluster, &progress).await? {
+    if !ctx.active_on(id).is_empty() || is_reindexing(cluster, progress).await? {
         return Ok(Progress::Waiting);
     }
 
@@ -302,7 +309,7 @@ async fn restart(
         }
         RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => Err(rejected(format!(
             "the moves keep failing; see {}",
-            join(progress.moves)
+            join(&progress.moves)
         ))),
         RollingAction::Move(to) => {
             let reason = format!("{id} moves to {to}");
@@ -317,7 +324,6 @@ async fn restart(
             );
             ctx.txn.save(&child)?;
             progress.moves.push(child.name().to_owned());
-            operation.status.result = Some(json!(progress));
             operation.status.log("moving", reason, ctx.cluster.now());
 
             Ok(Progress::Waiting)
@@ -331,7 +337,6 @@ async fn restart(
             let child = child_operation(operation, spec, &reason, ctx.cluster.now());
             ctx.txn.save(&child)?;
             progress.reindex = Some(child.id().to_owned());
-            operation.status.result = Some(json!(progress));
             operation.status.log("moving", reason, ctx.cluster.now());
 
             Ok(Progress::Waiting)

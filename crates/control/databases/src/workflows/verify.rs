@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_database::command::Command;
-use dujiang_database::operation::{RestoreApplication, SplitUnit, VerifyBackup};
+use dujiang_database::operation::VerifyBackup;
 use dujiang_database::reconciliation::Purpose;
 use dujiang_database::report::VERIFICATION_COPY;
 use dujiang_types::UnitId;
@@ -20,17 +20,13 @@ use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
 use dujiang_workflow::{Progress, Step};
 
-use super::recovery::{Attempt, Job, Request, decode, delete_copies, owners, undo_restore};
-use super::steps::{COPY_TIMEOUT_S, check_exclusive, require_repository};
-use crate::agents::{self, rejected};
+use super::locks::TEST_RESTORE;
+use super::recovery::{
+    Attempt, Job, Recovery, Request, decode, delete_copies, owners, undo_restore,
+};
+use super::steps::{COPY_TIMEOUT_S, require_repository};
+use crate::agents;
 use crate::lineage;
-
-/// The other two change which databases belong together.
-pub(crate) const CONFLICTS: &[&str] = &[
-    VerifyBackup::TYPE,
-    RestoreApplication::TYPE,
-    SplitUnit::TYPE,
-];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VerifyStep {
@@ -51,6 +47,7 @@ pub(super) struct VerifyWorkflow;
 impl Workflow for VerifyWorkflow {
     type Params = VerifyBackup;
     type Step = VerifyStep;
+    type State = Option<Recovery>;
 
     const STEPS: &'static [Step<VerifyStep>] = &[
         Step::new(VerifyStep::Plan, "plan").timeout_s(3600),
@@ -66,8 +63,19 @@ impl Workflow for VerifyWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
+    fn locks(cache: &ResourceCache, params: &VerifyBackup) -> Vec<Lock> {
+        let Some(unit) = cache.units.get(&params.database) else {
+            return Vec::new();
+        };
+
+        tested_with(cache, unit)
+            .keys()
+            .map(|id| Lock::exclusive(TEST_RESTORE, id.as_str()).checked_at_start())
+            .collect()
+    }
+
     async fn admit(ctx: &mut Context, _: &Caller, params: &VerifyBackup) -> ApiResult<Admission> {
-        let request = validate(&ctx.cluster, &params.database, None).await?;
+        let request = validate(&ctx.cluster, &params.database).await?;
         let units = join(request.units.keys());
         Ok(Admission::harmless(format!("test restore of {units}")))
     }
@@ -77,14 +85,16 @@ impl Workflow for VerifyWorkflow {
         params: &VerifyBackup,
         step: VerifyStep,
         operation: &mut Operation,
+        state: &mut Option<Recovery>,
     ) -> ApiResult<Progress> {
         if step == VerifyStep::Plan {
-            let request = validate(&ctx.cluster, &params.database, Some(&*operation)).await?;
+            let request = validate(&ctx.cluster, &params.database).await?;
             Box::pin(delete_leftovers(&ctx.cluster, &request.units)).await;
-            return Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned())).await;
+            return Box::pin(request.plan(ctx, operation, VERIFICATION_COPY.to_owned(), state))
+                .await;
         }
 
-        let mut attempt = Attempt::resume(ctx, operation)?;
+        let mut attempt = Attempt::resume(ctx, operation, state)?;
         if let Some(unit) = changed_unit(&attempt)? {
             let reason = format!(
                 "{} was split, upgraded or restored during the test; repeat it",
@@ -98,7 +108,7 @@ impl Workflow for VerifyWorkflow {
             return Ok(Progress::Waiting);
         }
 
-        let progress = match step {
+        match step {
             VerifyStep::Plan | VerifyStep::Restore => Box::pin(attempt.restore()).await,
             VerifyStep::Open => Box::pin(attempt.open()).await,
             VerifyStep::CheckIntegrity => Box::pin(attempt.check_integrity()).await,
@@ -107,14 +117,17 @@ impl Workflow for VerifyWorkflow {
             VerifyStep::Check => Box::pin(attempt.check()).await,
             VerifyStep::Discard => Ok(Box::pin(attempt.discard()).await),
             VerifyStep::Record => Box::pin(mark_verified(&mut attempt)).await,
-        };
-
-        attempt.finish(progress?)
+        }
     }
 
-    async fn undo(ctx: &mut Context, _: &VerifyBackup, step: VerifyStep) -> ApiResult<()> {
-        if step == VerifyStep::Restore {
-            Box::pin(undo_restore(ctx)).await;
+    async fn undo(
+        ctx: &mut Context,
+        _: &VerifyBackup,
+        step: VerifyStep,
+        state: &Self::State,
+    ) -> ApiResult<()> {
+        if let (VerifyStep::Restore, Some(recovery)) = (step, state) {
+            Box::pin(undo_restore(ctx, recovery)).await;
         }
         Ok(())
     }
@@ -130,14 +143,19 @@ pub(crate) fn tested_with(cache: &ResourceCache, unit: &Unit) -> BTreeMap<UnitId
         .and_then(|resource| resource.spec.hooks.as_ref())
         .is_some_and(|hooks| hooks.reconcile.is_some());
 
-    let mut units = owners(cache, application);
-    if !is_reconciled || unit.spec.slots.is_empty() {
-        units.retain(|id, _| id.as_str() == unit.id());
+    match UnitId::new(unit.id()) {
+        Ok(id) if !unit.spec.slots.is_empty() => {
+            if is_reconciled {
+                owners(cache, application)
+            } else {
+                BTreeMap::from([(id, unit.clone())])
+            }
+        }
+        _ => BTreeMap::new(),
     }
-    units
 }
 
-async fn validate(cluster: &Cluster, id: &UnitId, own: Option<&Operation>) -> ApiResult<Request> {
+async fn validate(cluster: &Cluster, id: &UnitId) -> ApiResult<Request> {
     let unit = require_repository(cluster, id).await?;
     let cache = cluster.unguarded_snapshot();
     let units = tested_with(&cache, &unit);
@@ -146,10 +164,6 @@ async fn validate(cluster: &Cluster, id: &UnitId, own: Option<&Operation>) -> Ap
             "{} has no slots; test the unit that serves them",
             unit.name()
         )));
-    }
-
-    for tested in units.keys() {
-        check_exclusive(cluster, tested, CONFLICTS, own)?;
     }
 
     Ok(Request {

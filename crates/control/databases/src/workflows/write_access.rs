@@ -23,6 +23,7 @@ pub(super) struct WriteAccessWorkflow;
 impl Workflow for WriteAccessWorkflow {
     type Params = GrantWriteAccess;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "grant")];
     const EXECUTION: Execution = Execution::Inline;
@@ -53,6 +54,7 @@ impl Workflow for WriteAccessWorkflow {
         params: &GrantWriteAccess,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let now = ctx.cluster.now();
         let user = &operation.spec.requested_by;

@@ -11,8 +11,8 @@ use dujiang_api::platform::{ANY_HOST, Application};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::Context;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Context, wait};
 use dujiang_control_core::shares::Activity;
 use dujiang_control_core::telemetry_filter::restrict_query;
 use dujiang_control_core::{Cluster, admission, proxy};
@@ -26,7 +26,6 @@ use dujiang_workflow::Progress;
 use jiff::{SignedDuration, Timestamp};
 
 use super::plan::{Mode, Plan, Records};
-use crate::support::{rejected, wait};
 
 /// Gateways report once a second.
 const ANALYSIS_INTERVAL: Duration = Duration::from_secs(1);
@@ -389,11 +388,11 @@ pub(super) async fn analyze(
         .zip(steps.get(count.wrapping_sub(1)))
     {
         if current.epochs != epochs {
-            current.restart(epochs, ctx.cluster.now());
+            current.restart(epochs, cluster.now());
             wait(
                 operation,
                 "a unit has changed its home, so the step's analysis starts again",
-                ctx.cluster.now(),
+                cluster.now(),
             );
             return route(
                 ctx,
@@ -410,11 +409,11 @@ pub(super) async fn analyze(
             step.duration_s,
             seen,
             &baseline,
-            ctx.cluster.now(),
+            cluster.now(),
         ) {
             Decision::Wait(_) => return Ok(Progress::Waiting),
             Decision::Fail(reason) => {
-                log_verdict(operation, count, current, false, ctx.cluster.now());
+                log_verdict(operation, count, current, false, cluster.now());
                 operation.status.abort = Some(format!(
                     "rolled back at step {count} ({}): {reason}",
                     current.description
@@ -423,26 +422,22 @@ pub(super) async fn analyze(
             }
             Decision::Pass if !current.is_passed => {
                 current.is_passed = true;
-                log_verdict(operation, count, current, true, ctx.cluster.now());
-                pause_if(
-                    step.pause && mode == Mode::Normal,
-                    operation,
-                    ctx.cluster.now(),
-                );
+                log_verdict(operation, count, current, true, cluster.now());
+                pause_if(step.pause && mode == Mode::Normal, operation, cluster.now());
             }
             Decision::Pass => {}
         }
     }
 
     if operation.status.paused {
-        return Ok(wait(operation, "", ctx.cluster.now()));
+        return Ok(wait(operation, "", cluster.now()));
     }
 
     let Some(step) = steps.get(count) else {
         return Ok(Progress::Done);
     };
 
-    let mut next = StepAnalysis::new(step.describe(), epochs, ctx.cluster.now());
+    let mut next = StepAnalysis::new(step.describe(), epochs, cluster.now());
     next.is_passed = !step.has_customers();
     operation.status.log(
         "canary",
@@ -457,7 +452,7 @@ pub(super) async fn analyze(
     pause_if(
         next.is_passed && mode == Mode::Normal,
         operation,
-        ctx.cluster.now(),
+        cluster.now(),
     );
     route(
         ctx,

@@ -9,8 +9,12 @@ use dujiang_release::operation::RolloutProgress;
 use dujiang_types::Code;
 
 /// Stages the suspension of the application, and withdraws its routes. It skips admission, which must not refuse an undo.
-pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
-    let Some(mut application) = owned_application(ctx, release).await? else {
+pub(super) async fn suspend(
+    ctx: &mut Context,
+    release: &str,
+    progress: &RolloutProgress,
+) -> ApiResult<()> {
+    let Some(mut application) = owned_application(ctx, release, progress).await? else {
         return Ok(());
     };
 
@@ -25,8 +29,12 @@ pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
 }
 
 /// Deletes the suspended application. It stays if anything depends on it, such as a database or a secret.
-pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
-    let Some(application) = owned_application(ctx, release).await? else {
+pub(super) async fn remove(
+    ctx: &Context,
+    release: &str,
+    progress: &RolloutProgress,
+) -> ApiResult<()> {
+    let Some(application) = owned_application(ctx, release, progress).await? else {
         return Ok(());
     };
     let name = application.id();
@@ -53,24 +61,19 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
 }
 
 /// The application that this rollout brought up, unless someone has since replaced its program.
-async fn owned_application(ctx: &Context, release: &str) -> ApiResult<Option<Application>> {
-    let progress = ctx
-        .operation_result
-        .clone()
-        .and_then(|result| serde_json::from_value(result).ok());
-    let Some(RolloutProgress {
-        application,
-        owns_application: true,
-        ..
-    }) = progress
-    else {
+async fn owned_application(
+    ctx: &Context,
+    release: &str,
+    progress: &RolloutProgress,
+) -> ApiResult<Option<Application>> {
+    if !progress.owns_application {
         return Ok(None);
-    };
+    }
 
     let stored = ctx
         .cluster
         .resources
-        .get::<ApplicationSpec>(&application)
+        .get::<ApplicationSpec>(&progress.application)
         .await?;
     Ok(stored.filter(|stored| {
         stored

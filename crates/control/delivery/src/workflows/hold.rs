@@ -3,19 +3,18 @@
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_release::operation::LiftHold;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_workflow::{Progress, Step};
-
-use crate::support::rejected;
 
 pub(super) struct LiftHoldWorkflow;
 
 impl Workflow for LiftHoldWorkflow {
     type Params = LiftHold;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "lift")];
     const EXECUTION: Execution = Execution::Inline;
@@ -51,6 +50,7 @@ impl Workflow for LiftHoldWorkflow {
         params: &LiftHold,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut pipeline = ctx
             .cluster

@@ -13,7 +13,7 @@ use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_artifact::Metadata;
 use dujiang_control_core::approval::{self, APPROVAL_TTL};
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, admission};
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
@@ -29,7 +29,7 @@ use dujiang_types::{DcId, Scope};
 use serde_json::json;
 
 use crate::privileges::Grants;
-use crate::support::{has_isolation, is_production, rejected};
+use crate::support::{has_isolation, is_production};
 use crate::{artifacts, deploy};
 
 const REASON_BYTES: std::ops::RangeInclusive<usize> = 10..=300;

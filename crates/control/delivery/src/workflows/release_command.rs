@@ -4,14 +4,13 @@ use dujiang_api::operation::Operation;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::process::RELEASE;
 use dujiang_applications::commands::Command;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Context;
 use dujiang_release::operation::RolloutProgress;
 use dujiang_workflow::Progress;
 
 use super::canary;
 use super::plan::{Plan, Records, put};
-use crate::support::rejected;
 
 /// The end of the output that the operation quotes. The application's log has all of it.
 const QUOTED_BYTES_MAX: usize = 4 << 10;

@@ -12,21 +12,22 @@ use dujiang_api::process::RELEASE;
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_applications::commands;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::{Caller, names_service_account};
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, LockQueue, Workflow, require_person, wait,
+};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
-use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
+use dujiang_release::operation::{RolloutProgress, SUPERSEDED};
 use dujiang_release::pipeline::is_implicit;
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
 use dujiang_types::Code;
 use dujiang_types::rule::Verdict;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
 
 use super::plan::{Mode, Plan, Records, RolloutRequest, put};
 use super::{canary, first_rollout, release_command, schema};
-use crate::support::{competitors, rejected, result_of, wait};
 
 const MIGRATION_TIMEOUT_S: u64 = 24 * 3600;
 const QUOTED_FINDINGS_MAX: usize = 5;
@@ -54,6 +55,7 @@ pub(super) struct RolloutWorkflow<P>(PhantomData<P>);
 impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     type Params = P;
     type Step = RolloutStep;
+    type State = RolloutProgress;
 
     const STEPS: &'static [Step<RolloutStep>] = &[
         Step::new(RolloutStep::Queue, "queue").while_paused(),
@@ -85,6 +87,14 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(P::ACTION);
 
+    fn locks(_: &ResourceCache, params: &P) -> Vec<Lock> {
+        let (release, stage) = params.names();
+
+        // The lock's kind is the workflow's type, so that an emergency replaces a request that awaits approval.
+        let same_request = Lock::exclusive(P::TYPE, &format!("{release}/{stage}"));
+        vec![same_request.counting_awaiting(), stage_lock(params)]
+    }
+
     async fn admit(ctx: &mut Context, caller: &Caller, params: &P) -> ApiResult<Admission> {
         let cluster = &ctx.cluster;
         let preamble = params.preamble()?;
@@ -93,22 +103,6 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         let release = &records.release.spec;
         if P::MODE == Mode::Emergency && release.origin != ReleaseOrigin::Built {
             check_second_person(cluster, caller, &records.release).await?;
-        }
-
-        // An emergency replaces a request that awaits approval.
-        let is_same = |operation: &&Operation| {
-            rollout_of(&operation.spec)
-                .is_some_and(|rollout| (&*rollout.release, &*rollout.stage) == params.names())
-                && operation.spec.is::<P>()
-        };
-
-        let target = params.target();
-        let active = ctx.active(move |other| other.spec.target == target);
-        if let Some(other) = active.iter().find(is_same) {
-            return Err(rejected(format!(
-                "{} already rolls this release out",
-                other.name()
-            )));
         }
 
         let (plan, findings) = Plan::checked(cluster, &records, P::MODE).await?;
@@ -139,13 +133,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         params: &P,
         step: RolloutStep,
         operation: &mut Operation,
+        progress: &mut RolloutProgress,
     ) -> ApiResult<Progress> {
-        let is_sibling = |other: &Operation| {
-            other.spec.target == operation.spec.target
-                && rollout_of(&other.spec).is_some_and(|rollout| rollout.stage == params.names().1)
-        };
-        let [older, newer] = competitors(&ctx.cluster, operation, is_sibling);
-        let mut progress = result_of::<RolloutProgress>(operation);
+        let LockQueue { older, newer } = ctx.queue(stage_lock(params), operation);
 
         let is_migrating = progress.migration.is_some()
             || step == RolloutStep::Release && progress.command_host.is_some();
@@ -164,7 +154,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             return Ok(wait(operation, "", ctx.cluster.now()));
         }
 
-        match advance::<P>(ctx, params, step, &mut progress, operation).await {
+        match advance::<P>(ctx, params, step, progress, operation).await {
             // The engine would retry the step until its timeout.
             Err(error) if step >= RolloutStep::Finalize && error.0.status < 500 => {
                 operation.status.fail(
@@ -174,21 +164,29 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 );
                 Ok(Progress::Waiting)
             }
-            outcome => {
-                operation.status.result = Some(json!(progress));
-                outcome
-            }
+            outcome => outcome,
         }
     }
 
-    async fn undo(ctx: &mut Context, params: &P, step: RolloutStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &P,
+        step: RolloutStep,
+        progress: &Self::State,
+    ) -> ApiResult<()> {
         let (release, _) = params.names();
         match step {
-            RolloutStep::Check => first_rollout::suspend(ctx, release).await,
-            RolloutStep::Queue => first_rollout::remove(ctx, release).await,
-            _ => end_canary(ctx).await,
+            RolloutStep::Check => first_rollout::suspend(ctx, release, progress).await,
+            RolloutStep::Queue => first_rollout::remove(ctx, release, progress).await,
+            _ => end_canary(ctx, progress).await,
         }
     }
+}
+
+/// The rollouts to one stage take turns, and a newer rollout supersedes an older one.
+fn stage_lock(params: &impl RolloutRequest) -> Lock {
+    let (_, stage) = params.names();
+    Lock::hold("stage", &format!("{}/{stage}", params.target().name))
 }
 
 /// Checks that the emergency rollout of an upload involves two people. Otherwise one person could put code of their own
@@ -216,10 +214,8 @@ async fn check_second_person(
 }
 
 /// Removes the operation's `Rollout`. Called again for the previous step, it waits until the controller has followed.
-async fn end_canary(ctx: &mut Context) -> ApiResult<()> {
+async fn end_canary(ctx: &mut Context, progress: &RolloutProgress) -> ApiResult<()> {
     // The stage may have been changed or deleted, so the operation's own record names the application.
-    let result = ctx.operation_result.clone().unwrap_or_default();
-    let progress: RolloutProgress = serde_json::from_value(result).unwrap_or_default();
     let resources = &ctx.cluster.resources;
     let Some(application) = resources
         .get::<ApplicationSpec>(&progress.application)

@@ -6,9 +6,10 @@ use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow, wait};
 use dujiang_hosts::tasks;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
@@ -19,9 +20,8 @@ use dujiang_types::HostId;
 use dujiang_types::scope::name_of;
 use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::support::{competitors, rejected, result_of, wait};
 use crate::{artifacts, copies, source};
 
 /// How long a run's host may be unreachable.
@@ -40,6 +40,7 @@ pub(super) struct RunWorkflow;
 impl Workflow for RunWorkflow {
     type Params = RunPipeline;
     type Step = RunStep;
+    type State = BuildProgress;
 
     const STEPS: &'static [Step<RunStep>] = &[
         Step::new(RunStep::Assign, "assign").timeout_s(4 * RUN_SECONDS_MAX),
@@ -51,6 +52,10 @@ impl Workflow for RunWorkflow {
     const ACTION: Option<Action> = Some(Action::ReleasesCreate);
     /// The release is signed instead.
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, params: &RunPipeline) -> Vec<Lock> {
+        vec![pipeline_lock(params)]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RunPipeline) -> ApiResult<Admission> {
         if params.commit.is_some() || params.trusted_upload {
@@ -76,18 +81,15 @@ impl Workflow for RunWorkflow {
         params: &RunPipeline,
         step: RunStep,
         operation: &mut Operation,
+        progress: &mut BuildProgress,
     ) -> ApiResult<Progress> {
         let cluster = &ctx.cluster.clone();
-        let mut progress = result_of::<BuildProgress>(operation);
         let pipeline = cluster.require::<PipelineSpec>(&params.pipeline).await?;
         let path = format!("{}/{}", params.pipeline, operation.name());
         let host = progress.host.clone();
         let outcome = match step {
             RunStep::Assign => {
-                let is_sibling = |other: &Operation| {
-                    other.spec.is::<RunPipeline>() && other.spec.target == operation.spec.target
-                };
-                if let [Some(older), _] = competitors(cluster, operation, is_sibling) {
+                if let Some(older) = ctx.queue(pipeline_lock(params), operation).older {
                     return Ok(wait(
                         operation,
                         format!("queued behind {}", older.name()),
@@ -118,7 +120,7 @@ impl Workflow for RunWorkflow {
                 Progress::Done
             }
             RunStep::Start | RunStep::Build => {
-                follow(cluster, params, step, &mut progress, operation).await?
+                follow(cluster, params, step, progress, operation).await?
             }
             RunStep::Release => {
                 let package = match source::download(cluster, &host, &format!("{path}/package"))
@@ -162,9 +164,13 @@ impl Workflow for RunWorkflow {
             }
         };
 
-        operation.status.result = Some(json!(progress));
         Ok(outcome)
     }
+}
+
+/// The runs of a pipeline take turns.
+fn pipeline_lock(params: &RunPipeline) -> Lock {
+    Lock::hold("build", &params.pipeline)
 }
 
 /// Polls the build's task, which both steps share, and records its progress.

@@ -6,18 +6,18 @@ use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::Phase;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Context, child_operation};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Context, child_operation, wait};
 use dujiang_control_core::{Cluster, admission};
 use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
-use dujiang_release::migrations::expand_count;
+use dujiang_release::migrations::{expand_count, remove_replaced};
 use dujiang_release::operation::RolloutProgress;
+use dujiang_types::AppId;
 use dujiang_workflow::Progress;
 use serde_json::json;
 
 use super::plan::Records;
 use crate::artifacts;
-use crate::support::{rejected, wait};
 
 const LOCK_TIMEOUT_MS: u32 = 500;
 const WAVE_SIZE: u16 = 8;
@@ -44,14 +44,7 @@ pub(super) async fn migrate(
         return Ok(Progress::Done);
     }
 
-    let phases: Vec<Phase> = cluster
-        .unguarded_snapshot()
-        .units
-        .values()
-        .filter(|unit| unit.spec.application == *id)
-        .map(|unit| unit.status.phase.clone())
-        .collect();
-
+    let phases = unit_phases(cluster, id);
     if phases.is_empty() && !records.application()?.spec.database {
         return Err(rejected(format!(
             "the release has migrations, but {id} has no database; set `database: true`"
@@ -82,6 +75,10 @@ pub(super) async fn migrate(
         .resources
         .get::<MigrationSetSpec>(id.as_str())
         .await?;
+    if let Some(set) = &stored {
+        remove_replaced(&mut migrations, &set.spec.migrations, applied);
+    }
+
     let Some(last) = migrations.last().map(|migration| migration.version) else {
         return Ok(Progress::Done);
     };
@@ -141,6 +138,17 @@ pub(super) async fn migrate(
     progress.migration = Some(child.metadata.name);
 
     Ok(Progress::Waiting)
+}
+
+/// The phase of each of an application's units.
+fn unit_phases(cluster: &Cluster, application: &AppId) -> Vec<Phase> {
+    let cache = cluster.unguarded_snapshot();
+    cache
+        .units
+        .values()
+        .filter(|unit| unit.spec.application == *application)
+        .map(|unit| unit.status.phase.clone())
+        .collect()
 }
 
 /// Waits for the child operation that migrates the units, and fails if it does.

@@ -4,14 +4,16 @@ use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::upgrade::FinalizePlatform;
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow,
+};
 use dujiang_types::version::PlatformVersion;
 use dujiang_workflow::{Progress, Step};
 
 use super::record;
-use crate::workflows::rejected;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum FinalizeStep {
@@ -24,6 +26,7 @@ pub(super) struct FinalizeWorkflow;
 impl Workflow for FinalizeWorkflow {
     type Params = FinalizePlatform;
     type Step = FinalizeStep;
+    type State = ();
 
     const STEPS: &'static [Step<FinalizeStep>] = &[
         Step::new(FinalizeStep::Commit, "commit").timeout_s(60),
@@ -35,13 +38,19 @@ impl Workflow for FinalizeWorkflow {
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
 
+    fn locks(_: &ResourceCache, _: &FinalizePlatform) -> Vec<Lock> {
+        vec![Lock::exclusive(PLATFORM_UPGRADE, "")]
+    }
+
+    fn overrides(_: &FinalizePlatform, holder: &Operation) -> bool {
+        record::is_check(holder)
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         FinalizePlatform { version }: &FinalizePlatform,
     ) -> ApiResult<Admission> {
-        record::check_exclusive(ctx)?;
-
         let platform = record::read(&ctx.cluster).await?.value;
         if platform.target.as_ref() != Some(version) || platform.upgraded_at.is_none() {
             return Err(rejected(
@@ -61,6 +70,7 @@ impl Workflow for FinalizeWorkflow {
         FinalizePlatform { version }: &FinalizePlatform,
         step: FinalizeStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut platform = record::read(&ctx.cluster).await?;
         match step {

@@ -14,7 +14,7 @@ use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Context, child_operation};
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
@@ -23,7 +23,7 @@ use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;
 
-use crate::workflows::{move_target, rejected};
+use crate::workflows::move_target;
 
 /// A stage without progress for this long fails the operation. It exceeds the longest grace period of an instance.
 const STALL_TIMEOUT: SignedDuration = SignedDuration::from_mins(15);
@@ -39,27 +39,19 @@ const GATEWAY: &str = "gateway";
 type Waiting = Option<String>;
 
 /// Starts the record of an operation's progress.
-pub(super) fn begin(operation: &mut Operation, version: String) -> ApiResult<()> {
-    let progress = UpgradeProgress {
+pub(super) fn begin(version: String) -> UpgradeProgress {
+    UpgradeProgress {
         version,
         ..UpgradeProgress::default()
-    };
-    save(operation, &progress)
-}
-
-fn save(operation: &mut Operation, progress: &UpgradeProgress) -> ApiResult<()> {
-    operation.status.result = Some(serde_json::to_value(progress).map_err(ApiError::internal)?);
-    Ok(())
-}
-
-pub(super) fn progress_of(operation: &Operation) -> ApiResult<UpgradeProgress> {
-    UpgradeProgress::of(operation)
-        .ok_or_else(|| rejected("the operation's progress is unreadable; start it again"))
+    }
 }
 
 /// Advances the current host, or selects the next one. A pause takes effect between two hosts.
-pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> ApiResult<Progress> {
-    let mut progress = progress_of(operation)?;
+pub(super) async fn advance(
+    ctx: &mut Context,
+    operation: &mut Operation,
+    progress: &mut UpgradeProgress,
+) -> ApiResult<Progress> {
     let cache = ctx.cluster.unguarded_snapshot();
     let now = ctx.cluster.now();
 
@@ -75,10 +67,9 @@ pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> Api
 
         progress.host = next_host(
             &ctx.cluster,
-            &progress,
+            progress,
             operation.spec.is::<RollBackPlatform>(),
         );
-        save(operation, &progress)?;
         return Ok(if progress.host.is_some() {
             Progress::Waiting
         } else {
@@ -116,7 +107,6 @@ pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> Api
         operation.status.log("switched", outcome, now);
     }
 
-    save(operation, &progress)?;
     Ok(Progress::Waiting)
 }
 

@@ -7,7 +7,7 @@ use dujiang_api::unit::Phase;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_hosts::tasks;
 use dujiang_types::validation::join;
 use dujiang_types::version::{self, BuildInfo, PlatformVersion};
@@ -16,7 +16,6 @@ use jiff::SignedDuration;
 
 use super::hosts::is_streaming;
 use super::record;
-use crate::workflows::rejected;
 
 /// An obstacle must last this long, because a new leader has no reports yet.
 const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(20);

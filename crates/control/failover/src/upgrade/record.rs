@@ -1,17 +1,14 @@
 //! The stored [`PlatformVersion`], which one operation at a time may change.
 
-use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::upgrade::{self, UpgradePlatform};
+use dujiang_api::operation::Operation;
+use dujiang_api::upgrade::UpgradePlatform;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::Context;
 use dujiang_store::Txn;
 use dujiang_types::version::{PLATFORM_VERSION_KEY, PlatformVersion};
 use dujiang_types::{Code, Revision};
-
-use crate::workflows::rejected;
 
 /// Records the version of a platform's first leader. A newer server that joins later then keeps to its format.
 pub(super) struct Initializer;
@@ -63,20 +60,4 @@ pub(super) fn is_check(operation: &Operation) -> bool {
         .spec
         .parse::<UpgradePlatform>()
         .is_some_and(|params| params.check)
-}
-
-/// Fails while an upgrade, a rollback or a finalization runs. One that awaits approval is admitted again then.
-pub(super) fn check_exclusive(ctx: &Context) -> ApiResult<()> {
-    let others = ctx.active(|other| {
-        other.spec.target == upgrade::target()
-            && other.status.state != OperationState::Awaiting
-            && !is_check(other)
-    });
-
-    match others.first().map(Operation::name) {
-        Some(name) => Err(rejected(format!(
-            "{name} is in progress; wait for it, or run `dujiang operation cancel {name}`"
-        ))),
-        None => Ok(()),
-    }
 }

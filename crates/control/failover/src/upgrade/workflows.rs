@@ -5,14 +5,17 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform};
+use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform, UpgradeProgress};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow, recorded,
+};
 use dujiang_workflow::{Progress, Step};
 
 use super::{hosts, preflight, record};
-use crate::workflows::{APPROVAL_TTL, rejected};
+use crate::workflows::APPROVAL_TTL;
 
 /// Both workflows move units, so they need approval wherever a move does.
 fn admission(ctx: &Context, summary: String) -> Admission {
@@ -32,6 +35,7 @@ pub(super) struct UpgradeWorkflow;
 impl Workflow for UpgradeWorkflow {
     type Params = UpgradePlatform;
     type Step = UpgradeStep;
+    type State = Option<UpgradeProgress>;
 
     const STEPS: &'static [Step<UpgradeStep>] = &[
         Step::new(UpgradeStep::Preflight, "preflight").timeout_s(120),
@@ -41,12 +45,19 @@ impl Workflow for UpgradeWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
 
+    fn locks(_: &ResourceCache, _: &UpgradePlatform) -> Vec<Lock> {
+        vec![Lock::exclusive(PLATFORM_UPGRADE, "")]
+    }
+
+    fn overrides(_: &UpgradePlatform, holder: &Operation) -> bool {
+        record::is_check(holder)
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         params: &UpgradePlatform,
     ) -> ApiResult<Admission> {
-        record::check_exclusive(ctx)?;
         if ctx
             .cluster
             .unguarded_snapshot()
@@ -81,6 +92,7 @@ impl Workflow for UpgradeWorkflow {
         params: &UpgradePlatform,
         step: UpgradeStep,
         operation: &mut Operation,
+        state: &mut Option<UpgradeProgress>,
     ) -> ApiResult<Progress> {
         let mut platform = record::read(&ctx.cluster).await?;
         match step {
@@ -90,7 +102,7 @@ impl Workflow for UpgradeWorkflow {
                     return Ok(Progress::Waiting);
                 };
 
-                hosts::begin(operation, version)?;
+                *state = Some(hosts::begin(version));
                 if params.check {
                     operation.status.set_state(OperationState::Succeeded);
                 }
@@ -103,12 +115,14 @@ impl Workflow for UpgradeWorkflow {
                 }
 
                 // An upgrade to the current version only switches the hosts that were installed with another.
-                let version = hosts::progress_of(operation)?.version;
+                let version = recorded(state)?.version.clone();
                 platform.value.target = (version != platform.value.current).then_some(version);
                 platform.value.upgraded_at = None;
             }
             UpgradeStep::Hosts => {
-                if Box::pin(hosts::advance(ctx, operation)).await? == Progress::Waiting {
+                if Box::pin(hosts::advance(ctx, operation, recorded(state)?)).await?
+                    == Progress::Waiting
+                {
                     return Ok(Progress::Waiting);
                 }
 
@@ -137,6 +151,7 @@ pub(super) struct RollbackWorkflow;
 impl Workflow for RollbackWorkflow {
     type Params = RollBackPlatform;
     type Step = RollbackStep;
+    type State = Option<UpgradeProgress>;
 
     const STEPS: &'static [Step<RollbackStep>] = &[
         Step::new(RollbackStep::Begin, "begin").timeout_s(60),
@@ -145,13 +160,19 @@ impl Workflow for RollbackWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
 
+    fn locks(_: &ResourceCache, _: &RollBackPlatform) -> Vec<Lock> {
+        vec![Lock::exclusive(PLATFORM_UPGRADE, "")]
+    }
+
+    fn overrides(_: &RollBackPlatform, holder: &Operation) -> bool {
+        record::is_check(holder)
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         params: &RollBackPlatform,
     ) -> ApiResult<Admission> {
-        record::check_exclusive(ctx)?;
-
         let platform = record::read(&ctx.cluster).await?.value;
         let current = &platform.current;
         let Some(target) = &platform.target else {
@@ -174,15 +195,18 @@ impl Workflow for RollbackWorkflow {
         params: &RollBackPlatform,
         step: RollbackStep,
         operation: &mut Operation,
+        state: &mut Option<UpgradeProgress>,
     ) -> ApiResult<Progress> {
         let mut platform = record::read(&ctx.cluster).await?;
         match step {
             RollbackStep::Begin => {
-                hosts::begin(operation, params.version.clone())?;
+                *state = Some(hosts::begin(params.version.clone()));
                 platform.value.upgraded_at = None;
             }
             RollbackStep::Hosts => {
-                if Box::pin(hosts::advance(ctx, operation)).await? == Progress::Waiting {
+                if Box::pin(hosts::advance(ctx, operation, recorded(state)?)).await?
+                    == Progress::Waiting
+                {
                     return Ok(Progress::Waiting);
                 }
                 platform.value.target = None;

@@ -5,12 +5,15 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{AcknowledgeLoss, Operation};
 use dujiang_api::unit::{RECONCILED, UnitSpec, UnverifiedInterval};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, require_person,
+};
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::rejected;
+use super::cutover::UNIT_LOCK;
 
 const REASON_CHARS_MAX: usize = 500;
 
@@ -19,10 +22,15 @@ pub(super) struct AcknowledgeLossWorkflow;
 impl Workflow for AcknowledgeLossWorkflow {
     type Params = AcknowledgeLoss;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "acknowledge")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    fn locks(_: &ResourceCache, params: &AcknowledgeLoss) -> Vec<Lock> {
+        vec![Lock::hold(UNIT_LOCK, params.unit.as_str())]
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -61,6 +69,7 @@ impl Workflow for AcknowledgeLossWorkflow {
         params: &AcknowledgeLoss,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
         let requested_at = operation.status.events.first().map(|event| event.at);

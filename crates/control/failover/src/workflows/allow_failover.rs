@@ -13,6 +13,7 @@ pub(super) struct AllowFailoverWorkflow;
 impl Workflow for AllowFailoverWorkflow {
     type Params = AllowFailover;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "reset")];
     const EXECUTION: Execution = Execution::Inline;
@@ -34,6 +35,7 @@ impl Workflow for AllowFailoverWorkflow {
         params: &AllowFailover,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
         if unit.status.last_failover.take().is_some() {

@@ -1,32 +1,39 @@
 //! The `cordon-host` and `uncordon-host` workflows: stop and resume the placement of replicas on a host.
 
 use dujiang_access::Action;
-use dujiang_api::host::{Host, HostPhase, HostSpec};
-use dujiang_api::operation::{CordonHost, DrainHost, Operation, UncordonHost};
+use dujiang_api::host::{HostPhase, HostSpec};
+use dujiang_api::operation::{CordonHost, Operation, UncordonHost};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_types::HostId;
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::rejected;
+/// The kind of the lock on a host that is being drained.
+pub(super) const DRAIN_LOCK: &str = "host-drain";
 
 pub(super) struct CordonWorkflow;
 
 impl Workflow for CordonWorkflow {
     type Params = CordonHost;
     type Step = ();
+    type State = ();
     const STEPS: &'static [Step<()>] = &[Step::new((), "cordon")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::HostsDrain);
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, params: &CordonHost) -> Vec<Lock> {
+        vec![Lock::check(DRAIN_LOCK, params.host.as_str()).counting_awaiting()]
+    }
 
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         CordonHost { host }: &CordonHost,
     ) -> ApiResult<Admission> {
-        require_idle(ctx, host).await?;
+        ctx.cluster.require::<HostSpec>(host.as_str()).await?;
         Ok(Admission::harmless(format!("cordon {host}")))
     }
 
@@ -35,6 +42,7 @@ impl Workflow for CordonWorkflow {
         params: &CordonHost,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         // A drained host is already cordoned, and stays removable.
         if ctx
@@ -57,17 +65,22 @@ pub(super) struct UncordonWorkflow;
 impl Workflow for UncordonWorkflow {
     type Params = UncordonHost;
     type Step = ();
+    type State = ();
     const STEPS: &'static [Step<()>] = &[Step::new((), "uncordon")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::HostsDrain);
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, params: &UncordonHost) -> Vec<Lock> {
+        vec![Lock::check(DRAIN_LOCK, params.host.as_str()).counting_awaiting()]
+    }
 
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         UncordonHost { host }: &UncordonHost,
     ) -> ApiResult<Admission> {
-        require_idle(ctx, host).await?;
+        ctx.cluster.require::<HostSpec>(host.as_str()).await?;
         Ok(Admission::harmless(format!("uncordon {host}")))
     }
 
@@ -76,28 +89,10 @@ impl Workflow for UncordonWorkflow {
         params: &UncordonHost,
         (): (),
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         set_phase(ctx, &params.host, HostPhase::Active).await
     }
-}
-
-/// Reads the host. Fails while it is being drained.
-pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host> {
-    let is_drain = |other: &&Operation| {
-        other
-            .spec
-            .parse()
-            .is_some_and(|drain: DrainHost| drain.host == *host)
-    };
-
-    let drains = ctx.active(|other| other.spec.is::<DrainHost>());
-    if let Some(name) = drains.iter().find(is_drain).map(Operation::name) {
-        return Err(rejected(format!(
-            "{host} is being drained; wait, or run `dujiang operation cancel {name}`"
-        )));
-    }
-
-    ctx.cluster.require::<HostSpec>(host.as_str()).await
 }
 
 /// Stages the change of the host's phase.

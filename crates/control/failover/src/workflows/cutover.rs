@@ -8,9 +8,8 @@ use dujiang_api::operation::{
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::Unit;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, child_operation};
-use dujiang_types::{Code, UnitId};
+use dujiang_control_core::operations::{Admission, Lock, child_operation};
+use dujiang_types::UnitId;
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::Step;
 use jiff::Timestamp;
@@ -34,31 +33,28 @@ pub(super) const START: Step<CutoverStep> = Step::new(CutoverStep::Start, "start
 pub(super) const CUTOVER: Step<CutoverStep> =
     Step::new(CutoverStep::Cutover, CUTOVER_STEP).point_of_no_return();
 
-pub(crate) fn rejected(reason: impl std::fmt::Display) -> ApiError {
-    ApiError::new(Code::Rejected, format!("{reason}"))
+/// The kind of the lock that enforces one operation per unit.
+pub(super) const UNIT_LOCK: &str = "unit";
+
+/// The lock of an operation that changes a unit's primary or its synchronous standbys.
+pub(super) fn unit_lock(unit: &UnitId) -> Lock {
+    Lock::exclusive(UNIT_LOCK, unit.as_str())
+        .counting_awaiting()
+        .explained(|unit, holder| {
+            format!(
+                "{}: {} is in progress on {unit}",
+                Rule::OneOperation,
+                holder.name()
+            )
+        })
 }
 
-/// Enforces one operation per unit for a request of type `kind`, which may coexist with the running types that it `unblocks`.
-/// An unapproved planned operation never blocks an emergency one, or vice versa.
-pub(super) fn check_exclusive(
-    ctx: &Context,
-    unit: &UnitId,
-    kind: &str,
-    unblocks: &[&str],
-) -> ApiResult<()> {
+/// Whether a request of type `kind` may pass `holder`, because `holder` awaits approval and only one of the two is an
+/// emergency. An unapproved planned operation never blocks an emergency operation, or vice versa.
+pub(super) fn passes_unapproved(kind: &str, holder: &Operation) -> bool {
     let is_emergency = |kind: &str| [ForcePromote::TYPE, SuspendSync::TYPE].contains(&kind);
-    let conflicts = |other: &&Operation| match other.status.state {
-        OperationState::Awaiting => is_emergency(kind) == is_emergency(&other.spec.kind),
-        _ => !unblocks.contains(&other.spec.kind.as_str()),
-    };
-    match ctx.active_on(unit).iter().find(conflicts) {
-        Some(other) => Err(rejected(format!(
-            "{}: {} is in progress on {unit}",
-            Rule::OneOperation,
-            other.name()
-        ))),
-        None => Ok(()),
-    }
+    holder.status.state == OperationState::Awaiting
+        && is_emergency(kind) != is_emergency(&holder.spec.kind)
 }
 
 /// The admission of an operation that overrides the `nothing-lost` rule and therefore always needs approval.
@@ -109,16 +105,4 @@ pub(super) fn unit_operation(
 pub(super) fn log_bounded(operation: &mut Operation, name: &str, reason: String, now: Timestamp) {
     operation.status.events.truncate(EVENTS_MAX);
     operation.status.log(name, reason, now);
-}
-
-/// Logs what an operation waits for, unless that is its last event.
-pub(super) fn log_waiting(operation: &mut Operation, reason: String, now: Timestamp) {
-    if operation
-        .status
-        .events
-        .last()
-        .is_none_or(|last| last.reason != reason)
-    {
-        log_bounded(operation, "waiting", reason, now);
-    }
 }

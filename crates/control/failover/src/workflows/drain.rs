@@ -4,19 +4,17 @@ use dujiang_access::Action;
 use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Drained};
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::DcId;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
-
-use super::cutover::rejected;
 
 pub(super) struct DrainWorkflow;
 
 impl Workflow for DrainWorkflow {
     type Params = Drain;
     type Step = ();
+    type State = Option<DrainResult>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "drain")];
     const EXECUTION: Execution = Execution::Inline;
@@ -45,8 +43,10 @@ impl Workflow for DrainWorkflow {
         params: &Drain,
         (): (),
         operation: &mut Operation,
+        state: &mut Option<DrainResult>,
     ) -> ApiResult<Progress> {
-        set_drained(ctx, &params.dc, true, operation).await
+        *state = Some(set_drained(ctx, &params.dc, true, operation).await?);
+        Ok(Progress::Done)
     }
 }
 
@@ -55,6 +55,7 @@ pub(super) struct UndrainWorkflow;
 impl Workflow for UndrainWorkflow {
     type Params = Undrain;
     type Step = ();
+    type State = Option<DrainResult>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "undrain")];
     const EXECUTION: Execution = Execution::Inline;
@@ -73,8 +74,10 @@ impl Workflow for UndrainWorkflow {
         params: &Undrain,
         (): (),
         operation: &mut Operation,
+        state: &mut Option<DrainResult>,
     ) -> ApiResult<Progress> {
-        set_drained(ctx, &params.dc, false, operation).await
+        *state = Some(set_drained(ctx, &params.dc, false, operation).await?);
+        Ok(Progress::Done)
     }
 }
 
@@ -82,8 +85,8 @@ async fn set_drained(
     ctx: &mut Context,
     dc: &DcId,
     drain: bool,
-    operation: &mut Operation,
-) -> ApiResult<Progress> {
+    operation: &Operation,
+) -> ApiResult<DrainResult> {
     let applications = ctx.cluster.resources.list::<ApplicationSpec>().await?;
     let ttl_s = applications
         .iter()
@@ -110,6 +113,5 @@ async fn set_drained(
         }
     }
 
-    operation.status.result = Some(json!(result));
-    Ok(Progress::Done)
+    Ok(result)
 }

@@ -8,20 +8,23 @@ use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, child_operation,
+};
 use dujiang_hosts::placement::{check_drain, zone_of};
 use dujiang_types::{DcId, HostId, UnitId};
 use dujiang_unit::controller::move_rejection;
 use dujiang_unit::placement::PlacementError;
 use dujiang_workflow::{Progress, Step};
 use jiff::SignedDuration;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 
-use super::cordon::{require_idle, set_phase};
-use super::cutover::{APPROVAL_TTL, rejected};
+use super::cordon::{DRAIN_LOCK, set_phase};
+use super::cutover::APPROVAL_TTL;
 use crate::placement::cached_scheduler;
 
 /// Bounds the operation's record if a reason keeps changing or a move keeps failing.
@@ -48,11 +51,18 @@ pub(super) enum DrainStep {
     ExpireDns,
 }
 
+/// The unit that is leaving the host.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Evacuation {
+    unit: UnitId,
+}
+
 pub(super) struct DrainHostWorkflow;
 
 impl Workflow for DrainHostWorkflow {
     type Params = DrainHost;
     type Step = DrainStep;
+    type State = Option<Evacuation>;
     const STEPS: &'static [Step<DrainStep>] = &[
         Step::new(DrainStep::Cordon, "cordon"),
         Step::new(DrainStep::Evacuate, "evacuate").timeout_s(24 * 3600),
@@ -62,12 +72,21 @@ impl Workflow for DrainHostWorkflow {
     const ACTION: Option<Action> = Some(Action::HostsDrain);
     const EVIDENCE: bool = false;
 
+    fn locks(_: &ResourceCache, params: &DrainHost) -> Vec<Lock> {
+        vec![Lock::exclusive(DRAIN_LOCK, params.host.as_str()).counting_awaiting()]
+    }
+
     async fn admit(
         ctx: &mut Context,
         _: &Caller,
         DrainHost { host }: &DrainHost,
     ) -> ApiResult<Admission> {
-        let dc = require_idle(ctx, host).await?.spec.dc;
+        let dc = ctx
+            .cluster
+            .require::<HostSpec>(host.as_str())
+            .await?
+            .spec
+            .dc;
         let cache = ctx.cluster.unguarded_snapshot();
         let mut scheduler = cached_scheduler(&ctx.cluster, &cache);
         scheduler.exclude(host);
@@ -116,10 +135,11 @@ impl Workflow for DrainHostWorkflow {
         DrainHost { host }: &DrainHost,
         step: DrainStep,
         operation: &mut Operation,
+        state: &mut Option<Evacuation>,
     ) -> ApiResult<Progress> {
         match step {
             DrainStep::Cordon => set_phase(ctx, host, HostPhase::Draining).await,
-            DrainStep::Evacuate => evacuate(ctx, host, operation).await,
+            DrainStep::Evacuate => evacuate(ctx, host, operation, state).await,
             DrainStep::ExpireDns => {
                 let cache = ctx.cluster.unguarded_snapshot();
                 let ttl_s = cache
@@ -147,7 +167,12 @@ impl Workflow for DrainHostWorkflow {
     }
 
     /// Leaves the host cordoned. Replicas that have left it do not return.
-    async fn undo(ctx: &mut Context, params: &DrainHost, step: DrainStep) -> ApiResult<()> {
+    async fn undo(
+        ctx: &mut Context,
+        params: &DrainHost,
+        step: DrainStep,
+        _: &Self::State,
+    ) -> ApiResult<()> {
         if matches!(step, DrainStep::Cordon) {
             set_phase(ctx, &params.host, HostPhase::Cordoned).await?;
         }
@@ -183,11 +208,12 @@ fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), Obstacle> {
     }
 }
 
-/// Advances the current unit, whose name is in the operation's result, or selects the next one.
+/// Advances the current unit, or selects the next one.
 async fn evacuate(
     ctx: &mut Context,
     host: &HostId,
     operation: &mut Operation,
+    state: &mut Option<Evacuation>,
 ) -> ApiResult<Progress> {
     if operation.status.events.len() > EVENTS_MAX {
         return Err(rejected(
@@ -202,23 +228,20 @@ async fn evacuate(
         .spec
         .dc;
     let cache = ctx.cluster.unguarded_snapshot();
-    let current = operation
-        .status
-        .result
+    let current = state
         .as_ref()
-        .and_then(|result| result["unit"].as_str()?.parse().ok());
-    let current = current.and_then(|id: UnitId| cache.units.get_key_value(&id));
+        .and_then(|current| cache.units.get_key_value(&current.unit));
     let current =
         current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.cluster, unit, &dc));
 
     let Some((id, unit)) =
         current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host)))
     else {
-        operation.status.result = None;
+        *state = None;
         return Ok(wait_for_instances(&ctx.cluster, host, operation));
     };
 
-    operation.status.result = Some(json!({"unit": id}));
+    *state = Some(Evacuation { unit: id.clone() });
     let is_busy = !ctx.active_on(id).is_empty();
     let (event, reason) = match unit.status.placement.get(&dc) {
         None => ("waiting", format!("{id} needs a new host in {dc}")),

@@ -2,15 +2,18 @@
 
 use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget};
-use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::operation::Operation;
 use dujiang_api::platform::{DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, require_person,
+};
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{APPROVAL_TTL, rejected};
+use super::cutover::APPROVAL_TTL;
 
 /// Longest unattended outage.
 const SECONDS_MAX: u32 = 3_600;
@@ -23,11 +26,17 @@ pub(super) struct DrillWorkflow;
 impl Workflow for DrillWorkflow {
     type Params = Drill;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[];
     const EXECUTION: Execution = Execution::Remote;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, _: &Drill) -> Vec<Lock> {
+        // Concurrent drills would measure each other's faults.
+        vec![Lock::exclusive("drill", "")]
+    }
 
     async fn admit(ctx: &mut Context, caller: &Caller, params: &Drill) -> ApiResult<Admission> {
         require_person(caller)?;
@@ -66,18 +75,6 @@ impl Workflow for DrillWorkflow {
             ));
         }
 
-        // Concurrent drills would measure each other's faults.
-        let drills = ctx.active(|other| other.spec.is::<Drill>());
-        if let Some(other) = drills
-            .iter()
-            .find(|other| other.status.state != OperationState::Awaiting)
-        {
-            return Err(rejected(format!(
-                "another drill is in progress; if it was interrupted, run `dujiang operation cancel {}`",
-                other.name()
-            )));
-        }
-
         let cache = ctx.cluster.unguarded_snapshot();
         let needs_approval = if params.moves.is_some() {
             cache.settings().approve_moves
@@ -90,7 +87,13 @@ impl Workflow for DrillWorkflow {
         )
     }
 
-    async fn run(_: &mut Context, _: &Drill, (): (), _: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        _: &mut Context,
+        _: &Drill,
+        (): (),
+        _: &mut Operation,
+        (): &mut (),
+    ) -> ApiResult<Progress> {
         Err(rejected("drills run outside the server"))
     }
 }

@@ -7,16 +7,17 @@ use std::time::Duration;
 use dujiang_access::Action;
 use dujiang_api::operation::{Failback, Move, Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
-use dujiang_api::upgrade;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, PLATFORM_UPGRADE, Workflow, wait,
+};
 use dujiang_unit::controller::move_rejection;
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{APPROVAL_TTL, log_bounded, log_waiting, rejected, unit_operation};
+use super::cutover::{APPROVAL_TTL, log_bounded, unit_operation};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Each attempt holds the unit's requests, so one that keeps failing must not be repeated for long.
@@ -27,11 +28,20 @@ pub(super) struct FailbackWorkflow;
 impl Workflow for FailbackWorkflow {
     type Params = Failback;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "move").timeout_s(6 * 3600)];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
     const EVIDENCE: bool = false;
+
+    fn locks(_: &ResourceCache, _: &Failback) -> Vec<Lock> {
+        vec![
+            Lock::exclusive("failback", "").counting_awaiting(),
+            // An upgrade has moved primaries away from the host that it is about to restart.
+            Lock::check(PLATFORM_UPGRADE, "").counting_awaiting(),
+        ]
+    }
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &Failback) -> ApiResult<Admission> {
         let cache = ctx.cluster.unguarded_snapshot();
@@ -42,13 +52,6 @@ impl Workflow for FailbackWorkflow {
                 .any(|dc| dc.spec.region == *region)
         {
             return Err(ApiError::not_found("Region", region.as_str()));
-        }
-
-        // An upgrade has moved primaries away from the host that it is about to restart.
-        let others = ctx
-            .active(|other| other.spec.is::<Failback>() || other.spec.target == upgrade::target());
-        if let Some(other) = others.first() {
-            return Err(rejected(format!("{} is in progress", other.name())));
         }
 
         let away = cache
@@ -65,6 +68,7 @@ impl Workflow for FailbackWorkflow {
         params: &Failback,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         ctx.retry_after = Some(RETRY_INTERVAL);
         let moves = ctx.active(|other| {
@@ -119,8 +123,7 @@ impl Workflow for FailbackWorkflow {
         }
 
         if let Some(reason) = obstacle {
-            log_waiting(operation, reason, now);
-            return Ok(Progress::Waiting);
+            return Ok(wait(operation, reason, now));
         }
 
         operation

@@ -2,22 +2,28 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Failover, Operation};
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{CUTOVER, CutoverStep, rejected};
+use super::cutover::{CUTOVER, CutoverStep, UNIT_LOCK};
 
 pub(super) struct FailoverWorkflow;
 
 impl Workflow for FailoverWorkflow {
     type Params = Failover;
     type Step = CutoverStep;
+    type State = ();
 
     const STEPS: &'static [Step<CutoverStep>] = &[CUTOVER];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = None;
+
+    fn locks(_: &ResourceCache, params: &Failover) -> Vec<Lock> {
+        vec![Lock::hold(UNIT_LOCK, params.unit.as_str())]
+    }
 
     async fn admit(_: &mut Context, _: &Caller, _: &Failover) -> ApiResult<Admission> {
         Err(rejected("only the unit controller starts a failover"))
@@ -28,6 +34,7 @@ impl Workflow for FailoverWorkflow {
         _: &Failover,
         _: CutoverStep,
         _: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         Ok(Progress::Waiting)
     }

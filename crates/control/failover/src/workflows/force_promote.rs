@@ -7,17 +7,20 @@ use dujiang_api::operation::{
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, require_person,
+};
 use dujiang_types::OperationId;
 use dujiang_unit::controller::{UNKNOWN_EPOCH, check_force_promote, force};
 use dujiang_unit::rpo::potential_data_loss;
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{
-    CUTOVER, CutoverStep, START, check_exclusive, rejected, waiver, waiver_event,
+    CUTOVER, CutoverStep, START, passes_unapproved, unit_lock, waiver, waiver_event,
 };
 
 /// A frozen host could later send a lost commit's message to a receiver that cannot check epochs (ADR 0114).
@@ -28,10 +31,19 @@ pub(super) struct ForcePromoteWorkflow;
 impl Workflow for ForcePromoteWorkflow {
     type Params = ForcePromote;
     type Step = CutoverStep;
+    type State = ();
 
     const STEPS: &'static [Step<CutoverStep>] = &[START, CUTOVER];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    fn locks(_: &ResourceCache, params: &ForcePromote) -> Vec<Lock> {
+        vec![unit_lock(&params.unit)]
+    }
+
+    fn overrides(_: &ForcePromote, holder: &Operation) -> bool {
+        holder.spec.is::<Failover>() || passes_unapproved(ForcePromote::TYPE, holder)
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -43,7 +55,6 @@ impl Workflow for ForcePromoteWorkflow {
             .cluster
             .require::<UnitSpec>(params.unit.as_str())
             .await?;
-        check_exclusive(ctx, &params.unit, ForcePromote::TYPE, &[Failover::TYPE])?;
         assess(&ctx.cluster, &unit, params)
     }
 
@@ -52,6 +63,7 @@ impl Workflow for ForcePromoteWorkflow {
         params: &ForcePromote,
         step: CutoverStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         if step == CutoverStep::Cutover {
             return Ok(Progress::Waiting);

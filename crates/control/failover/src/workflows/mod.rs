@@ -16,7 +16,7 @@ mod recover_units;
 mod repair_member;
 mod suspend_sync;
 
-pub(crate) use cutover::{APPROVAL_TTL, rejected};
+pub(crate) use cutover::APPROVAL_TTL;
 pub(crate) use drain_host::move_target;
 
 pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflows) {

@@ -9,17 +9,18 @@ use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Admission, Context, Execution, Lock, Workflow};
 use dujiang_database::command::Command;
 use dujiang_hosts::{tasks, work_report};
 use dujiang_types::{HostId, OperationId, UnitId};
 use dujiang_unit::controller::{Decision, decide, move_rejection};
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{APPROVAL_TTL, CUTOVER, CutoverStep, START, check_exclusive, rejected};
+use super::cutover::{APPROVAL_TTL, CUTOVER, CutoverStep, START, passes_unapproved, unit_lock};
 
 /// Half the timeout of the first step, so that a host with a stalled disk cannot prevent the move.
 const PREPARATION_MAX: Duration = Duration::from_secs(30);
@@ -29,15 +30,23 @@ pub(super) struct MoveWorkflow;
 impl Workflow for MoveWorkflow {
     type Params = Move;
     type Step = CutoverStep;
+    type State = ();
 
     const STEPS: &'static [Step<CutoverStep>] = &[START, CUTOVER];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
 
+    fn locks(_: &ResourceCache, params: &Move) -> Vec<Lock> {
+        vec![unit_lock(&params.unit)]
+    }
+
+    fn overrides(_: &Move, holder: &Operation) -> bool {
+        passes_unapproved(Move::TYPE, holder)
+    }
+
     async fn admit(ctx: &mut Context, caller: &Caller, params: &Move) -> ApiResult<Admission> {
         let Move { unit: id, to } = params;
         let unit = ctx.cluster.require::<UnitSpec>(id.as_str()).await?;
-        check_exclusive(ctx, id, Move::TYPE, &[])?;
         let observed = ObservedState::of(&ctx.cluster, &unit);
         let view = observed.view(&unit, None);
         if let Some(rejection) = move_rejection(&view, to) {
@@ -69,6 +78,7 @@ impl Workflow for MoveWorkflow {
         params: &Move,
         step: CutoverStep,
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         if step == CutoverStep::Cutover
             || !Box::pin(prepare(&ctx.cluster, params, operation)).await?

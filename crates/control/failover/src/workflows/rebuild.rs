@@ -7,20 +7,18 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_types::Code;
 use dujiang_unit::controller::request_rebuild;
 use dujiang_workflow::{Progress, Step};
-use serde_json::json;
-
-use super::cutover::rejected;
 
 pub(super) struct RebuildWorkflow;
 
 impl Workflow for RebuildWorkflow {
     type Params = RequestRebuild;
     type Step = ();
+    type State = Option<RebuildRequest>;
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "request")];
     const EXECUTION: Execution = Execution::Inline;
@@ -43,11 +41,12 @@ impl Workflow for RebuildWorkflow {
         ctx: &mut Context,
         params: &RequestRebuild,
         (): (),
-        operation: &mut Operation,
+        _: &mut Operation,
+        state: &mut Option<RebuildRequest>,
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
         unit.status.rebuild = Some(check(&ctx.cluster, &unit, params)?);
-        operation.status.result = Some(json!(unit.status.rebuild));
+        state.clone_from(&unit.status.rebuild);
         ctx.txn.save(&unit)?;
         Ok(Progress::Done)
     }

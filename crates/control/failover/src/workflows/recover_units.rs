@@ -14,15 +14,17 @@ use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Workflow, require_person, wait,
+};
 use dujiang_types::UnitId;
 use dujiang_types::validation::join;
 use dujiang_unit::controller::{Recovery, next_recovery};
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{APPROVAL_TTL, log_bounded, log_waiting, rejected, unit_operation};
+use super::cutover::{APPROVAL_TTL, log_bounded, unit_operation};
 use super::{force_promote, suspend_sync};
 
 /// Operations started per store transaction, and units described per message.
@@ -34,6 +36,7 @@ pub(super) struct RecoverUnitsWorkflow;
 impl Workflow for RecoverUnitsWorkflow {
     type Params = RecoverUnits;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] =
         &[Step::new((), "recover").timeout_s(600).point_of_no_return()];
@@ -84,6 +87,7 @@ impl Workflow for RecoverUnitsWorkflow {
         params: &RecoverUnits,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let cache = ctx.cluster.unguarded_snapshot();
         let now = ctx.cluster.now();
@@ -105,7 +109,7 @@ impl Workflow for RecoverUnitsWorkflow {
 
         if !pending.is_empty() {
             if ctx.txn.writes.is_empty() {
-                log_waiting(operation, pending.swap_remove(0), now);
+                wait(operation, pending.swap_remove(0), now);
             }
             ctx.retry_after = Some(RETRY_INTERVAL);
             return Ok(Progress::Waiting);

@@ -6,12 +6,10 @@ use dujiang_api::member::MemberReport;
 use dujiang_api::operation::{Operation, RepairMember};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::caller::Caller;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
 use dujiang_hosts::tasks;
 use dujiang_workflow::{Progress, Step};
-
-use super::cutover::rejected;
 
 const STEP: &str = "repair";
 
@@ -20,6 +18,7 @@ pub(super) struct RepairMemberWorkflow;
 impl Workflow for RepairMemberWorkflow {
     type Params = RepairMember;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), STEP).timeout_s(600).point_of_no_return()];
     const EXECUTION: Execution = Execution::Background;
@@ -64,6 +63,7 @@ impl Workflow for RepairMemberWorkflow {
         RepairMember { host }: &RepairMember,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let state = tasks::poll(&ctx.cluster, operation, STEP, host, Work::RepairMember).await?;
         let now = ctx.cluster.now();

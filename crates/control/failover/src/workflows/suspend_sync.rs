@@ -1,28 +1,44 @@
 //! The `suspend-sync` workflow: lets a primary without standbys acknowledge commits, after four-eyes approval.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{Failover, ForcePromote, Operation, Params as _, SuspendSync};
+use dujiang_api::operation::{
+    Failover, ForcePromote, Operation, OperationState, Params as _, SuspendSync,
+};
 use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::ApiResult;
-use dujiang_control_core::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_control_core::error::{ApiResult, rejected};
+use dujiang_control_core::operations::{
+    Admission, Context, Execution, Lock, Workflow, require_person,
+};
 use dujiang_unit::controller::{check_suspend_sync, suspend_sync};
 use dujiang_workflow::{Progress, Step};
 
-use super::cutover::{check_exclusive, rejected, waiver, waiver_event};
+use super::cutover::{passes_unapproved, unit_lock, waiver, waiver_event};
 
 pub(super) struct SuspendSyncWorkflow;
 
 impl Workflow for SuspendSyncWorkflow {
     type Params = SuspendSync;
     type Step = ();
+    type State = ();
 
     const STEPS: &'static [Step<()>] = &[Step::new((), "suspend")];
     const EXECUTION: Execution = Execution::Inline;
     const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    fn locks(_: &ResourceCache, params: &SuspendSync) -> Vec<Lock> {
+        vec![unit_lock(&params.unit)]
+    }
+
+    fn overrides(_: &SuspendSync, holder: &Operation) -> bool {
+        let is_promoting = holder.spec.is::<Failover>()
+            || holder.spec.is::<ForcePromote>() && holder.status.state != OperationState::Awaiting;
+        is_promoting || passes_unapproved(SuspendSync::TYPE, holder)
+    }
 
     async fn admit(
         ctx: &mut Context,
@@ -34,12 +50,6 @@ impl Workflow for SuspendSyncWorkflow {
             .cluster
             .require::<UnitSpec>(params.unit.as_str())
             .await?;
-        check_exclusive(
-            ctx,
-            &params.unit,
-            SuspendSync::TYPE,
-            &[Failover::TYPE, ForcePromote::TYPE],
-        )?;
 
         assess(&ctx.cluster, &unit)
     }
@@ -49,6 +59,7 @@ impl Workflow for SuspendSyncWorkflow {
         params: &SuspendSync,
         (): (),
         operation: &mut Operation,
+        (): &mut (),
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
         let risk = assess(&ctx.cluster, &unit)?;

@@ -3,8 +3,8 @@
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
-use dujiang_control_core::error::{ApiError, ApiResult};
-use dujiang_control_core::operations::Context;
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
+use dujiang_control_core::operations::{Context, recorded, wait};
 use dujiang_database::command::Command;
 use dujiang_hosts::tasks;
 use dujiang_types::scope::name_of;
@@ -16,8 +16,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::state::{Recovery, RestoredUnit};
-use crate::agents::rejected;
-use crate::workflows::steps::{stored, wait};
 
 /// How long a host may be unreachable while the application serves. That allows for a reboot.
 const BLOCKED_MAX: SignedDuration = SignedDuration::from_mins(10);
@@ -88,24 +86,21 @@ pub(crate) fn decode<T: DeserializeOwned>(outcome: Option<Value>) -> ApiResult<T
 pub(crate) struct Attempt<'a> {
     pub(crate) ctx: &'a mut Context,
     pub(crate) operation: &'a mut Operation,
-    pub(crate) recovery: Recovery,
+    pub(crate) recovery: &'a mut Recovery,
 }
 
 impl<'a> Attempt<'a> {
-    /// Continues the recovery that is stored in the operation.
-    pub(crate) fn resume(ctx: &'a mut Context, operation: &'a mut Operation) -> ApiResult<Self> {
+    /// Continues the recovery that the first step has planned.
+    pub(crate) fn resume(
+        ctx: &'a mut Context,
+        operation: &'a mut Operation,
+        state: &'a mut Option<Recovery>,
+    ) -> ApiResult<Self> {
         Ok(Self {
-            recovery: stored(operation)?,
+            recovery: recorded(state)?,
             ctx,
             operation,
         })
-    }
-
-    /// Stores the recovery in the operation.
-    pub(crate) fn finish(self, progress: Progress) -> ApiResult<Progress> {
-        let result = serde_json::to_value(&self.recovery).map_err(ApiError::internal)?;
-        self.operation.status.result = Some(result);
-        Ok(progress)
     }
 
     /// A unit's cached record. Saving it fails if it has changed since.

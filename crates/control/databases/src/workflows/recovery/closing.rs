@@ -173,11 +173,7 @@ impl Attempt<'_> {
 }
 
 /// Reopens the units that a recovery has closed.
-pub(crate) async fn undo_close(ctx: &mut Context) -> ApiResult<()> {
-    let Some(recovery) = Recovery::of_undo(ctx) else {
-        return Ok(());
-    };
-
+pub(crate) async fn undo_close(ctx: &mut Context, recovery: &Recovery) -> ApiResult<()> {
     let mut units = lineage::units(
         &ctx.cluster.unguarded_snapshot(),
         recovery.application.as_str(),

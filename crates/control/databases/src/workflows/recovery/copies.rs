@@ -6,7 +6,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_control_core::operations::Context;
 use dujiang_database::command::{Command, Publisher, WritableCopy};
 use dujiang_database::lineage::BackupSource;
@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 
 use super::attempt::{Attempt, Job, decode};
 use super::state::Recovery;
-use crate::agents::{self, rejected};
+use crate::agents;
 use crate::applied::{self, Checksums};
 use crate::{lineage, sources};
 
@@ -316,7 +316,7 @@ impl Attempt<'_> {
         self.recovery.has_passed = true;
         delete_copies(
             &self.ctx.cluster,
-            &locations(&self.recovery),
+            &locations(self.recovery),
             &self.recovery.copy,
         )
         .await;
@@ -356,23 +356,21 @@ pub(super) async fn delete_archived(cluster: &Cluster, recovery: &Recovery) {
 }
 
 /// Deletes all copies of a recovery that is being undone, and looks for damage in the backups that were not restored.
-pub(crate) async fn undo_restore(ctx: &mut Context) {
-    if let Some(recovery) = Recovery::of_undo(ctx) {
-        delete_copies(&ctx.cluster, &locations(&recovery), &recovery.copy).await;
-        delete_archived(&ctx.cluster, &recovery).await;
+pub(crate) async fn undo_restore(ctx: &mut Context, recovery: &Recovery) {
+    delete_copies(&ctx.cluster, &locations(recovery), &recovery.copy).await;
+    delete_archived(&ctx.cluster, recovery).await;
 
-        // A test restore verifies the repository even if the application's check has failed.
-        let is_failed_test = recovery.purpose == Purpose::Test && !recovery.has_passed;
-        let verifications = recovery
-            .units
-            .values()
-            .filter(|restored| is_failed_test || restored.copy.is_none())
-            .map(|restored| {
-                Box::pin(sources::request_verification(
-                    &ctx.cluster,
-                    &restored.source,
-                ))
-            });
-        join_all(verifications).await;
-    }
+    // A test restore verifies the repository even if the application's check has failed.
+    let is_failed_test = recovery.purpose == Purpose::Test && !recovery.has_passed;
+    let verifications = recovery
+        .units
+        .values()
+        .filter(|restored| is_failed_test || restored.copy.is_none())
+        .map(|restored| {
+            Box::pin(sources::request_verification(
+                &ctx.cluster,
+                &restored.source,
+            ))
+        });
+    join_all(verifications).await;
 }

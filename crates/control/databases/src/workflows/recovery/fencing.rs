@@ -4,12 +4,11 @@
 
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_control_core::Cluster;
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::operation::{FORMER_HOSTS, RestoreApplication};
 use dujiang_types::validation::join;
 use dujiang_types::{HostId, Revision};
 
-use crate::agents::rejected;
 use crate::lineage;
 
 /// The reason to wait, if a gateway that is not fenced is silent, or does not know that a unit of the application is closed.

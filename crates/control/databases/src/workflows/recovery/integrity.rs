@@ -3,14 +3,13 @@
 //! A copy has the pages of the primary's last backup with all later WAL, so it has the primary's corruption too.
 
 use dujiang_api::unit::{DATA_INTACT, Unit, UnitSpec};
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiResult, rejected};
 use dujiang_database::command::Command;
 use dujiang_types::validation::join;
 use dujiang_workflow::Progress;
 
 use super::attempt::{Attempt, Job, decode};
 use super::state::BATCH;
-use crate::agents::rejected;
 use crate::conditions;
 use crate::workflows::steps::{CALL_INTERVAL, is_platform_upgrading};
 

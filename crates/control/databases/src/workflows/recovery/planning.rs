@@ -8,7 +8,7 @@ use dujiang_api::unit::Unit;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::operations::Context;
 use dujiang_database::command::Command;
 use dujiang_database::lineage::Lineage;
@@ -20,10 +20,9 @@ use dujiang_workflow::Progress;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
-use super::attempt::Attempt;
 use super::fencing::is_lost;
 use super::state::{Recovery, RestoredUnit};
-use crate::agents::{self, rejected};
+use crate::agents;
 use crate::workflows::steps::CALL_INTERVAL;
 use crate::{lineage, sources};
 
@@ -139,6 +138,7 @@ impl Request {
         ctx: &mut Context,
         operation: &mut Operation,
         copy: String,
+        state: &mut Option<Recovery>,
     ) -> ApiResult<Progress> {
         let mut recovery = Recovery {
             operation: operation.id().to_owned(),
@@ -173,16 +173,12 @@ impl Request {
             events.push(reason);
         }
 
-        let mut attempt = Attempt {
-            ctx,
-            operation,
-            recovery,
-        };
         for reason in events {
-            attempt.log("restoring", reason);
+            operation.status.log("restoring", reason, ctx.cluster.now());
         }
 
-        attempt.finish(Progress::Done)
+        *state = Some(recovery);
+        Ok(Progress::Done)
     }
 
     /// Completes a unit's plan with what only hosts know, and describes it. `None` means that the step must wait.

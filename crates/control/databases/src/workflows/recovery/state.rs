@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dujiang_control_core::operations::Context;
 use dujiang_database::lineage::BackupSource;
 use dujiang_database::reconciliation::{Purpose, ReconciliationReport};
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::series::RecoveryTarget;
-use dujiang_types::{AppId, DcId, Epoch, HostId, UnitId, tolerant};
+use dujiang_types::{AppId, DcId, Epoch, HostId, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -67,11 +66,6 @@ pub(crate) struct RestoredUnit {
 }
 
 impl Recovery {
-    /// The recovery that is being undone; `None` if it was never planned.
-    pub(super) fn of_undo(ctx: &Context) -> Option<Self> {
-        tolerant::from_value(ctx.operation_result.as_ref()?).ok()
-    }
-
     pub(super) fn target(&self) -> RecoveryTarget {
         self.time
             .map_or(RecoveryTarget::Latest, RecoveryTarget::Time)

@@ -3,7 +3,7 @@
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::{Phase, RECONCILED, Unit};
 use dujiang_control_core::cluster::unit_state::ObservedState;
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::kinds::DatabaseSpec;
 use dujiang_database::reconciliation::RestoreRecord;
@@ -18,7 +18,6 @@ use super::attempt::{Attempt, Job};
 use super::copies::delete_archived;
 use super::planning::check_replaceable;
 use super::state::BATCH;
-use crate::agents::rejected;
 use crate::workflows::steps::{CALL_INTERVAL, on_primary};
 use crate::{applied, conditions, lineage, recorder};
 
@@ -205,7 +204,7 @@ impl Attempt<'_> {
             return Ok(Progress::Waiting);
         }
 
-        delete_archived(&self.ctx.cluster, &self.recovery).await;
+        delete_archived(&self.ctx.cluster, self.recovery).await;
         Ok(Progress::Done)
     }
 

@@ -1,0 +1,89 @@
+//! How a workflow's typed state is kept in `status.result`, and how a step records why it waits.
+
+use dujiang_api::operation::Operation;
+use dujiang_types::tolerant;
+use dujiang_workflow::Progress;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::error::{ApiResult, rejected};
+
+/// The name of the event that says what a step waits for.
+const WAITING_EVENT: &str = "waiting";
+/// Once an operation has this many events, a new reason for waiting replaces the previous reason.
+const EVENTS_MAX: usize = 200;
+
+/// Decodes an operation's [`State`](super::Workflow::State), which is the default until a step changes it.
+///
+/// Steps get their state from the engine. This function is for other readers, such as a handler.
+///
+/// # Errors
+/// 409 if `status.result` is not a `T`. Unknown fields are skipped, because a later version may have added them.
+pub fn state_of<T: DeserializeOwned + Default>(operation: &Operation) -> ApiResult<T> {
+    // A workflow without a state also skips whatever a later version has stored.
+    let is_stateless = size_of::<T>() == 0;
+
+    match &operation.status.result {
+        Some(result) if !is_stateless => tolerant::from_value(result).map_err(|error| {
+            rejected(format!(
+                "status.result of {} cannot be decoded: {error}; start the operation again",
+                operation.name()
+            ))
+        }),
+        _ => Ok(T::default()),
+    }
+}
+
+/// The state that an earlier step has recorded, for a workflow whose state has no meaningful default.
+///
+/// # Errors
+/// 409 if the state is `None`.
+pub fn recorded<T>(state: &mut Option<T>) -> ApiResult<&mut T> {
+    state.as_mut().ok_or_else(|| {
+        rejected("status.result lacks the state of the earlier steps; start the operation again")
+    })
+}
+
+/// The state for an undo. If the state cannot be decoded, the operation gets a warning, and the undo gets the default.
+///
+/// An undo is retried until it succeeds. With an error here, the operation would keep its locks forever, and would skip
+/// even the undos that need no state, such as reopening a unit.
+pub(super) fn state_for_undo<T: DeserializeOwned + Default>(
+    operation: &mut Operation,
+    now: Timestamp,
+) -> T {
+    state_of(operation).unwrap_or_else(|_| {
+        let warning = "status.result cannot be decoded, so the rollback may be incomplete; check the operation's target";
+        let status = &mut operation.status;
+        if !status.events.iter().any(|event| event.reason == warning) {
+            status.log("warning", warning, now);
+        }
+
+        T::default()
+    })
+}
+
+/// Stores the state after a step. An unchanged state is not written, so it keeps the fields of a later version.
+pub(super) fn store(operation: &mut Operation, before: &Value, after: Value) {
+    if after != *before {
+        operation.status.result = (!after.is_null()).then_some(after);
+    }
+}
+
+/// Makes a step wait, and logs the reason unless the reason is empty or is already the last event.
+pub fn wait(operation: &mut Operation, reason: impl Into<String>, now: Timestamp) -> Progress {
+    let reason = reason.into();
+    let events = &mut operation.status.events;
+    if reason.is_empty() || events.last().is_some_and(|last| last.reason == reason) {
+        return Progress::Waiting;
+    }
+
+    // A reason that keeps changing must not grow the record without a limit.
+    if events.len() >= EVENTS_MAX {
+        events.pop_if(|last| last.name == WAITING_EVENT);
+    }
+
+    operation.status.log(WAITING_EVENT, reason, now);
+    Progress::Waiting
+}
