@@ -188,7 +188,7 @@ async fn production_protects_settings_and_operations_but_not_dev_test() {
     server.extend = |extensions| {
         extensions
             .workflows
-            .register::<crate::apiserver::operations::Reserve>()
+            .register::<crate::apiserver::operations::Reserve>();
     };
     server.kill();
     server.restart().await;

@@ -144,10 +144,9 @@ async fn quota_and_hostname_go_to_one_writer() {
 async fn controller_is_guarded_like_a_client() {
     let server = start().await;
     let input = unit("0-99", 5401, "synchronous");
-    let writer = admission::Creator::new(server.app());
     let spec: UnitSpec = serde_json::from_value(input["spec"].clone()).unwrap();
     let scope = Scope::built_in();
-    let create = || writer.create(&scope, "held", &spec);
+    let create = || admission::create(server.app(), &scope, "held", &spec);
     assert!(create().await.unwrap_err().0.detail.contains("transaction"));
 
     let winner = put(&server, "units/winner", &unit("50-60", 5402, "synchronous"));

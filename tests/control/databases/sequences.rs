@@ -151,7 +151,7 @@ fn start_operator(bug: Option<InjectedBug>) -> Operator {
 
 fn run_fixed_seed(seed: u64, bug: Option<InjectedBug>) -> Coverage {
     run_sequence(&mut start_operator(bug), seed, STEPS, &mut |line| {
-        eprintln!("seed {seed}: {line}")
+        eprintln!("seed {seed}: {line}");
     })
 }
 

@@ -1,6 +1,6 @@
 //! Enforces the dependency rules between crates that `ARCHITECTURE.md` describes.
 
-use crate::workspace::{dependencies, metadata, reachable};
+use crate::workspace::{Graph, dependencies, files, metadata, reachable, read_without_tests};
 
 /// Each layer and the other layers that it may depend on. No layer depends on `tests`, and the control plane and
 /// the hosts communicate only over the network.
@@ -71,6 +71,56 @@ fn dependencies_point_down_the_layers() {
     }
 }
 
+const API_SERVER: &str = "crates/control/apiserver";
+const CONTROL_CORE: &str = "crates/control/core";
+
+/// The directories of the control plane's services.
+fn services(graph: &Graph) -> Vec<&str> {
+    let names = graph.keys().map(String::as_str);
+    let services: Vec<&str> = names
+        .filter(|name| name.starts_with("crates/control/"))
+        .filter(|name| ![API_SERVER, CONTROL_CORE].contains(name))
+        .collect();
+
+    assert!(services.contains(&"crates/control/failover"));
+    services
+}
+
+#[test]
+fn services_stand_beside_the_api_server() {
+    let graph = dependencies();
+    let services = services(&graph);
+
+    assert_eq!(violations(&services, API_SERVER), [""; 0]);
+    assert_eq!(
+        violations(&[API_SERVER, CONTROL_CORE], &services.join(" ")),
+        [""; 0]
+    );
+    assert_eq!(
+        violations(&services, CONTROL_CORE).len(),
+        services.len(),
+        "the check sees the dependencies within the control plane"
+    );
+}
+
+/// A capability hides the key store in a private field, so no other file of a service has a reason to name these types.
+#[test]
+fn only_capabilities_touch_the_root_keys() {
+    let mut capabilities = 0;
+    for service in services(&dependencies()) {
+        for file in files(&format!("{service}/src"), ".rs") {
+            let source = read_without_tests(&file);
+            let names_root_keys = source.contains("KeyStore") || source.contains("RootKeys");
+            let is_capability = file == format!("{service}/src/keys.rs");
+
+            assert_eq!(names_root_keys, is_capability, "{file}");
+            capabilities += usize::from(is_capability);
+        }
+    }
+
+    assert_ne!(capabilities, 0);
+}
+
 #[test]
 fn pure_crates_have_no_io_or_runtime() {
     assert_eq!(violations(PURE, IMPURE), [""; 0]);
@@ -78,6 +128,15 @@ fn pure_crates_have_no_io_or_runtime() {
         violations(&["crates/host/agent"], IMPURE),
         [""; 0],
         "the check detects an impure crate"
+    );
+}
+
+/// The simulator draws its faults with a seeded `rand`, and its command line reads the terminal's width with `rustix`.
+#[test]
+fn simulator_and_history_checker_have_no_io_or_runtime() {
+    assert_eq!(
+        violations(&["tests/sim"], IMPURE),
+        ["tests/sim -> rand", "tests/sim -> rustix"]
     );
 }
 
