@@ -25,13 +25,16 @@ impl InstallOptions {
     }
 }
 
-impl Reporter for Progress {
+/// Shows the installer's messages on a spinner.
+pub(crate) struct ProgressReporter<'a>(pub(crate) &'a Progress);
+
+impl Reporter for ProgressReporter<'_> {
     fn progress(&self, message: &str) {
-        self.update(message);
+        self.0.update(message);
     }
 
     fn note(&self, line: &str) {
-        self.clear();
+        self.0.clear();
         eprintln!("{line}");
     }
 }

@@ -12,7 +12,7 @@ use dujiang_local::data_dir::DataDir;
 use dujiang_types::{Failure, HostId};
 use serde_json::json;
 
-use crate::installation::InstallOptions;
+use crate::installation::{InstallOptions, ProgressReporter};
 
 /// Install a new platform's first control host on this machine
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,14 @@ pub fn run(
     let first_user = context.block_on(async {
         let client = host::init(&manifest, Some(host), context.data(), &service)?;
         let data = DataDir::open(context.data())?;
-        let applied = host::apply(&client, &manifest, &data, &service, &progress).await?;
+        let applied = host::apply(
+            &client,
+            &manifest,
+            &data,
+            &service,
+            &ProgressReporter(&progress),
+        )
+        .await?;
 
         first_user::create(&client, applied.settings.production).await
     })?;

@@ -10,7 +10,7 @@ use dujiang_install::host;
 use dujiang_types::Failure;
 use serde_json::json;
 
-use crate::installation::InstallOptions;
+use crate::installation::{InstallOptions, ProgressReporter};
 
 /// Add this machine to a platform as a host
 #[derive(Debug, clap::Args)]
@@ -43,7 +43,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         &control,
         context.data(),
         &service,
-        &progress,
+        &ProgressReporter(&progress),
     ))?;
     progress.clear();
 

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_agent::member;
-use dujiang_api::host::control_urls;
 use dujiang_client::Client;
-use dujiang_local::data_dir::{DataDir, control_urls};
+use dujiang_local::data_dir::{self, DataDir};
 use dujiang_service::control_servers;
 use dujiang_types::validation::join;
 use dujiang_types::{Failure, HostId};
@@ -52,7 +51,7 @@ pub fn init(
     issuer.renew_operator()?;
 
     if let Some(config) = &new_host {
-        let own = control_urls([&config.spec], &config.spec.dc);
+        let own = dujiang_api::host::control_urls([&config.spec], &config.spec.dc);
         control_servers::save(data.path(), &own)
             .and_then(|()| member::found(data.path()))
             .map_err(Failure::file("write to", path))?;
@@ -61,7 +60,7 @@ pub fn init(
     service.start(&data)?;
 
     Ok(Client::new(
-        &control_urls(data.path())?,
+        &data_dir::control_urls(data.path())?,
         &issuer.supervisor_identity()?,
     )?)
 }
