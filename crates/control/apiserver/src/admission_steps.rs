@@ -5,10 +5,10 @@
 //! may then need approval.
 
 use dujiang_access::Action;
-use dujiang_api::Object;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{Kind as _, Object};
 use dujiang_control_core::admission::{
     AdmissionContext, AdmissionRequest, AdmissionStep, Chain, DynAdmissionStep,
 };

@@ -31,6 +31,7 @@ pub fn extensions() -> Extensions {
     extensions.workflows = operations::built_in();
     extensions.collections = vec![audit_history::COLLECTION, operations::COLLECTION];
 
+    operations::routes(&mut extensions.routes);
     declare_records(&mut extensions);
     extensions.state(record_types());
 

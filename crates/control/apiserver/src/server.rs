@@ -10,7 +10,7 @@ use dujiang_control_core::cluster::election;
 use dujiang_control_core::controller::{Runtime, Statistics};
 use dujiang_control_core::error::chain;
 use dujiang_control_core::keys::KeyConsumers;
-use dujiang_control_core::{Extensions, archive, scopes};
+use dujiang_control_core::{Extensions, UnfencedStore, archive, scopes};
 use dujiang_pki::{Acceptor, AllowedPeers, Role, TlsListener};
 use dujiang_service::http::{self, Limits, Listener};
 use dujiang_service::lease_thread;
@@ -25,7 +25,7 @@ use crate::host_keys::PinnedKeys;
 use crate::openapi::OpenApiDocument;
 use crate::settings::Follower;
 use crate::state::{App, ServerState, Trust};
-use crate::{admission_steps, console_listener, filters, handlers, middleware, operations};
+use crate::{admission_steps, console_listener, filters, handlers, middleware};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
@@ -126,7 +126,6 @@ impl Server {
 
         let (listener, address) = on_lease_thread(bind(listen)).await?;
         let mut own_routes = handlers::routes();
-        operations::routes(&mut own_routes);
         own_routes.endpoints.extend(routes.endpoints);
         let (own_router, own_openapi) = own_routes.router.split_for_parts();
         let (service_router, mut openapi) = routes.router.split_for_parts();
@@ -161,7 +160,10 @@ impl Server {
         // Only a layer around the whole router runs before a route is chosen.
         let router = Router::new()
             .fallback_service(router)
-            .layer(from_fn_with_state(app.clone(), scopes::resolve_path));
+            .layer(from_fn_with_state(
+                app.cluster.clone(),
+                scopes::resolve_path,
+            ));
 
         let mut server = Self {
             app,

@@ -17,6 +17,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{SpiffeId, credential_name};
+use dujiang_service::routes;
 use dujiang_types::{AppId, Code};
 
 use crate::admission::zones;

@@ -14,6 +14,7 @@ use dujiang_control_core::archive::{Archive, ArchiveState, repository_of};
 use dujiang_control_core::caller::Operator;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
+use dujiang_service::routes;
 use dujiang_types::Code;
 use jiff::SignedDuration;
 

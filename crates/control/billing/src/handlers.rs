@@ -18,6 +18,7 @@ use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
+use dujiang_service::routes;
 use dujiang_types::{Code, Scope, ScopeLevel};
 use serde::Deserialize;
 use utoipa::IntoParams;

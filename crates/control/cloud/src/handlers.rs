@@ -15,6 +15,7 @@ use dujiang_control_core::{Cluster, authz};
 use dujiang_iaas::flow::FlowVerdict;
 use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
+use dujiang_service::routes;
 use dujiang_types::keys::KeyName;
 use dujiang_types::{Code, Scope};
 use reqwest::Method;

@@ -11,6 +11,7 @@ use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::router::Routes;
 use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{EnvironmentSpec, ImageSpec, MachineSpec};
+use dujiang_service::routes;
 use dujiang_types::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

@@ -14,6 +14,7 @@ use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::shares::Activity;
+use dujiang_service::routes;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use reqwest::{Method, Upgraded};

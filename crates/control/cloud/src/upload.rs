@@ -20,6 +20,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::shares::Activity;
 use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType, PoolSpec};
+use dujiang_service::routes;
 use dujiang_types::Code;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;

@@ -28,7 +28,7 @@ pub struct AuthorizationPending;
 
 impl RawJson {
     /// Parses the body. The error names the invalid field.
-    pub fn parse<T: DeserializeOwned>(&self) -> ApiResult<T> {
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> ApiResult<T> {
         let mut json = serde_json::Deserializer::from_slice(&self.0);
         let value = serde_path_to_error::deserialize(&mut json)
             .map_err(|error| vec![FieldError::from_serde("", &error)])?;

@@ -15,6 +15,7 @@ use crate::Cluster;
 pub struct Endpoint {
     /// The action under which a request is authorized and audited.
     pub action: Action,
+    /// Where a request names its target.
     pub mode: Mode,
 }
 

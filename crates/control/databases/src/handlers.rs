@@ -20,6 +20,7 @@ use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
 use dujiang_pki::{DBA_DATABASE_ROLE, SpiffeId, credential_name};
+use dujiang_service::routes;
 use dujiang_types::{Secret, UnitId};
 
 use crate::keys::DatabaseKeys;

@@ -11,6 +11,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::{Cluster, body};
 use dujiang_database::import::ImportSourceRequest;
+use dujiang_service::routes;
 use dujiang_types::{FieldErrors, UnitId};
 
 use crate::keys::DatabaseKeys;

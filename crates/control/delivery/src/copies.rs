@@ -17,6 +17,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::{Cluster, proxy};
 use dujiang_release::release::{Release, ReleaseSpec};
+use dujiang_service::routes;
 use dujiang_types::error::chain;
 use dujiang_types::{Code, HostId};
 use futures_util::future::select_ok;

@@ -17,6 +17,7 @@ use dujiang_control_core::caller::OperatorCertificate;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
+use dujiang_service::routes;
 use dujiang_types::{Code, HostId, UnitId};
 
 /// Label of a drill whose fault was injected. An approval covers one fault.

@@ -18,6 +18,7 @@ use dujiang_control_core::cluster::unit_state::ObservedState;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_hosts::tasks;
+use dujiang_service::routes;
 use dujiang_types::Code;
 use dujiang_unit::readiness::failover_readiness;
 use serde_json::Value;

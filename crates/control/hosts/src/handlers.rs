@@ -17,6 +17,7 @@ use dujiang_control_core::router::Routes;
 use dujiang_control_core::stream::{Closed, respond};
 use dujiang_control_core::{Cluster, body};
 use dujiang_service::http::Disconnect;
+use dujiang_service::routes;
 use dujiang_types::{HostId, tolerant};
 
 use crate::feed::AssignmentFeed;

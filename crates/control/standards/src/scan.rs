@@ -12,6 +12,7 @@ use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, admission, codec};
+use dujiang_service::routes;
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;

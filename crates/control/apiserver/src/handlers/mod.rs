@@ -33,6 +33,7 @@ pub(crate) use app_reports::ReportCache;
 pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
 use dujiang_control_core::router::Routes;
+use dujiang_service::routes;
 
 use crate::openapi;
 use crate::state::App;

@@ -109,14 +109,9 @@ pub(super) async fn get(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<axum::Json<Session>> {
-    let Caller {
-        name,
-        grants,
-        session: active,
-        ..
-    } = caller;
+    let active = active_session(&caller);
     Ok(axum::Json(
-        session(&app, &name, grants, active.as_ref()).await?,
+        session(&app, &caller.name, caller.grants.clone(), active).await?,
     ))
 }
 
@@ -208,7 +203,7 @@ pub(super) async fn require_login<'a>(
     caller: &'a Caller,
     action: Action,
 ) -> ApiResult<&'a ActiveSession> {
-    let active = active_session(&caller).ok_or_else(no_session)?;
+    let active = active_session(caller).ok_or_else(no_session)?;
     if caller.via == AuthMethod::Session {
         return Ok(active);
     }
@@ -471,7 +466,7 @@ async fn session(
     roles: BTreeSet<Grant>,
     active: Option<&ActiveSession>,
 ) -> ApiResult<Session> {
-    let policies = policies::current(&app);
+    let policies = policies::current(app);
     let user = name.to_owned();
     let grants = roles.clone();
 

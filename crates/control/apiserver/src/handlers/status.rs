@@ -19,6 +19,7 @@ use dujiang_types::Code;
 use serde::Deserialize;
 
 use crate::state::App;
+use crate::status;
 
 /// Store timeout of the readiness probe.
 const READY_TIME_MAX: Duration = Duration::from_secs(1);

@@ -1,5 +1,7 @@
 //! HTTP handlers that create, approve, reject, cancel, pause and resume operations of any type.
 
+use std::sync::Arc;
+
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -8,6 +10,7 @@ use dujiang_api::operation::{
     NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, OperationStatus,
     WorkflowInfo,
 };
+use dujiang_control_core::Cluster;
 use dujiang_control_core::authz::UnauthorizedBody;
 use dujiang_control_core::body::Json;
 use dujiang_control_core::cache::transaction;
@@ -16,6 +19,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::{Context, Execution, Workflows, lookup};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::scopes::RequestScope;
+use dujiang_service::routes;
 use dujiang_types::Code;
 use dujiang_types::headers::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_workflow::InvalidTransition;
@@ -24,7 +28,6 @@ use jiff::Timestamp;
 use super::submission;
 use crate::operations::requests::decode_request;
 use crate::precondition::{WriteQuery, resource_response};
-use crate::state::App;
 
 const IDEMPOTENCY_KEY_LEN_MAX: usize = 200;
 /// Maximum events of a running operation; enough for a drill with 100 moves.
@@ -32,7 +35,7 @@ const EVENTS_MAX: usize = 300;
 /// Maximum size of a reported event's name and reason.
 const EVENT_BYTES_MAX: usize = 1_000;
 
-pub(crate) fn routes(routes: &mut Routes<App>) {
+pub(crate) fn routes(routes: &mut Routes) {
     routes.add_deferred(Action::OperationsCreate, routes!(create_operation));
     routes.add(Action::OperationsApprove, routes!(approve));
     routes.add(Action::OperationsReject, routes!(reject));
@@ -45,8 +48,8 @@ pub(crate) fn routes(routes: &mut Routes<App>) {
 
 /// Lists the operation types with their parameter schemas and steps.
 #[utoipa::path(get, path = "/v1/workflows", tag = "operations", responses((status = 200, body = Vec<WorkflowInfo>)))]
-async fn list_workflows(State(app): State<App>) -> axum::Json<Vec<WorkflowInfo>> {
-    axum::Json(app.extension::<Workflows>().describe())
+async fn list_workflows(State(cluster): State<Arc<Cluster>>) -> axum::Json<Vec<WorkflowInfo>> {
+    axum::Json(cluster.extension::<Workflows>().describe())
 }
 
 /// Requests an operation. Its workflow determines the required permission and whether it needs approval.
@@ -55,7 +58,7 @@ async fn list_workflows(State(app): State<App>) -> axum::Json<Vec<WorkflowInfo>>
     responses((status = 201, body = Operation), (status = 202, body = Operation, description = "Awaiting approval"),
     (status = 409, description = "Rejected; the detail names the safety rule")))]
 async fn create_operation(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(requester): Operator,
     Extension(caller): Extension<Caller>,
     Extension(scope): Extension<RequestScope>,
@@ -63,13 +66,13 @@ async fn create_operation(
     headers: HeaderMap,
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
-    let decode = |request: &OperationSpec| decode_request(&app, &scope, request);
+    let decode = |request: &OperationSpec| decode_request(&cluster, &scope, request);
     let request: OperationSpec = body
-        .authorize(&app, |request| Ok(decode(request)?.target.attributes()))
+        .authorize(&cluster, |request| Ok(decode(request)?.target.attributes()))
         .await?;
     let spec = decode(&request)?.by(&requester);
 
-    if lookup(&app, &spec.kind)?.action.is_none() {
+    if lookup(&cluster, &spec.kind)?.action.is_none() {
         let detail = format!(
             "only the server starts {} operations; GET /v1/workflows lists the others",
             spec.kind
@@ -79,11 +82,11 @@ async fn create_operation(
 
     let key = idempotency_key(&headers)?;
     if query.dry_run {
-        return Box::pin(dry_run(&app, &caller, &spec)).await;
+        return Box::pin(dry_run(&cluster, &caller, &spec)).await;
     }
 
     transaction(|| async {
-        let reader = app.cache.read().await?;
+        let reader = cluster.cache.read().await?;
         if let Some(key) = &key
             && let Some(first) = reader.operation_with_key(&requester, key)
         {
@@ -96,30 +99,30 @@ async fn create_operation(
             return Ok(([(HEADER_IDEMPOTENCY_REPLAYED, "true")], created(first)).into_response());
         }
 
-        let mut submitted = submission::admit(&app, &caller, spec.clone()).await?;
+        let mut submitted = submission::admit(&cluster, &caller, spec.clone()).await?;
         submitted.response.operation.metadata.labels.extend(
             key.clone()
                 .map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)),
         );
 
-        let response = submitted.commit(&app).await?;
+        let response = submitted.commit(&cluster).await?;
         Ok(created(&response.operation))
     })
     .await
 }
 
 /// Admits a request and runs its preflight, without storing an operation.
-async fn dry_run(app: &App, caller: &Caller, spec: &OperationSpec) -> ApiResult<Response> {
+async fn dry_run(cluster: &Cluster, caller: &Caller, spec: &OperationSpec) -> ApiResult<Response> {
     let mut operation = transaction(|| async {
-        app.cache.read().await?;
-        let submitted = submission::admit(app, caller, spec.clone()).await?;
+        cluster.cache.read().await?;
+        let submitted = submission::admit(cluster, caller, spec.clone()).await?;
         ApiResult::Ok(submitted.response.operation)
     })
     .await?;
 
-    let workflow = &lookup(app, &spec.kind)?.workflow;
-    for note in workflow.dry_run(app, &spec.params).await? {
-        operation.status.log(NOTE_EVENT, note, app.now());
+    let workflow = &lookup(cluster, &spec.kind)?.workflow;
+    for note in workflow.dry_run(cluster, &spec.params).await? {
+        operation.status.log(NOTE_EVENT, note, cluster.now());
     }
 
     Ok(created(&operation))
@@ -153,15 +156,19 @@ fn idempotency_key(headers: &HeaderMap) -> ApiResult<Option<String>> {
 #[utoipa::path(post, path = "/v1/operations/{name}/approve", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = OperationResponse), (status = 409, description = "Own, expired or no longer valid")))]
 async fn approve(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: Operator,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<OperationResponse>> {
     transaction(|| async {
-        submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?)
-            .await
-            .map(axum::Json)
+        submission::approve(
+            &cluster,
+            &caller,
+            cluster.require::<OperationSpec>(&name).await?,
+        )
+        .await
+        .map(axum::Json)
     })
     .await
 }
@@ -170,12 +177,12 @@ async fn approve(
 #[utoipa::path(post, path = "/v1/operations/{name}/reject", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = Operation), (status = 409, description = "Not awaiting approval")))]
 async fn reject(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| {
-        Ok(dujiang_workflow::reject(operation, &by, app.now())?)
+    update(&cluster, &name, |operation| {
+        Ok(dujiang_workflow::reject(operation, &by, cluster.now())?)
     })
     .await
 }
@@ -184,12 +191,12 @@ async fn reject(
 #[utoipa::path(post, path = "/v1/operations/{name}/cancel", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = Operation), (status = 409, description = "Finished, or past the point of no return")))]
 async fn cancel(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| {
-        interrupt(&app, operation, &by, dujiang_workflow::cancel)
+    update(&cluster, &name, |operation| {
+        interrupt(&cluster, operation, &by, dujiang_workflow::cancel)
     })
     .await
 }
@@ -198,12 +205,12 @@ async fn cancel(
 #[utoipa::path(post, path = "/v1/operations/{name}/pause", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = Operation), (status = 409, description = "Finished, or past the point of no return")))]
 async fn pause(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| {
-        interrupt(&app, operation, &by, dujiang_workflow::pause)
+    update(&cluster, &name, |operation| {
+        interrupt(&cluster, operation, &by, dujiang_workflow::pause)
     })
     .await
 }
@@ -212,12 +219,12 @@ async fn pause(
 #[utoipa::path(post, path = "/v1/operations/{name}/resume", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = Operation), (status = 409, description = "Finished")))]
 async fn resume(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     Operator(by): Operator,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    update(&app, &name, |operation| {
-        interrupt(&app, operation, &by, dujiang_workflow::resume)
+    update(&cluster, &name, |operation| {
+        interrupt(&cluster, operation, &by, dujiang_workflow::resume)
     })
     .await
 }
@@ -227,7 +234,7 @@ async fn resume(
     request_body = OperationStatus,
     responses((status = 200, body = Operation), (status = 409, description = "Awaiting approval, or finished")))]
 async fn update_status(
-    State(app): State<App>,
+    State(cluster): State<Arc<Cluster>>,
     _: OperatorCertificate,
     Path(name): Path<String>,
     Json(status): Json<OperationStatus>,
@@ -251,15 +258,15 @@ async fn update_status(
         )));
     }
 
-    update(&app, &name, |operation| {
-        if lookup(&app, &operation.spec.kind)?.execution != Execution::Remote {
+    update(&cluster, &name, |operation| {
+        if lookup(&cluster, &operation.spec.kind)?.execution != Execution::Remote {
             return Err(ApiError::new(
                 Code::Rejected,
                 format!("{name} is run by the server"),
             ));
         }
 
-        dujiang_workflow::merge(operation, status.clone(), app.now())?;
+        dujiang_workflow::merge(operation, status.clone(), cluster.now())?;
         if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
             return Err(ApiError::new(
                 Code::Rejected,
@@ -275,32 +282,32 @@ async fn update_status(
 /// Applies a cancellation, pause or resumption. The `operations.create` permission does not extend to operations that
 /// only the server starts, such as an administrator's pending user change.
 fn interrupt(
-    app: &App,
+    cluster: &Cluster,
     operation: &mut Operation,
     by: &str,
     transition: fn(&mut Operation, &str, Timestamp) -> Result<(), InvalidTransition>,
 ) -> ApiResult<()> {
-    if !lookup(app, &operation.spec.kind).is_ok_and(|entry| entry.action.is_some()) {
+    if !lookup(cluster, &operation.spec.kind).is_ok_and(|entry| entry.action.is_some()) {
         let detail = format!(
             "{} operations cannot be paused or cancelled",
             operation.spec.kind
         );
         return Err(ApiError::new(Code::Rejected, detail));
     }
-    Ok(transition(operation, by, app.now())?)
+    Ok(transition(operation, by, cluster.now())?)
 }
 
 async fn update(
-    app: &App,
+    cluster: &Cluster,
     name: &str,
     change: impl Fn(&mut Operation) -> ApiResult<()>,
 ) -> ApiResult<Response> {
     transaction(|| async {
-        let mut operation = app.require::<OperationSpec>(name).await?;
+        let mut operation = cluster.require::<OperationSpec>(name).await?;
         let before = operation.status.clone();
         change(&mut operation)?;
         if operation.status != before {
-            let mut ctx = Context::new(app);
+            let mut ctx = Context::new(cluster);
             if before.state == OperationState::Awaiting {
                 ctx.txn = ctx.txn.delete(submission::share_key(&operation));
             }

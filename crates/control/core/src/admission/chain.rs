@@ -50,15 +50,9 @@ pub async fn admit_created(
         .find(&document.kind)
         .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
     let name = &document.id().to_owned();
-    let new = Some(document);
-    admit(
-        cluster,
-        &mut AdmissionRequest {
-            new,
-            ..AdmissionRequest::empty(caller, kind, name)
-        },
-    )
-    .await
+    let mut request = AdmissionRequest::empty(caller, kind, name);
+    request.new = Some(document);
+    admit(cluster, &mut request).await
 }
 
 /// Admits and stores a new resource on behalf of a controller, within its transaction.

@@ -10,5 +10,5 @@ pub use rules::{
     PURGE_FINALIZER, admit_deletion, admit_write, check_restorable, is_complete, require_live,
     restore,
 };
-pub use rules::{require_no_parts, store_or_remove};
+pub(crate) use rules::{require_no_parts, store_or_remove};
 pub use tombstones::{is_reserved, reserve_name};

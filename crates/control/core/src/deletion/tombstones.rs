@@ -68,7 +68,7 @@ pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> Ap
 }
 
 /// Fails with 409 if the name of a new resource belonged to another owner.
-pub fn check_name(cluster: &Cluster, new: &Document) -> ApiResult<()> {
+pub(super) fn check_name(cluster: &Cluster, new: &Document) -> ApiResult<()> {
     let graph = DependencyGraph::new(cluster);
     let key = graph.key(new);
     if !needs_tombstone(new) || !is_reserved(cluster, &key) {

@@ -13,6 +13,7 @@ use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::router::Routes;
 use dujiang_control_core::{Cluster, archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
+use dujiang_service::routes;
 use dujiang_types::{Code, OperationId};
 use serde::Deserialize;
 use utoipa::IntoParams;
