@@ -11,7 +11,7 @@ ARGS ?=
 BUDGET ?=
 PARTS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
+RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools gateway harness iaas lab logs platform)
 
 .PHONY: help up down build release release-tools package provider test test-engines verify guide reference drill bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
@@ -47,7 +47,7 @@ release: ## build optimized binaries
 
 # Adds the fault injector and the other programs that `make verify` runs.
 release-tools: release
-	$(RELEASE) --bins --example dujiang-next
+	$(RELEASE) --bin dujiang-lists --bin chaos --example dujiang-next
 
 package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
 	@scripts/verify status --brief || { echo "hint: run make verify. For an unverified package: make release && scripts/package $(TARGET)/release $(TARGET)/debian" >&2; exit 1; }

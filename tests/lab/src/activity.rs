@@ -9,7 +9,6 @@ use dujiang_api::unit::Phase;
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_types::{DcId, UnitId};
 use nix::sys::signal::Signal;
-use serde::{Deserialize, Serialize};
 
 use crate::testbed::{CaseError, Testbed, unit};
 use crate::victims::Target;
@@ -24,7 +23,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILOVER_UNITS: [usize; 2] = [2, 4];
 
 /// What the platform is doing when the fault is injected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     /// No load.
     Idle,

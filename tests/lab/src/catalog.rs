@@ -205,7 +205,7 @@ const fn network(name: &'static str, fault: Network) -> Row {
     row(name, Fault::Network(fault))
 }
 
-/// All rows, in the order of the page. Rows that need the same equipment are adjacent, so that they share a platform.
+/// All rows. `verify/parts.toml` must list each of them.
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     kill("kill -9 of the control plane leader", Victim::Control),

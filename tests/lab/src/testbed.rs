@@ -11,7 +11,6 @@ use dujiang_platform::cluster::Cluster;
 use dujiang_platform::etcd;
 use dujiang_types::error::chain;
 use dujiang_types::{DcId, UnitId};
-use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Equipment, Fault};
 use crate::clients::{Loads, LocalClients};
@@ -49,8 +48,7 @@ const LOCAL_RETRY: RetryPolicy = RetryPolicy {
 const REPORTED_VIOLATIONS_MAX: usize = 5;
 
 /// Result of one case.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct CaseResult {
     /// Longest write gap of any unit, in seconds; `None` without load.
     pub outage_s: Option<f64>,

@@ -235,6 +235,9 @@ def region():
     # The bank stores a key with a prefix for its caller.
     listed = {record["key"].split()[-1] for record in reports["unit-1"]["lost"] if record["key"]}
     assert missing <= listed, (missing, listed)
+    gaps.write_officer_tokens()
+    runbooks.follow("RegionLoss", "Dismiss the rest")
+    wait_for("an empty list", lambda: not any("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
     runbooks.follow("RegionLoss", "Acknowledge the loss")
     payments.verify()
     wait_for_doctor()
@@ -264,6 +267,11 @@ def resume_payments():
 
 def support():
     """Plants a secret and a customer's number in resources and logs, and looks for them and for the real keys in a bundle."""
+    # The journal supplies account numbers. It does not exist if this phase directly follows the installation.
+    if not payments.JOURNAL.exists():
+        with Payments():
+            pass
+
     secret, customer = "planted7secret", "510104199001011234"
     run("dujiang", "secret", "set", "site", "password", stdin=secret)
     operate(f"dujiang config set site blocked={customer}")

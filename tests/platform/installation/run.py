@@ -4,7 +4,7 @@
 The test plays the operator's laptop, and the router between the data centers. With PREVIOUS_PACKAGE=FILE it upgrades from
 that release to this build, and otherwise from this build to the stand-in for the next release.
 
-To debug, keep the containers, and repeat single phases:
+`make verify PARTS=package` runs each phase as a part. To debug, keep the containers, and repeat single phases:
 
     run.py target/debug --keep /var/tmp/lab install upgrade
     run.py target/debug --keep /var/tmp/lab push upgrade     # after a rebuild
@@ -71,6 +71,7 @@ def run_phases(names):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("bin", type=Path, help="the directory with the binaries")
+    parser.add_argument("--list", action="version", version="\n".join(SCENARIO), help="print the phases")
     parser.add_argument("phases", nargs="*", default=SCENARIO, help=f"by default {', '.join(SCENARIO)}; also push or destroy")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="leave the containers running, with their files in DIR")
     arguments = parser.parse_intermixed_args()

@@ -23,7 +23,6 @@ use dujiang_hooks::environment::Environment;
 use dujiang_local::processes::{self, Kind, Process};
 use dujiang_types::{DcId, Failure, UnitId};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +30,7 @@ use crate::lists::{self, ListGenerator, ListsReport};
 use crate::manifest::{self, BANK, LISTS, SETTINGS};
 pub use crate::manifest::{DATA_CENTERS, Networks};
 use crate::primaries::PrimaryMonitor;
+use crate::sharing::{self, Fixture, IdlePlatform};
 
 /// Name of the optional witness, which runs only an etcd member.
 pub const WITNESS: &str = "xian-w";
@@ -60,13 +60,19 @@ enum BuildError {
 /// A platform of three data centers with three units, one at home in each.
 #[derive(Debug)]
 pub struct Cluster {
-    dir: Option<TempDir>,
+    /// The data directory. Its parent is a temporary directory, which also has the manifest and the journals.
     data: PathBuf,
     networks: Networks,
     bin_dir: PathBuf,
     reaper: Child,
     primaries: PrimaryMonitor,
-    _lock: Option<File>,
+    /// Which standard platform this is, if scenarios may share it.
+    fixture: Option<Fixture>,
+    /// The payments that earlier scenarios on this platform had acknowledged.
+    inherited_acknowledged: u64,
+    /// Whether the platform outlives this value, for the next scenario.
+    is_handed_over: bool,
+    lock: Option<File>,
 }
 
 fn failed(action: &str) -> impl FnOnce(io::Error) -> Failure {
@@ -78,7 +84,101 @@ impl Cluster {
     pub fn prepare() -> Result<Self, Failure> {
         let bin_dir = binaries()?;
         let lock = exclusive_lock().map_err(failed("wait for other test platforms"))?;
+        // An idle platform would compete for the CPUs. Dropping it stops it.
+        drop(Self::take_idle()?);
         Self::create(bin_dir, Some(lock), claim_networks()?)
+    }
+
+    /// Returns a healthy platform with every unit at home: the platform that an earlier scenario has handed over, or a new one.
+    ///
+    /// The scenario must not depend on the first business day, on epochs, or on an empty history of operations.
+    /// It may end with [`Self::hand_over`]. See [`sharing`].
+    pub async fn shared(fixture: Fixture) -> Result<Self, Failure> {
+        let lock = exclusive_lock().map_err(failed("wait for other test platforms"))?;
+        if let Some(mut cluster) = Self::take_idle()?
+            && cluster.fixture == Some(fixture)
+            && cluster.wait_healthy().await.is_ok()
+        {
+            eprintln!("using the platform of the previous scenario");
+            cluster.lock = Some(lock);
+            return Ok(cluster);
+        }
+
+        let mut cluster = Self::create(binaries()?, Some(lock), claim_networks()?)?;
+        cluster.fixture = Some(fixture);
+        if fixture != Fixture::Patient {
+            cluster = cluster.with_fast_failover()?;
+        }
+        if fixture == Fixture::Replicated {
+            return cluster.up_ha().await;
+        }
+
+        cluster.up().await?;
+        cluster.wait_healthy().await?;
+        Ok(cluster)
+    }
+
+    /// Ends a scenario that began with [`Self::shared`], and leaves the platform to the next scenario if it is healthy.
+    ///
+    /// Only a scenario whose writes are all in [`Self::journal`], and whose loads have stopped, may call this.
+    pub async fn hand_over(mut self) {
+        let Some(fixture) = self.fixture else {
+            return;
+        };
+        if sharing::idle_file().is_none() {
+            return;
+        }
+
+        match self.leave_idle(fixture).await {
+            Ok(()) => self.is_handed_over = true,
+            Err(error) => eprintln!("the next scenario gets a new platform: {error}"),
+        }
+    }
+
+    async fn leave_idle(&self, fixture: Fixture) -> Result<(), Failure> {
+        self.wait_healthy().await?;
+        self.dujiang(&["platform", "failback"]).await?;
+        self.wait_healthy().await?;
+
+        let mut acknowledged = self.inherited_acknowledged;
+        if self.journal().exists() {
+            let report = self.verify().await?;
+            if !report.is_clean() {
+                return Err(Failure::failed("the ledger has violations"));
+            }
+            acknowledged += report.journal.map_or(0, |journal| journal.acknowledged);
+        }
+        if self.primaries.has_conflicts() {
+            return Err(Failure::failed("a unit had two primaries"));
+        }
+
+        let idle = IdlePlatform {
+            fixture,
+            data: self.data.clone(),
+            prefix: self.networks.prefix.clone(),
+            acknowledged,
+        };
+        idle.leave().map_err(failed("describe the idle platform"))
+    }
+
+    /// Takes charge of the platform that a scenario has handed over, if there is one. The caller holds the [`exclusive_lock`].
+    fn take_idle() -> Result<Option<Self>, Failure> {
+        let Some(idle) = IdlePlatform::take().map_err(failed("take the idle platform"))? else {
+            return Ok(None);
+        };
+
+        let claim = TcpListener::bind((format!("{}.0.1", idle.prefix), CLAIM_PORT));
+        let claim = claim.map_err(failed("reserve the idle platform's networks"))?;
+        let networks = Networks {
+            prefix: idle.prefix,
+            launchers: Vec::new(),
+            claim: Some(claim),
+        };
+
+        let mut cluster = Self::open(idle.data, binaries()?, networks)?;
+        cluster.fixture = Some(idle.fixture);
+        cluster.inherited_acknowledged = idle.acknowledged;
+        Ok(Some(cluster))
     }
 
     /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
@@ -120,22 +220,27 @@ impl Cluster {
         let open = fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755));
         open.map_err(failed("set the directory's permissions"))?;
 
-        let data = dir.path().join("data");
-        let reaper = reaper(&bin_dir, &data).map_err(failed("start the reaper"))?;
-        let primaries = PrimaryMonitor::start(&data);
-        let cluster = Self {
-            dir: Some(dir),
-            data,
-            networks,
-            bin_dir,
-            reaper,
-            primaries,
-            _lock: lock,
-        };
+        let mut cluster = Self::open(dir.keep().join("data"), bin_dir, networks)?;
+        cluster.lock = lock;
 
         manifest::create(&cluster.manifest(), &cluster.networks)
             .map_err(failed("write the manifest"))?;
         Ok(cluster)
+    }
+
+    /// Starts monitoring the platform in `data`, which need not exist yet, and takes charge of removing it.
+    fn open(data: PathBuf, bin_dir: PathBuf, networks: Networks) -> Result<Self, Failure> {
+        Ok(Self {
+            reaper: reaper(&bin_dir, &data).map_err(failed("start the reaper"))?,
+            primaries: PrimaryMonitor::start(&data),
+            data,
+            networks,
+            bin_dir,
+            fixture: None,
+            inherited_acknowledged: 0,
+            is_handed_over: false,
+            lock: None,
+        })
     }
 
     /// Adds the lists application, with `args` and one unit in the first data center, to the manifest.
@@ -217,10 +322,7 @@ impl Cluster {
 
     /// Path of the manifest.
     pub fn manifest(&self) -> PathBuf {
-        self.dir
-            .as_ref()
-            .map_or(&*self.data, TempDir::path)
-            .join("manifest.yaml")
+        self.data.with_file_name("manifest.yaml")
     }
 
     /// The data directory.
@@ -395,6 +497,8 @@ impl Cluster {
     }
 
     /// Verifies the ledger against the complete journal. A violation also fails the entire test run.
+    ///
+    /// On a shared platform, the report's count of acknowledged payments excludes the payments of earlier scenarios.
     pub async fn verify(&self) -> Result<Report, Failure> {
         self.verify_through(&self.environment()?).await
     }
@@ -406,13 +510,19 @@ impl Cluster {
             complete_history: true,
             ..verify::Options::default()
         };
-        let report = verify::verify(
+        let mut report = verify::verify(
             &UnitSource::all(environment),
             Some(&journal),
             options,
             |_| {},
         )
         .await?;
+
+        if let Some(journal) = &mut report.journal {
+            journal.acknowledged = journal
+                .acknowledged
+                .saturating_sub(self.inherited_acknowledged);
+        }
 
         violations::record(&report.violations);
         Ok(report)
@@ -439,6 +549,9 @@ impl Drop for Cluster {
         if let Err(error) = self.reaper.kill().and_then(|()| self.reaper.wait()) {
             tracing::warn!(%error, "cannot stop the test platform's reaper");
         }
+        if self.is_handed_over {
+            return;
+        }
 
         if self.data.exists()
             && let Err(error) = processes::kill_all(&self.data, None)
@@ -446,15 +559,20 @@ impl Drop for Cluster {
             tracing::error!(%error, "processes of a test platform are left over");
         }
 
-        if (std::thread::panicking() || self.primaries.has_conflicts())
-            && let Some(dir) = self.dir.take()
-        {
+        let dir = self.data.parent().unwrap_or(&self.data);
+        if std::thread::panicking() || self.primaries.has_conflicts() {
             // Keep the logs of a failed test.
-            eprintln!("the platform's directory is kept: {}", dir.keep().display());
-        } else if self.data.exists()
+            eprintln!("the platform's directory is kept: {}", dir.display());
+            return;
+        }
+
+        if self.data.exists()
             && let Err(error) = self.purge()
         {
             tracing::warn!(%error, "a test platform leaves shared memory of its databases behind");
+        }
+        if let Err(error) = fs::remove_dir_all(dir) {
+            tracing::warn!(%error, "cannot remove a test platform's directory");
         }
     }
 }

@@ -5,3 +5,4 @@ pub mod etcd;
 pub mod lists;
 mod manifest;
 pub mod primaries;
+pub mod sharing;

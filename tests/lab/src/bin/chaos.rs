@@ -1,149 +1,144 @@
-//! `make chaos`: runs the fault matrix, random fault sequences, timed drills or a network soak test in the
-//! network lab.
+//! Runs one row of the fault matrix, random fault sequences, timed drills or a network soak test in the network lab.
+//! `make verify` runs this program once for each such part.
 
 #![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 use std::error::Error;
-use std::fs;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use dujiang_drill::health::ClientExt as _;
-use dujiang_lab::catalog::Equipment;
-use dujiang_lab::matrix::{Cell, Matrix, Selection, brief};
-use dujiang_lab::result_log::{Origin, ResultLog, UNKNOWN};
-use dujiang_lab::sequence_log::{SEQUENCES_PER_PLATFORM, SequenceLog};
-use dujiang_lab::soak::SoakResult;
+use dujiang_lab::activity::Activity;
+use dujiang_lab::catalog::{Equipment, ROWS, Row};
+use dujiang_lab::findings::{Findings, Verdict, brief};
 use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
-use dujiang_lab::{drills, namespaces, observer, page, sequence};
-use dujiang_platform::cluster::binaries;
+use dujiang_lab::{drills, namespaces, observer, sequence};
 use dujiang_types::error::chain;
 use jiff::Timestamp;
-use procfs::{Current as _, Meminfo};
-use tokio::time::Instant;
+
+/// The exit status that tells `make verify` that a part has proved nothing.
+const EXIT_NOT_RUN: u8 = 77;
+/// The platform is replaced periodically, because checking its complete history gets slower as it grows.
+const SEQUENCES_PER_PLATFORM: u32 = 20;
+/// The order in which the cells of a row run.
+const PHASES: [Activity; 5] = [
+    Activity::Load,
+    Activity::Failover,
+    Activity::Move,
+    Activity::Rebuild,
+    Activity::Idle,
+];
 
 /// Inject faults into a complete platform and verify the ledger after each
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Examples:\n  make chaos                                          the full matrix\n  make chaos ARGS='--fault partition --phase load'    rerun these cells and keep the other results\n  make chaos ARGS='--continue'                        only cells not yet run on this commit\n  make chaos ARGS='--seed 1 --sequences 100'          random fault sequences of 30 s each\n  make chaos ARGS='--soak-minutes 20'                 200 ms jitter and 1 % loss without a failover\n  make chaos ARGS='--drills 3'                        measure failover times, three rounds"
+    group(ArgGroup::new("mode").required(true)),
+    after_help = "Exit status: 0 passed, 1 failed, 77 inconclusive or not possible on this machine"
 )]
 struct Args {
-    /// Only faults whose name contains this; may be repeated
-    #[arg(long)]
-    fault: Vec<String>,
-    /// Only phases whose name contains this; may be repeated
-    #[arg(long)]
-    phase: Vec<String>,
-    /// Start no new cell or sequence after this many minutes
-    #[arg(long, default_value_t = u64::MAX / 60)]
-    minutes: u64,
-    /// Markdown report to update
-    #[arg(long, default_value = "docs/reference/fault-matrix.md")]
-    out: PathBuf,
-    /// First seed of the random sequences
+    /// Print the names of the rows of the fault matrix
+    #[arg(long, group = "mode")]
+    list: bool,
+    /// Run the row with this name
+    #[arg(long, group = "mode")]
+    row: Option<String>,
+    /// Run this many random sequences of 30 s
+    #[arg(long, group = "mode", value_parser = clap::value_parser!(u64).range(1..))]
+    sequences: Option<u64>,
+    /// Run a soak test with 200 ms jitter and 1 % packet loss
+    #[arg(long, group = "mode")]
+    soak_minutes: Option<u64>,
+    /// Run this many rounds of every drill
+    #[arg(long, group = "mode", value_parser = clap::value_parser!(u32).range(1..))]
+    drills: Option<u32>,
+    /// Only the row's cells whose column contains this, such as "load"
+    #[arg(long, requires = "row")]
+    phase: Option<String>,
+    /// Seed of the lab, and of the first random sequence
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run this many random sequences instead of the matrix
+    /// Report a missed target for an outage or a latency, but do not fail
     #[arg(long)]
-    sequences: Option<u64>,
-    /// Skip cells and sequences that have a conclusive result for this commit
-    #[arg(long = "continue", conflicts_with_all = ["soak_minutes", "drills"])]
-    resume: bool,
-    /// Run a soak test with 200 ms jitter and 1 % packet loss instead of the matrix
-    #[arg(long)]
-    soak_minutes: Option<u64>,
-    /// Run this many rounds of every drill instead of the matrix
-    #[arg(long)]
-    drills: Option<u32>,
-    /// Directory for results, and for the logs of failed cases
+    allow_missed_targets: bool,
+    /// File to which the measurements are written as JSON
+    #[arg(long, env = "VERIFY_RESULT")]
+    result: Option<PathBuf>,
+    /// Directory for the logs of failed cases
     #[arg(long, default_value = "target/chaos")]
     artifacts: PathBuf,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.list {
+        for row in ROWS {
+            println!("{}", row.name);
+        }
+        return ExitCode::SUCCESS;
+    }
+
     if let Err(error) = namespaces::enter() {
         eprintln!("error: {error}");
+        return ExitCode::from(EXIT_NOT_RUN);
+    }
+
+    let mut findings = Findings::new(args.result.clone());
+    if let Err(error) = run(&args, &mut findings) {
+        eprintln!("error: {}", chain(&*error));
         return ExitCode::FAILURE;
     }
 
-    match run(&args) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("error: {}", chain(&*error));
-            ExitCode::FAILURE
+    match findings.verdict(args.allow_missed_targets) {
+        Verdict::Passed => ExitCode::SUCCESS,
+        Verdict::Failed => ExitCode::FAILURE,
+        Verdict::Inconclusive => {
+            println!("inconclusive: a fault could not be injected, or had no effect");
+            ExitCode::from(EXIT_NOT_RUN)
         }
     }
 }
 
-fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
+fn run(args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
     let lab = Lab::set_up(args.seed)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let Origin {
-        commit,
-        machine,
-        profile,
-    } = origin();
-    println!("commit {commit}, {profile}, {machine}");
 
     runtime.block_on(async {
         if let Some(count) = args.sequences {
-            sequences(&lab, args, count).await
+            sequences(&lab, args, count, findings).await
         } else if let Some(minutes) = args.soak_minutes {
-            soak_test(&lab, args, minutes).await
+            soak_test(&lab, minutes, findings).await
         } else if let Some(rounds) = args.drills {
-            drills(&lab, args, rounds).await
+            drills(&lab, args, rounds, findings).await
         } else {
-            matrix(&lab, args).await
+            matrix_row(&lab, args, findings).await
         }
     })
 }
 
-/// Runs the selected cells. Returns whether all were conclusive and passed.
-async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
-    let end = Instant::now() + Duration::from_secs(args.minutes.min(100_000) * 60);
-    let selection = Selection {
-        faults: args.fault.clone(),
-        phases: args.phase.clone(),
-        resume: args.resume,
-    };
-    let mut log = ResultLog::<Cell>::open(
-        &args.artifacts.join("cells.jsonl"),
-        &origin(),
-        selection.keeps_results(),
-    )?;
+/// Runs the cells of one row. They share a platform until a cell fails.
+async fn matrix_row(lab: &Lab, args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
+    let name = args.row.as_deref().unwrap_or_default();
+    let row = Row::named(name).ok_or("there is no such row; --list prints the rows")?;
+    let column = args.phase.as_deref().unwrap_or_default();
+    let mut phases = PHASES.to_vec();
+    phases.retain(|phase| phase.to_string().contains(column));
+    if phases.is_empty() {
+        return Err("--phase matches no column".into());
+    }
 
-    let mut table: Matrix = log.results().iter().cloned().collect();
-    let cells = selection.cells(&table);
-    println!(
-        "{} cells to run, {} results of this commit are kept",
-        cells.len(),
-        log.results().len()
-    );
-
-    let run = format!("{:.0}", Timestamp::now());
     let mut testbed: Option<Testbed> = None;
-    for (row, phase) in cells {
-        if Instant::now() > end {
-            break;
-        }
-
-        // The old platform stops first, because two platforms cannot share the lab's addresses.
-        let equipment = row.fault.equipment();
-        let mut current = match testbed.take().filter(|old| old.equipment == equipment) {
+    for phase in phases {
+        let mut current = match testbed.take() {
             Some(current) => current,
-            None => Testbed::set_up(lab, equipment, args.seed).await?,
+            None => Testbed::set_up(lab, row.fault.equipment(), args.seed).await?,
         };
 
-        let name = row.name;
         println!("{} {name}, {phase}: started", Timestamp::now());
         let result = current.run(row, phase).await;
         let result = result.unwrap_or_else(CaseResult::from);
@@ -152,6 +147,7 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
             Timestamp::now(),
             summarize(&result)
         );
+        findings.add(&phase.to_string(), brief(&result), &result)?;
 
         if result.notes().next().is_some() {
             let directory = format!("{name} {phase}").replace(' ', "-");
@@ -162,115 +158,79 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
         if !result.has_failed() && !row.fault.spoils_platform() {
             testbed = Some(current);
         }
-
-        let cell = Cell {
-            run: run.clone(),
-            at: format!("{:.0}", Timestamp::now()),
-            fault: name.to_owned(),
-            phase,
-            result,
-        };
-        log.add(cell.clone())?;
-        table.add(cell);
-
-        let previous = read_page(&args.out);
-        let matrix = table.page(log.origin(), &previous);
-        fs::write(&args.out, page::replace_section(&previous, &matrix))?;
     }
 
-    Ok(table.passed())
+    Ok(())
 }
 
-/// Runs random sequences. Returns whether these and the resumed ones all passed.
-async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn Error>> {
-    let end = Instant::now() + Duration::from_secs(args.minutes.min(100_000) * 60);
-    let mut log = SequenceLog::open(
-        &args.artifacts.join("sequences.jsonl"),
-        &origin(),
-        args.resume,
-    )?;
-    let seeds = args.seed..args.seed.saturating_add(count);
-    let remaining: Vec<u64> = seeds.filter(|seed| !log.has(*seed)).collect();
-    println!(
-        "{} sequences of 30 s to run, {} have been run",
-        remaining.len(),
-        log.results().len()
-    );
-
+/// Runs `count` random sequences, with consecutive seeds.
+async fn sequences(
+    lab: &Lab,
+    args: &Args,
+    count: u64,
+    findings: &mut Findings,
+) -> Result<(), Box<dyn Error>> {
     let mut testbed: Option<Testbed> = None;
-    // Sequences run on the current platform.
+    // The number of sequences that have run on the current platform.
     let mut age = 0;
-    for (number, seed) in (1..).zip(&remaining) {
-        if Instant::now() > end {
-            break;
-        }
-        if age == SEQUENCES_PER_PLATFORM {
-            drop(testbed.take());
-        }
-
-        if testbed.is_none() {
-            testbed = Some(Testbed::set_up(lab, Equipment::None, *seed).await?);
+    for seed in args.seed..args.seed.saturating_add(count) {
+        let mut current = if let Some(current) = testbed.take() {
+            current
+        } else {
             age = 0;
-        }
-
-        let Some(current) = &mut testbed else {
-            continue;
+            Testbed::set_up(lab, Equipment::None, seed).await?
         };
 
         age += 1;
-        let planned = sequence::plan(*seed);
-        let (result, faults) = sequence::run(current, &planned).await;
+        let planned = sequence::plan(seed);
+        let (result, faults) = sequence::run(&mut current, &planned).await;
+        let effect = format!("{faults} of {} faults took effect", planned.len());
         println!(
-            "{} {number}/{}: seed {seed}, {faults} of {} faults took effect: {}",
+            "{} seed {seed}, {effect}: {}",
             Timestamp::now(),
-            remaining.len(),
-            planned.len(),
             summarize(&result)
         );
+        let figure = format!("{}; {effect}; {}", brief(&result), throughput(&result));
+        findings.add(&format!("seed {seed}"), figure, &result)?;
 
-        let failed = !result.failures.is_empty();
-        if failed {
+        // A damaged platform would fail the following sequences too.
+        if result.has_failed() {
             print!("{}", sequence::describe(&planned));
             lab.heal();
-            save_logs(current, &args.artifacts, &format!("seed-{seed}"));
-            // A damaged platform would fail the following sequences too.
-            testbed = None;
+            save_logs(&current, &args.artifacts, &format!("seed-{seed}"));
+        } else if age < SEQUENCES_PER_PLATFORM {
+            testbed = Some(current);
         }
-
-        log.add(*seed, faults, planned.len(), result)?;
-        fs::write(
-            &args.out,
-            page::replace_section(&read_page(&args.out), &log.section()),
-        )?;
     }
 
-    println!("{}", log.summary());
-    Ok(log.failed().next().is_none())
+    Ok(())
 }
 
-fn read_page(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
-}
-
-/// Runs the drills. Returns whether all passed within their targets.
-async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Error>> {
+/// Runs every drill `rounds` times.
+async fn drills(
+    lab: &Lab,
+    args: &Args,
+    rounds: u32,
+    findings: &mut Findings,
+) -> Result<(), Box<dyn Error>> {
     let testbed = Testbed::set_up(lab, Equipment::None, args.seed).await?;
     let results = drills::run(&testbed, rounds, |message| {
         println!("{} {message}", Timestamp::now());
     })
     .await?;
-    let section = drills::section(&results, &origin());
-    println!("{section}");
-    fs::write(
-        &args.out,
-        page::replace_section(&read_page(&args.out), &section),
-    )?;
 
-    Ok(results.iter().all(drills::DrillSeries::passed))
+    for series in results {
+        let result = series.result();
+        let figure = format!("{}: {}", series.outages(), brief(&result));
+        println!("{}: {figure} {:?}", series.name, result.failures);
+        findings.add(series.name, figure, &result)?;
+    }
+
+    Ok(())
 }
 
-/// Runs the soak test. Returns whether it passed without a failover.
-async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn Error>> {
+/// Runs the soak test, in which no unit may fail over.
+async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
     let mut testbed = Testbed::set_up(lab, Equipment::None, 1).await?;
     let before = testbed.injector.cluster.wait_healthy().await?;
     let load = testbed.load().await?;
@@ -298,7 +258,6 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
     let history = Testbed::stop_load(&mut result, load, started_at).await?;
     testbed.verify(&mut result).await?;
 
-    let mut failed_over = Vec::new();
     for (unit, view) in &before.units {
         let old = &view.unit.status;
         let new = &after.units[unit].unit.status;
@@ -307,7 +266,7 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
             old.home, old.epoch, new.home, new.epoch
         );
         if old.epoch != new.epoch {
-            failed_over.push(unit.clone());
+            result.failures.push(format!("{unit} failed over"));
         }
     }
 
@@ -315,31 +274,26 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
     let failed = history.failed_attempts(&units, started_at);
     println!("{}; {failed} failed requests", summarize(&result));
 
-    let soak = SoakResult {
-        minutes,
-        failed_over,
-        result,
-    };
-    let origin = origin();
-    println!("{}", soak.summary(&origin));
-    fs::write(
-        &args.out,
-        page::replace_section(&read_page(&args.out), &soak.section(&origin)),
-    )?;
+    let figure = format!("{}; {}", brief(&result), throughput(&result));
+    Ok(findings.add(&format!("{minutes} minutes"), figure, &result)?)
+}
 
-    Ok(soak.passed())
+fn throughput(result: &CaseResult) -> String {
+    format!(
+        "{} payments and {} transactions acknowledged",
+        result.acknowledged, result.transactions
+    )
 }
 
 fn summarize(result: &CaseResult) -> String {
     let seconds =
         |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.1} s"));
     let mut text = format!(
-        "{}; cured after {}, recovered after {}, {} payments and {} transactions acknowledged",
+        "{}; cured after {}, recovered after {}, {}",
         brief(result),
         seconds(result.cured_after_s),
         seconds(result.recovery_s),
-        result.acknowledged,
-        result.transactions
+        throughput(result)
     );
 
     for note in result.notes() {
@@ -362,62 +316,4 @@ fn save_logs(testbed: &Testbed, dir: &Path, name: &str) {
         .arg(&absolute)
         .status();
     println!("  logs are kept in {} ({copied:?})", absolute.display());
-}
-
-fn origin() -> Origin {
-    Origin {
-        commit: commit(),
-        machine: machine(),
-        profile: profile(),
-    }
-}
-
-/// Cargo puts the binaries of the release profile into a directory of that name.
-fn profile() -> String {
-    let is_release = binaries().is_ok_and(|directory| directory.ends_with("release"));
-    if is_release { "release" } else { "debug" }.to_owned()
-}
-
-/// Git pathspec of the code under test. Changes to the lab do not invalidate results.
-const TESTED: [&str; 3] = ["--", "crates", "apps"];
-
-/// The last commit that changed the code under test, plus a hash of any uncommitted changes.
-fn commit() -> String {
-    let git = |args: &[&str]| {
-        let output = Command::new("git")
-            .args(args)
-            .output()
-            .ok()
-            .filter(|output| output.status.success())?;
-        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let of_tested = |args: &[&str]| git(&[args, &TESTED].concat());
-    let Some(hash) = of_tested(&["log", "-1", "--format=%h"]) else {
-        return UNKNOWN.to_owned();
-    };
-
-    let changes = of_tested(&["diff", "HEAD"]).unwrap_or_default();
-    if changes.is_empty() {
-        return hash;
-    }
-
-    let mut hasher = DefaultHasher::new();
-    changes.hash(&mut hasher);
-    format!("{hash} with changes {:08x}", hasher.finish() >> 32)
-}
-
-fn machine() -> String {
-    let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-    let memory_gb = Meminfo::current().map_or(0, |memory| memory.mem_total >> 30);
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let user = if nix::unistd::geteuid().is_root() {
-        "as root"
-    } else {
-        "as an ordinary user"
-    };
-
-    format!(
-        "{cores} cores, {memory_gb} GB, Linux {}, {user}",
-        release.trim()
-    )
 }

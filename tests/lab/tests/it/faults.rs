@@ -1,4 +1,4 @@
-//! Samples of the fault matrix; `make chaos` runs all of it.
+//! Samples of the fault matrix; `make verify` runs all of it.
 
 use dujiang_lab::activity::Activity;
 use dujiang_lab::catalog::{Equipment, Row};

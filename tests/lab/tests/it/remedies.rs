@@ -1,5 +1,5 @@
 //! Faults that last until the platform cures them. The platform has one control server and the timing profile `patient`,
-//! so that these tests pass on a slow machine; `make chaos` measures the same faults under load.
+//! so that these tests pass on a slow machine; `make verify` measures the same faults under load.
 
 use std::time::Duration;
 

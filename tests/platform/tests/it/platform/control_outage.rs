@@ -13,10 +13,11 @@ use dujiang_drill::health::ClientExt as _;
 use dujiang_hooks::journal::{self, Line, Outcome, now_us};
 use dujiang_local::processes::Kind;
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use dujiang_types::{DcId, Epoch, UnitId};
 use tokio::time::Instant;
 
-use super::support::{RATE, assert_clean, fast_cluster};
+use super::support::{RATE, assert_clean};
 
 /// Maximum lease duration, including the margin.
 const LEASE_EXPIRY: Duration = Duration::from_secs(3);
@@ -79,7 +80,7 @@ async fn paid_beyond_leases(cluster: &Cluster, load: &Load<Request>, units: usiz
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn payments_continue_while_control_plane_is_frozen() {
-    let cluster = fast_cluster().await;
+    let cluster = Cluster::shared(Fixture::Fast).await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();
     let before = homes(&cluster.wait_healthy().await.unwrap());
     let frozen = Freeze::inject(cluster.processes(&Kind::Control, None).unwrap()).unwrap();
@@ -106,4 +107,5 @@ async fn payments_continue_while_control_plane_is_frozen() {
         "{summary:#?}"
     );
     assert_clean(&cluster.verify().await.unwrap(), 200);
+    cluster.hand_over().await;
 }

@@ -10,13 +10,14 @@ use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_hooks::journal::{self, Line, now_us};
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use dujiang_types::DcId;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
-use super::support::{RATE, assert_clean, dc, fast_cluster};
+use super::support::{RATE, assert_clean, dc};
 
 /// DNS port of a test platform.
 const PORT: u16 = 5_300;
@@ -178,7 +179,7 @@ fn gateways_used(cluster: &Cluster, between: (u64, u64)) -> BTreeSet<DcId> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn steers_away_from_drained_and_lost_data_centers() {
-    let cluster = fast_cluster().await;
+    let cluster = Cluster::shared(Fixture::Fast).await.unwrap();
     for server in 0..3 {
         wait_for_addresses(&cluster, server, &[0, 1, 2]).await;
     }
@@ -212,4 +213,5 @@ async fn steers_away_from_drained_and_lost_data_centers() {
     }
     cluster.wait_healthy().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 50);
+    cluster.hand_over().await;
 }

@@ -11,6 +11,7 @@ use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes::{Kind, Process};
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
 use dujiang_platform::etcd;
+use dujiang_platform::sharing::Fixture;
 use dujiang_types::{DcId, Epoch, UnitId};
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
@@ -116,7 +117,7 @@ async fn pay_beyond_leases(load: &Load<Request>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn total_control_outage_causes_no_failover() {
-    let cluster = Cluster::start_ha().await.unwrap();
+    let cluster = Cluster::shared(Fixture::Replicated).await.unwrap();
     let before = homes(&cluster).await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 8).await.unwrap();
     let frozen: Vec<Process> = [Kind::Control, Kind::Etcd]
@@ -166,13 +167,14 @@ async fn total_control_outage_causes_no_failover() {
         cluster.processes(&Kind::Etcd, None).unwrap().len(),
         DATA_CENTERS.len()
     );
+    cluster.hand_over().await;
 }
 
 /// When the leader or its etcd member freezes or crashes, a leader is elected and no unit is affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn survives_single_control_plane_failures() {
-    let cluster = Cluster::start_ha().await.unwrap();
+    let cluster = Cluster::shared(Fixture::Replicated).await.unwrap();
     let before = homes(&cluster).await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 9).await.unwrap();
     for (kind, signal) in [
@@ -235,4 +237,5 @@ async fn survives_single_control_plane_failures() {
     let summary = load.stop().await.unwrap();
     assert_eq!(summary.total.failed_requests, 0, "{:#?}", summary.total);
     assert_clean(&cluster.verify().await.unwrap(), 50);
+    cluster.hand_over().await;
 }

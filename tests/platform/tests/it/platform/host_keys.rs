@@ -6,6 +6,7 @@ use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_local::data_dir::control_urls;
 use dujiang_local::processes;
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use dujiang_types::HostId;
 
 use super::support::{dc, expire_certificates, json_of};
@@ -13,7 +14,7 @@ use super::support::{dc, expire_certificates, json_of};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn control_host_returns_after_missing_a_rotation() {
-    let cluster = Cluster::start_ha().await.unwrap();
+    let cluster = Cluster::shared(Fixture::Replicated).await.unwrap();
     let control = cluster.control().unwrap();
     let off = dc(2);
     let host = HostId::from(&off);
@@ -50,4 +51,5 @@ async fn control_host_returns_after_missing_a_rotation() {
             .then(|| format!("the member to vote: {member:?}"))
     };
     own.wait_for(TIMEOUT, until_voting).await.unwrap();
+    cluster.hand_over().await;
 }

@@ -2,8 +2,6 @@
 //! replacement of a control host, all under load.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -459,19 +457,4 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     for load in loads {
         load.await.unwrap();
     }
-}
-
-#[test]
-#[ignore = "full: needs root and Incus"]
-fn package_survives_upgrade_rotation_and_region_loss() {
-    // Holds the lock that serializes whole-platform tests.
-    let cluster = Cluster::prepare().unwrap();
-    let bin_dir = Path::new(cluster.command(&[]).as_std().get_program())
-        .parent()
-        .unwrap()
-        .to_owned();
-    let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/installation/run.py"))
-        .arg(bin_dir)
-        .status();
-    assert!(status.unwrap().success());
 }

@@ -4,13 +4,15 @@
 use dujiang_bank_tools::workload::Mix;
 use dujiang_hooks::environment::Credentials;
 use dujiang_local::processes::{self, Kind};
+use dujiang_platform::cluster::Cluster;
+use dujiang_platform::sharing::Fixture;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::invalid_requests;
 use super::ports::{self, Port, RESPONSE_TIMEOUT, Server, assert_rejected};
 use super::slow_clients;
-use super::support::{RATE, assert_clean, cluster};
+use super::support::{RATE, assert_clean};
 
 /// Memory limit per process after megabytes of malformed input.
 const PSS_KIB_MAX: u64 = 120 * 1024;
@@ -154,7 +156,7 @@ async fn assert_serving(ports: &[Port], credentials: &Credentials) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn every_port_rejects_malformed_input() {
-    let cluster = cluster().await;
+    let cluster = Cluster::shared(Fixture::Patient).await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
     let credentials = cluster.environment().unwrap().credentials;
     let ports = ports::list(&cluster);
@@ -199,4 +201,5 @@ async fn every_port_rejects_malformed_input() {
     let postings = cluster.verify().await.unwrap();
     assert_clean(&postings, 100);
     assert!(!processes::find(cluster.data(), None).unwrap().is_empty());
+    cluster.hand_over().await;
 }

@@ -6,11 +6,12 @@ use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes;
 use dujiang_platform::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::support::{RATE, assert_clean, cluster, dc, unit};
+use super::support::{RATE, assert_clean, dc, unit};
 
 /// Runs the drill and returns its JSON output and whether it succeeded.
 async fn drill(cluster: &Cluster, args: &[&str]) -> (Value, bool) {
@@ -42,7 +43,7 @@ fn failed_checks(output: &Value, dc: &str) -> Vec<String> {
 #[ignore = "full: whole-platform scenario"]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn test_promotions_detect_unready_replica() {
-    let cluster = cluster().await;
+    let cluster = Cluster::shared(Fixture::Patient).await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 41).await.unwrap();
     let before = cluster.wait_healthy().await.unwrap();
     let (output, ready) = drill(&cluster, &[]).await;
@@ -150,4 +151,5 @@ async fn test_promotions_detect_unready_replica() {
         .await
         .unwrap();
     assert_eq!(rejected.status.code(), Some(2));
+    cluster.hand_over().await;
 }

@@ -7,14 +7,15 @@ use dujiang_api::status::Status;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use serde_json::Value;
 
-use super::support::{RATE, assert_clean, cluster, dc, superuser, unit};
+use super::support::{RATE, assert_clean, dc, superuser, unit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: three rebuilds and a failover under load"]
 async fn rebuilds_replicas_and_tolerates_paused_replay() {
-    let cluster = cluster().await;
+    let cluster = Cluster::shared(Fixture::Patient).await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
 
     damage_and_await_rebuild(&cluster, 1).await;
@@ -77,6 +78,7 @@ async fn rebuilds_replicas_and_tolerates_paused_replay() {
     }
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 60);
+    cluster.hand_over().await;
 }
 
 async fn until_health(

@@ -2,6 +2,7 @@
 
 use dujiang_bank_tools::workload::Mix;
 use dujiang_platform::cluster::Cluster;
+use dujiang_platform::sharing::Fixture;
 use jiff::Timestamp;
 
 use super::runtimes::run_suite;
@@ -14,7 +15,7 @@ const ENTRIES: &str = "SELECT count(*) FROM entries";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn rotates_all_keys_under_load() {
-    let cluster = Cluster::start_ha().await.unwrap();
+    let cluster = Cluster::shared(Fixture::Replicated).await.unwrap();
     cluster.wait_healthy().await.unwrap();
     json_of(&cluster, "db backup --all").await;
     let entries = query(&cluster, "unit-1", ENTRIES).await;

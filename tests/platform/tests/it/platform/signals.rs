@@ -5,12 +5,13 @@ use std::time::Duration;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_local::processes::{Kind, Process};
 use dujiang_platform::cluster::{Cluster, TIMEOUT};
+use dujiang_platform::sharing::Fixture;
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use super::support::{RATE, assert_clean, fast_cluster};
+use super::support::{RATE, assert_clean};
 
 /// Long enough for a primary's lease to expire.
 const FROZEN: Duration = Duration::from_secs(4);
@@ -43,7 +44,7 @@ async fn until_replaced(cluster: &Cluster, victim: &Process, before: usize, seed
 }
 
 async fn run(signal: Signal, seed: u64) {
-    let cluster = fast_cluster().await;
+    let cluster = Cluster::shared(Fixture::Fast).await.unwrap();
     let mut rng = StdRng::seed_from_u64(seed);
     let started_at = Instant::now();
     let load = cluster.load(RATE, Mix::default(), seed).await.unwrap();
@@ -97,6 +98,7 @@ async fn run(signal: Signal, seed: u64) {
         "seed {seed}: {summary:#?}"
     );
     assert_clean(&cluster.verify().await.unwrap(), minimum);
+    cluster.hand_over().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

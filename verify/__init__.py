@@ -1,0 +1,21 @@
+"""The runner behind `make test`, `make test-engines` and `make verify`. It uses only Python's standard library.
+
+catalog     reads parts.toml, the list of parts
+sources     identifies a build, and the inputs of a part, by the contents of files
+record      keeps the latest result of each part in record.json
+inventory   asks the test binaries which tests they contain
+invariants  finds the tests and the parts of each invariant
+checks      finds tests, guides, rows and invariants that belong to no part
+tiers       runs one tier of tests without nextest
+session     decides which parts run, in which order, and within which budget
+builds      compiles and stores the binaries for a session
+execution   runs one part and judges its outcome
+processes   runs a command, and stops every process that the command has left
+environment prepares the directories of a test run, and recognizes skipped tests
+figures     keeps the published numbers equal to the record
+pages       writes the reference pages from the record
+"""
+
+
+class Error(Exception):
+    """A problem that prevents the runner from working, such as a failed build. The message names the remedy."""

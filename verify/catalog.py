@@ -1,0 +1,132 @@
+"""Reads verify/parts.toml. The comments in that file describe its format."""
+
+import re
+import tomllib
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+
+from . import Error
+
+PATH = "verify/parts.toml"
+# A part that runs longer fails, and has to be split.
+MINUTES_MAX = 10
+# An entry with one of these keys stands for one part per item. The values are the prefixes of the parts' names.
+LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
+KINDS = ["tests", "command", *LISTS]
+OPTIONS = ["name", "minutes", "needs", "inputs", "env", "optimized", "tiers", "except", "arguments"]
+
+
+@dataclass(frozen=True)
+class Need:
+    """Something that a machine must provide, such as root or an engine."""
+
+    # A shell command that succeeds if the machine can provide it.
+    probe: str = "true"
+    # A shell command that installs it.
+    install: str = "true"
+    # The word that stands for it in the reason of a test's `#[ignore]`.
+    keyword: str = ""
+    inputs: list = field(default_factory=list)
+
+    def is_named_in(self, reason):
+        return bool(self.keyword) and self.keyword in reason
+
+
+@dataclass(frozen=True)
+class Part:
+    """The unit that runs, and that has one result in the record."""
+
+    name: str
+    kind: str
+    # The guide, phase or row; the command; or the selectors of the tests.
+    subject: str | list
+    minutes: float
+    needs: list
+    inputs: list
+    env: dict
+    # Whether the part runs the programs of the release build, which DUJIANG_BUILT then names.
+    is_optimized: bool
+    tiers: list
+    excepted: list
+    arguments: list
+
+    def selects(self, test):
+        if self.kind != "tests" or test.tier not in self.tiers:
+            return False
+        is_listed = any(matches(selector, test) for selector in self.subject)
+        return is_listed and not any(matches(selector, test) for selector in self.excepted)
+
+
+def matches(selector, test):
+    """Whether a selector such as `apps/bank/* restores::*` matches a test's package directory and its full name."""
+    directory, _, name = selector.partition(" ")
+    return fnmatchcase(test.binary.directory, directory) and fnmatchcase(test.name, name or "*")
+
+
+class Catalog:
+    def __init__(self, root):
+        document = tomllib.loads((root / PATH).read_text())
+        self.outside_build = document["outside_build"]
+        self.inputs_by_kind = document.get("inputs", {})
+        self.slow_invariant_tests = document.get("slow_invariant_tests", [])
+        self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}
+        self.parts = {}
+
+        for entry in document["part"]:
+            for part in self._expand(entry):
+                if part.name in self.parts:
+                    raise Error(f"{PATH}: two parts are named {part.name}")
+                self.parts[part.name] = part
+
+    def _expand(self, entry):
+        kinds = [kind for kind in KINDS if kind in entry]
+        if len(kinds) != 1:
+            raise Error(f"{PATH}: a part must have exactly one of {', '.join(KINDS)}: {entry}")
+        if unknown := set(entry) - {*KINDS, *OPTIONS}:
+            raise Error(f"{PATH}: unknown key {', '.join(unknown)} in {entry}")
+        if unknown := set(entry.get("needs", [])) - set(self.needs):
+            raise Error(f"{PATH}: unknown need {', '.join(unknown)} in {entry}")
+        if not 0 < entry.get("minutes", 0) <= MINUTES_MAX:
+            raise Error(f"{PATH}: minutes must be above 0 and at most {MINUTES_MAX}; split a longer part: {entry}")
+
+        kind = kinds[0]
+        if kind in LISTS:
+            subjects = [(f"{LISTS[kind]}/{slug(item)}", item) for item in entry[kind]]
+        elif "name" in entry:
+            subjects = [(entry["name"], entry[kind])]
+        else:
+            raise Error(f"{PATH}: this part needs a name: {entry}")
+
+        for name, subject in subjects:
+            yield Part(
+                name=name,
+                kind=kind,
+                subject=subject,
+                minutes=entry["minutes"],
+                needs=entry.get("needs", []),
+                inputs=entry.get("inputs", []),
+                env=entry.get("env", {}),
+                is_optimized=entry.get("optimized", kind in LISTS),
+                tiers=entry.get("tiers", []),
+                excepted=entry.get("except", []),
+                arguments=entry.get("arguments", []),
+            )
+
+    def of_kind(self, kind):
+        return [part for part in self.parts.values() if part.kind == kind]
+
+    def select(self, patterns):
+        """The parts that match a pattern, such as `guide/backup`, `guide` or `matrix/*disk*`. Without patterns, all parts."""
+
+        def is_match(part, pattern):
+            return fnmatchcase(part.name, pattern) or part.name.startswith(f"{pattern}/")
+
+        parts = self.parts.values()
+        for pattern in patterns:
+            if not any(is_match(part, pattern) for part in parts):
+                raise Error(f"no part matches {pattern}; `scripts/verify status` lists the parts")
+        return [part for part in parts if not patterns or any(is_match(part, pattern) for pattern in patterns)]
+
+
+def slug(title):
+    return re.sub(r"[^a-z0-9]+", "-", title.lower().replace("'", "")).strip("-")

@@ -1,0 +1,54 @@
+"""Keeps the published numbers equal to the record.
+
+A page marks a number with its part and the name of the part's figure:
+
+    <!-- figure bench/failover gap_s -->3.0<!-- end --> s
+
+The unit stays outside the marks, so that the Chinese edition has the same marks.
+"""
+
+import re
+
+from .record import PASSED
+
+PAGES = ["README.md", "README.zh.md", "bench/README.md"]
+MARK = re.compile(r"(<!-- figure (\S+) (\S+) -->)(.*?)(<!-- end -->)")
+
+
+def marks(root):
+    """Yields the page, part, figure name and published text of each mark."""
+    for page in PAGES:
+        if (root / page).exists():
+            for _, part, figure, text, _ in MARK.findall((root / page).read_text()):
+                yield page, part, figure, text
+
+
+def recorded(record, part, figure):
+    """The figure from the part's latest pass on a release build, or None. A debug build's numbers are never published."""
+    result = record.latest(part)
+    return result.figures.get(figure) if result and result.outcome == PASSED else None
+
+
+def publish(root, record):
+    def replace(mark):
+        return mark[1] + (recorded(record, mark[2], mark[3]) or mark[4]) + mark[5]
+
+    for page in {page for page, *_ in marks(root)}:
+        (root / page).write_text(MARK.sub(replace, (root / page).read_text()))
+
+
+def unverified(root, record):
+    """Describes each published number that does not come from the record. A release must have none."""
+    problems = [
+        f"{page}: {part} has not recorded {text} as its figure {figure}"
+        for page, part, figure, text in marks(root)
+        if recorded(record, part, figure) != text
+    ]
+
+    section = (root / PAGES[0]).read_text().partition("\n## Benchmarks\n")[2].partition("\n## ")[0]
+    # The first line that starts with a bar and a space is the table's header.
+    for row in re.findall(r"^\| .*", section, re.M)[1:]:
+        if not MARK.search(row):
+            title = re.sub(r"\[(.*)\]\(.*\)", r"\1", row.split("|")[1].strip())
+            problems.append(f'{PAGES[0]}: the benchmark "{title}" names no part')
+    return problems

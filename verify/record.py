@@ -1,0 +1,73 @@
+"""The record, verify/record.json: the latest result of each part, separately for the release build and the debug build."""
+
+import dataclasses
+import json
+import os
+from dataclasses import dataclass, field
+
+PATH = "verify/record.json"
+PASSED = "passed"
+FAILED = "failed"
+NOT_RUN = "not run"
+RELEASE = "release"
+DEBUG = "debug"
+
+
+@dataclass
+class Result:
+    outcome: str
+    # Why the part failed or did not run.
+    reason: str = ""
+    # Measurements by name, as text, and remarks. The part writes both to the file that VERIFY_RESULT names.
+    figures: dict = field(default_factory=dict)
+    notes: list = field(default_factory=list)
+    seconds: int = 0
+    date: str = ""
+    machine: str = ""
+    commit: str = ""
+    build: str = ""
+    fingerprint: str = ""
+    # Failed attempts with the same fingerprint before this one. A pass after a failure indicates an intermittent defect.
+    earlier_failures: int = 0
+
+
+class Record:
+    def __init__(self, root):
+        self._path = root / PATH
+        document = json.loads(self._path.read_text()) if self._path.exists() else {}
+        self._results = {
+            name: {profile: Result(**result) for profile, result in profiles.items()}
+            for name, profiles in document.get("results", {}).items()
+        }
+        # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
+        self.invariants = document.get("invariants", {})
+
+    def latest(self, name, profile=RELEASE):
+        """The part's latest result, on any build; None if there is none."""
+        return self._results.get(name, {}).get(profile)
+
+    def outcome(self, part, snapshot, profile=RELEASE):
+        """The part's outcome on the present sources. A result for other sources counts as not run."""
+        result = self.latest(part.name, profile)
+        return result.outcome if result and result.fingerprint == snapshot.fingerprint(part) else NOT_RUN
+
+    def add(self, name, profile, result):
+        previous = self.latest(name, profile)
+        # A machine that cannot run a part must not erase what another machine has found.
+        if result.outcome == NOT_RUN and previous and previous.outcome != NOT_RUN:
+            return
+
+        if previous and previous.fingerprint == result.fingerprint:
+            result.earlier_failures = previous.earlier_failures + (previous.outcome == FAILED)
+        self._results.setdefault(name, {})[profile] = result
+
+    def save(self, catalog):
+        """Replaces the file atomically. Drops the results of parts that no longer exist."""
+        results = {
+            name: {profile: dataclasses.asdict(result) for profile, result in sorted(self._results[name].items())}
+            for name in catalog.parts
+            if name in self._results
+        }
+        temporary = self._path.with_suffix(".new")
+        temporary.write_text(json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")
+        os.replace(temporary, self._path)

@@ -1,0 +1,153 @@
+"""One call of `make verify`: decides which parts run, in which order and within which budget, and records each result."""
+
+import contextlib
+import fcntl
+import os
+import platform
+import time
+
+from . import Error, invariants, pages
+from .builds import Builds
+from .execution import Executor
+from .inventory import target_dir
+from .processes import Supervisor
+from .record import FAILED, NOT_RUN, PASSED, Result
+from .sources import Snapshot
+
+LOG_TAIL_LINES = 15
+
+
+def pending(parts, record, snapshot, profile, is_forced):
+    """The parts without a current pass, in the order that finds defects soonest.
+
+    Failed parts come first, then parts that have never run, then parts that passed on other sources, oldest first. Fixes
+    between sessions therefore do not keep the end of the list from ever running.
+    """
+
+    def priority(part):
+        latest = record.latest(part.name, profile)
+        if not latest or latest.outcome == NOT_RUN:
+            return (1, "")
+        return (0, "") if latest.outcome == FAILED else (2, latest.date)
+
+    return sorted((part for part in parts if is_forced or record.outcome(part, snapshot, profile) != PASSED), key=priority)
+
+
+def describe_machine():
+    memory_gb = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") >> 30
+    user = "an ordinary user" if os.geteuid() else "root"
+    return f"{os.cpu_count()} cores, {memory_gb} GB, Linux {platform.release()}, as {user}"
+
+
+class Session:
+    def __init__(self, root, catalog, record, profile, budget_s):
+        self._root = root
+        self._catalog = catalog
+        self._record = record
+        self._profile = profile
+        self._deadline = time.monotonic() + budget_s
+        self._machine = describe_machine()
+        self._is_provided = {}
+
+        self._supervisor = Supervisor(root)
+        self._builds = Builds(root, self._supervisor, profile)
+        self._executor = Executor(root, catalog, self._supervisor, self._builds, profile)
+
+        self.snapshot = Snapshot(root, catalog)
+        # The outcome of each part that this session has attempted.
+        self.outcomes = {}
+
+    def run(self, parts, is_forced):
+        """Raises Interrupted after a signal. The results up to then are in the record."""
+        parts = pending(parts, self._record, self.snapshot, self._profile, is_forced)
+        minutes = sum(map(self._estimate_s, parts)) / 60
+        print(f"Build {self.snapshot.build} ({self._profile}): {len(parts)} parts to run, about {minutes:.0f} min", flush=True)
+
+        try:
+            parts = [part for part in parts if self._has_needs(part)]
+            self._build([part for part in parts if self._fits(part)])
+            for number, part in enumerate(parts, 1):
+                # A part that does not fit leaves its time to shorter parts.
+                if self._fits(part):
+                    print(f"[{number}/{len(parts)}] {part.name}, about {self._estimate_s(part) / 60:.0f} min", flush=True)
+                    self._run_part(part)
+        finally:
+            self._executor.clean_up()
+            self._record.save(self._catalog)
+            pages.write(self._root, self._catalog, self._record, Snapshot(self._root, self._catalog))
+
+    def _estimate_s(self, part):
+        latest = self._record.latest(part.name, self._profile)
+        return latest.seconds if latest and latest.outcome == PASSED else part.minutes * 60
+
+    def _fits(self, part):
+        return time.monotonic() + self._estimate_s(part) <= self._deadline
+
+    def _has_needs(self, part):
+        """Installs the part's needs in order. Records the part as not run if one is missing."""
+        for name in part.needs:
+            if name not in self._is_provided:
+                need = self._catalog.needs[name]
+                self._is_provided[name] = self._supervisor.run(["sh", "-c", f"{{ {need.probe}; }} && {need.install}"]) == 0
+
+            if not self._is_provided[name]:
+                print(f"not run: {part.name} needs {name}", flush=True)
+                self._add(part, Result(NOT_RUN, f"needs {name}"))
+                return False
+        return True
+
+    def _build(self, parts):
+        self._builds.prepare(parts)
+
+        after = Snapshot(self._root, self._catalog)
+        if changed := sorted({name for part in parts for name in self.snapshot.changes(after, part)}):
+            raise Error(f"{changed[0]} changed during the build, so the binaries may not match the sources; run this again")
+
+        if self._builds.inventory:
+            self._record.invariants = invariants.parts_by_invariant(self._root, self._catalog, self._builds.inventory.tests)
+
+    def _run_part(self, part):
+        result = self._changed_input(part) or self._executor.run(part)
+        result = self._changed_input(part) or result
+        self._add(part, result)
+
+        print(f"    {result.outcome} in {result.seconds} s{': ' if result.reason else ''}{result.reason}", flush=True)
+        if result.outcome == FAILED:
+            log = self._executor.log(part)
+            for line in log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]:
+                print(f"    | {line[:200]}")
+            print(f"    The whole output is in {log}", flush=True)
+
+    def _changed_input(self, part):
+        """Returns a result of `not run` if the part may read a file that differs from this session's snapshot, or else None.
+
+        Rust files may be edited during a session, because its binaries are copies. Scripts and data are read from the work tree.
+        """
+        changed = self.snapshot.changes(Snapshot(self._root, self._catalog), part)
+        if part.kind == "tests" or part.is_optimized:
+            changed = [name for name in changed if not name.endswith(".rs")]
+        return Result(NOT_RUN, f"{changed[0]} changed during the session") if changed else None
+
+    def _add(self, part, result):
+        result.date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        result.machine = self._machine
+        result.commit = self.snapshot.commit(part)
+        result.build = self.snapshot.build
+        result.fingerprint = self.snapshot.fingerprint(part)
+
+        self.outcomes[part.name] = result.outcome
+        self._record.add(part.name, self._profile, result)
+        self._record.save(self._catalog)
+
+
+@contextlib.contextmanager
+def exclusive(root):
+    """Two sessions would overwrite each other's binaries and results."""
+    directory = target_dir(root) / "verify"
+    directory.mkdir(parents=True, exist_ok=True)
+    with open(directory / "lock", "w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Error("another `make verify` is running in this directory; wait for it, or interrupt it") from None
+        yield

@@ -1,0 +1,111 @@
+"""Identifies a build, and the inputs of a part, by the contents of source files.
+
+Binaries differ between machines, and a commit hash changes with every edit of prose, including the commit of the record itself.
+A digest of the sources has neither problem, so any clone can check the record without compiling.
+"""
+
+import dataclasses
+import hashlib
+import json
+import os
+import re
+import subprocess
+import tomllib
+from fnmatch import fnmatchcase, filter as matching
+
+from . import Error
+
+# What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
+NOT_PROSE = re.compile(rb"^ *```.*?^ *```|^\|[^\n]*|<!--.*?-->", re.M | re.S)
+
+
+def git(root, *arguments):
+    result = subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True)
+    if result.returncode:
+        raise Error(f"git {arguments[0]} failed; the sources must be a Git clone: {result.stderr.strip()}")
+    return result.stdout
+
+
+def digest(value):
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
+
+
+def file_digest(path):
+    content = os.readlink(path).encode() if path.is_symlink() else path.read_bytes()
+    if path.suffix == ".md":
+        content = b"\n".join(NOT_PROSE.findall(content))
+    mode = b"x" if path.lstat().st_mode & 0o100 else b"-"
+    return hashlib.sha256(mode + content).hexdigest()
+
+
+class Snapshot:
+    """The work tree at one moment: every file that Git does not ignore, whether or not the file is committed."""
+
+    def __init__(self, root, catalog):
+        self._catalog = catalog
+        names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
+        self._files = {name: file_digest(root / name) for name in names if (root / name).is_file()}
+        self._packages = self._read_packages(root)
+
+        outside = self._matching(catalog.outside_build)
+        self._build_files = {name: value for name, value in self._files.items() if name not in outside}
+        self.build = digest(self._build_files)
+
+        self._commit = git(root, "rev-parse", "--short=8", "HEAD").strip()
+        changes = git(root, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all").split("\0")
+        self._uncommitted = {change[3:] for change in changes if change}
+
+    def _matching(self, patterns):
+        return {name for pattern in patterns for name in matching(self._files, pattern)}
+
+    def _read_packages(self, root):
+        """Maps the directory of each Rust package to its name and the names of its dependencies."""
+        packages = {}
+        for name in self._matching(["*/Cargo.toml"]):
+            manifest = tomllib.loads((root / name).read_text())
+            dependencies = {*manifest.get("dependencies", {}), *manifest.get("dev-dependencies", {})}
+            packages[os.path.dirname(name)] = (manifest.get("package", {}).get("name"), dependencies)
+        return packages
+
+    def _package_files(self, patterns):
+        """The files of the matching packages, and the libraries under tests/ that these packages use."""
+        selected = [directory for directory in self._packages if any(fnmatchcase(directory, pattern) for pattern in patterns)]
+        libraries = {name: directory for directory, (name, _) in self._packages.items() if directory.startswith("tests/")}
+
+        used = list(selected)
+        for directory in used:
+            _, dependencies = self._packages[directory]
+            used += [libraries[name] for name in dependencies if name in libraries and libraries[name] not in used]
+
+        own = self._matching(f"{directory}/*" for directory in selected)
+        shared = self._matching(f"{directory}/{pattern}" for directory in used for pattern in ["src/*", "Cargo.toml"])
+        return {name for name in own | shared if not name.endswith(".md")}
+
+    def inputs(self, part):
+        """The digest of each file that can change the part's result: the build's files, and the part's tests and scripts."""
+        patterns = [*part.inputs, *self._catalog.inputs_by_kind.get(part.kind, [])]
+        patterns += [pattern for need in part.needs for pattern in self._catalog.needs[need].inputs]
+        if part.kind == "guides":
+            patterns.append(f"docs/guides/{part.subject}.md")
+
+        names = self._matching(patterns)
+        if part.kind == "tests":
+            names |= self._package_files([selector.partition(" ")[0] for selector in part.subject])
+        return self._build_files | {name: self._files[name] for name in names}
+
+    def fingerprint(self, part):
+        """A result is current as long as this value stays the same. The estimated duration is not part of it."""
+        return digest([dataclasses.asdict(part) | {"minutes": None}, self.inputs(part)])
+
+    def commit(self, part):
+        """The abbreviated commit, with a `+` if an input of the part differs from that commit."""
+        deleted = {name for name in self._uncommitted if name not in self._files}
+        is_modified = deleted or self._uncommitted & self.inputs(part).keys()
+        return self._commit + ("+" if is_modified else "")
+
+    def changes(self, later, part):
+        """The inputs of the part that differ in a later snapshot."""
+        return sorted({name for name, _ in self.inputs(part).items() ^ later.inputs(part).items()})
+
+    def unmatched(self, patterns):
+        return [pattern for pattern in patterns if not matching(self._files, pattern)]

@@ -1,0 +1,1 @@
+"""Tests of the runner. They need neither Cargo nor root."""

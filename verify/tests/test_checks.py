@@ -1,0 +1,92 @@
+"""The checks that nothing is left out of the parts, on an invented list of tests."""
+
+from pathlib import Path
+
+from verify import Error, checks, execution, invariants, inventory
+from verify.catalog import Catalog
+from verify.sources import Snapshot
+
+from .repository import RepositoryTest
+
+SIMULATOR = inventory.Binary("sim::it", "tests/sim", Path())
+STALLS = inventory.Test(SIMULATOR, "seeds::stalls")
+PLATFORM = inventory.Binary("platform::it", "tests/platform", Path())
+PART = '[[part]]\nname = "sim"\nminutes = 1\ntiers = ["default", "full"]\ntests = ["tests/sim seeds::*"]\n'
+
+
+class Checks(RepositoryTest):
+    def catalog(self, *parts):
+        self.declare(*parts)
+        return Catalog(self.root)
+
+    def assert_problem(self, problems, text):
+        problems = list(problems)
+        self.assertTrue(any(text in problem for problem in problems), problems)
+
+    def test_finds_tests_outside_the_parts_and_parts_without_tests(self):
+        catalog = self.catalog(PART)
+        self.assertEqual(list(checks.check_tests(catalog, [STALLS])), [])
+        self.assert_problem(checks.check_tests(catalog, []), "sim selects no test")
+
+        for test, problem in [
+            (inventory.Test(PLATFORM, "seeds::stalls"), "belongs to no part"),
+            (inventory.Test(SIMULATOR, "stalls::other"), "belongs to no part"),
+            (inventory.Test(SIMULATOR, "seeds::slow", "extended", "slow"), "belongs to no part"),
+            (inventory.Test(SIMULATOR, "seeds::bare", "", ""), "TIER: reason"),
+            (inventory.Test(SIMULATOR, "seeds::mounts", "full", "needs root to mount"), "needs root, but sim does not"),
+        ]:
+            with self.subTest(test):
+                self.assert_problem(checks.check_tests(catalog, [STALLS, test]), problem)
+
+    def test_finds_unlisted_and_missing_rows(self):
+        catalog = self.catalog('[[part]]\nminutes = 1\nrows = ["20 % loss", "old"]\n')
+        self.assertIn("matrix/20-loss", catalog.parts)
+        problems = list(checks.check_list(catalog, "rows", ["20 % loss", "new"]))
+        self.assertEqual(len(problems), 2)
+        self.assert_problem(problems, '"new" belongs to no part')
+        self.assert_problem(problems, '"old" does not exist')
+
+    def test_invariant_needs_a_part_and_a_quick_test(self):
+        catalog = self.catalog(PART)
+        self.write(invariants.PATH, "| Property | Test |\n|---|---|\n| Safe. | `stalls` in `tests/sim/it/seeds.rs` |\n")
+
+        def problems(*tests):
+            return list(checks.check_invariants(catalog, invariants.cited_tests(self.root, tests)))
+
+        self.assertEqual(problems(STALLS), [])
+        self.assert_problem(problems(inventory.Test(PLATFORM, "seeds::stalls")), "belongs to no part")
+
+        slow = inventory.Test(SIMULATOR, "seeds::stalls", "full", "many seeds")
+        self.assert_problem(problems(slow, inventory.Test(SIMULATOR, "other::stalls")), "has no test in `make test`")
+        catalog.slow_invariant_tests = ["stalls"]
+        self.assertEqual(problems(slow), [])
+        self.assert_problem(problems(STALLS), "remove it from slow_invariant_tests")
+
+    def test_rejects_a_long_or_misspelled_part(self):
+        for old, new in [("minutes = 1", "minutes = 11"), ("tiers", "tier"), ("minutes", 'needs = ["rot"]\nminutes')]:
+            with self.subTest(new), self.assertRaises(Error):
+                self.catalog(PART.replace(old, new))
+
+    def test_tests_depend_on_their_package_and_on_the_libraries_that_it_uses(self):
+        catalog = self.catalog(PART)
+        self.write("tests/sim/Cargo.toml", '[package]\nname = "sim"\n[dev-dependencies]\nharness.workspace = true\n')
+        self.write("tests/harness/Cargo.toml", '[package]\nname = "harness"\n')
+        self.write("tests/lab/Cargo.toml", '[package]\nname = "lab"\n')
+
+        for name, is_input in [
+            ("tests/sim/tests/seeds.rs", True),
+            ("tests/harness/src/lib.rs", True),
+            ("tests/harness/tests/it.rs", False),
+            ("tests/lab/src/lib.rs", False),
+        ]:
+            before = Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"])
+            self.write(name, "")
+            self.assertEqual(Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"]) != before, is_input, name)
+
+    def test_reads_the_summary_of_nextest(self):
+        output = """        FAIL [   0.004s] (1/3) toy::it a::fails
+     Summary [   0.012s] 3 tests run: 1 passed, 1 failed, 1 timed out, 4 skipped
+        FAIL [   0.004s] (1/3) toy::it a::fails
+     TIMEOUT [  60.004s] (3/3) toy::it b::hangs
+"""
+        self.assertEqual(execution.nextest_summary(output), (1, ["a::fails", "b::hangs"]))

@@ -1,0 +1,157 @@
+"""Whole sessions of the real runner, with parts that are shell commands."""
+
+import signal
+from pathlib import Path
+
+from .repository import RepositoryTest, command_part
+
+# Leaves a process that has its own session and no parent, as `dujiang up --detach` does. It also ignores SIGTERM.
+DAEMON = """setsid --fork sh -c 'trap "" INT TERM; echo $$ > target/pid.new; mv target/pid.new target/pid; exec sleep 600'"""
+AWAIT_DAEMON = "until [ -e target/pid ]; do sleep 0.01; done"
+IMPATIENT = "from verify import processes; processes.GRACE_S = 0.2; "
+README = "# Example\n\n## Benchmarks\n| Measurement | Result |\n|---|---|\n| Gap | {} s |\n"
+
+
+class Outcomes(RepositoryTest):
+    def test_failure_hides_no_later_part_and_only_it_runs_again(self):
+        self.declare(command_part("a", "true"), command_part("b", "test -e target/fixed"), command_part("c", "true"))
+        self.verify(1, "run")
+        self.assertEqual(self.take_ran(), ["a", "b", "c"])
+        self.verify(1, "status")
+
+        self.write("target/fixed", "")
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["b"])
+        self.verify(0, "status")
+        self.assertIn("passed, **after 1 failed**", self.read("docs/reference/verification.md"))
+        self.assertIn("is **complete**", self.read("docs/reference/verification.md"))
+
+    def test_missing_need_or_skipped_test_is_not_a_pass(self):
+        self.declare(
+            command_part("absent", "true", needs=["absent"]),
+            command_part("uninstallable", "true", needs=["uninstallable"]),
+            command_part("status", "exit 77"),
+            command_part("line", "echo '  SKIP: no disk'"),
+            command_part("unittest", "echo 'OK (skipped=1)'"),
+        )
+        self.assertIn("0 passed, 0 failed, 5 not run", self.verify(3, "run"))
+        self.assertEqual(self.take_ran(), ["status", "line", "unittest"])
+        self.verify(3, "status")
+
+    def test_ledger_violation_fails_a_part_that_exits_with_0(self):
+        self.declare(command_part("a", 'echo "money was lost" > "$DUJIANG_VIOLATIONS/1"'))
+        self.assertIn("money was lost", self.verify(1, "run"))
+
+    def test_debug_results_neither_count_nor_replace_release_results(self):
+        self.declare(command_part("a", "test ! -e target/broken"))
+        self.verify(0, "run", "--debug", "a")
+        self.verify(3, "run", "--debug")
+        self.verify(3, "status")
+        self.assertIn("not run; passed on a debug build", self.read("docs/reference/verification.md"))
+
+        self.verify(0, "run")
+        self.write("target/broken", "")
+        self.verify(1, "run", "--debug", "--force")
+        self.verify(0, "status")
+
+    def test_budget_leaves_a_long_part_for_a_later_session(self):
+        self.declare(command_part("a", "true"), command_part("long", "true", minutes=10), command_part("c", "true"))
+        self.verify(3, "run", "--budget", "9m")
+        self.assertEqual(self.take_ran(), ["a", "c"])
+        self.verify(0, "run", "--budget", "1h")
+        self.assertEqual(self.take_ran(), ["long"])
+
+    def test_selects_groups_and_rejects_unknown_names(self):
+        self.declare(command_part("x/a", "true"), command_part("x/b", "true"), command_part("xy", "false"))
+        self.verify(0, "run", "x")
+        self.assertEqual(self.take_ran(), ["x/a", "x/b"])
+        self.verify(2, "run", "z")
+
+    def test_published_number_comes_from_the_record(self):
+        report = """echo '{"figures": {"gap_s": "2.5"}}' > "$VERIFY_RESULT" """
+        self.declare(command_part("bench/gap", report))
+        self.write("README.md", README.format("9"))
+        self.assertIn('"Gap" names no part', self.verify(3, "run"))
+
+        self.write("README.md", README.format("<!-- figure bench/gap gap_s -->9<!-- end -->"))
+        self.verify(3, "status")
+        self.verify(0, "run")
+        self.assertIn("gap_s -->2.5<!-- end --> s |", self.read("README.md"))
+
+
+class Processes(RepositoryTest):
+    def assert_daemon_is_gone(self):
+        self.assertFalse(Path("/proc", self.read("target/pid").strip()).exists())
+
+    def test_timeout_fails_the_part_and_leaves_no_process(self):
+        self.declare(command_part("slow", f"{DAEMON}; {AWAIT_DAEMON}; sleep 600"))
+        short_limit = "from verify import execution; execution.MINUTES_MAX = 0.03; "
+        self.assertIn("timed out", self.verify(1, "run", prelude=IMPATIENT + short_limit))
+        self.assert_daemon_is_gone()
+
+    def test_passed_part_leaves_no_process(self):
+        self.declare(command_part("a", f"{DAEMON}; {AWAIT_DAEMON}"))
+        self.verify(0, "run", prelude=IMPATIENT)
+        self.assert_daemon_is_gone()
+
+    def test_interruption_leaves_no_process_and_the_next_session_resumes(self):
+        waiting = f"[ -e target/pid ] || {{ {DAEMON}; sleep 600; }}"
+        self.declare(command_part("a", "true"), command_part("b", waiting), command_part("c", "true"))
+
+        runner = self.start("run", prelude=IMPATIENT)
+        self.wait_for((self.root / "target/pid").exists)
+        self.assertIn("another `make verify` is running", self.verify(2, "run"))
+        runner.send_signal(signal.SIGINT)
+        runner.communicate()
+        self.assertEqual(runner.returncode, 130)
+        self.assert_daemon_is_gone()
+        self.assertEqual(self.take_ran(), ["a", "b"])
+
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["b", "c"])
+
+
+class Builds(RepositoryTest):
+    def test_only_the_build_and_a_parts_own_inputs_invalidate_it(self):
+        self.write("docs/guide.md", "Some prose.\n```sh\ntrue\n```\n")
+        self.declare(command_part("a", "true"), command_part("b", "true", inputs=["docs/guide.md"]))
+        self.verify(0, "run")
+        self.take_ran()
+
+        self.write("docs/guide.md", "Better prose.\n\n```sh\ntrue\n```\nMore.\n")
+        self.write("docs/new.md", "A new page.\n")
+        self.commit()
+        self.verify(0, "status")
+
+        self.write("docs/guide.md", "Better prose.\n```sh\nfalse\n```\n")
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["b"])
+
+        self.write("src/new.rs", "")
+        self.assertIn("passed on earlier sources", self.verify(3, "status"))
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["a", "b"])
+        self.assertRegex(self.result("a")["commit"], r"^[0-9a-f]{8}\+$")
+
+    def test_after_a_fix_failed_and_new_parts_precede_earlier_passes(self):
+        self.declare(command_part("passed", "true"), command_part("new", "true"), command_part("failed", "grep fix src/main.rs"))
+        self.verify(1, "run", "passed", "failed")
+        self.take_ran()
+
+        self.write("src/main.rs", "// fix\n")
+        self.verify(0, "run")
+        self.assertEqual(self.take_ran(), ["failed", "new", "passed"])
+
+    def test_another_clone_accepts_the_committed_record(self):
+        self.declare(command_part("a", "true"))
+        self.verify(0, "run")
+        self.commit()
+
+        self.git("clone", ".", "target/clone")
+        self.root = self.root / "target/clone"
+        self.verify(0, "status")
+
+    def test_edit_during_a_part_voids_its_result(self):
+        self.declare(command_part("a", "echo edit >> src/main.rs"))
+        self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))
+        self.assertEqual(self.result("a")["outcome"], "not run")
