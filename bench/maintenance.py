@@ -70,7 +70,7 @@ def recover_region(platform, accounts):
 
     approved_at = time.monotonic()
     on_survivor("store", "recover", "--approve", request["id"], "--confirm-fenced", "--identity", "wang.pem")
-    subprocess.check_output([RELEASE / "dujiang-bank-tools", "gaps", "rehearse", "--data", platform.data])
+    subprocess.check_output([RELEASE / "dujiang-bank-tools", "discrepancies", "rehearse", "--data", platform.data])
     for account in accounts:
         with Probe(platform.writer(account, exclude=None)) as clients:
             clients.wait_for_writes(1, RECOVERY_TIMEOUT_S)

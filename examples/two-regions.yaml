@@ -103,7 +103,7 @@ spec:
     items:
       - { name: business-days, title: { en: Business days, zh: 营业日 }, path: /v1/reports/business-days }
       - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
-      - { name: restores, title: { en: Restores, zh: 数据恢复 }, path: /v1/reports/restores }
+      - { name: discrepancies, title: { en: Discrepancies, zh: 差错 }, path: /v1/reports/restores }
       - { name: arrears, title: { en: Arrears, zh: 逾期贷款 }, path: /v1/reports/arrears }
 
   # Every gateway is an authoritative DNS server for these names.

@@ -28,10 +28,15 @@ def send(bearer, method, path, key, body, *options):
 
 
 def register_officers():
-    """Writes their tokens to the files that the runbook names."""
     provisioning = token("channel", "provisioning", "staff:write")
     for name in ["gu", "shen"]:
         send(provisioning, "PUT", f"/v1/members/0000/officers/{name}", name, {"name": name, "role": "head_office", "branch": "0000"})
+    write_officer_tokens()
+
+
+def write_officer_tokens():
+    """Writes the files that the runbook names."""
+    for name in ["gu", "shen"]:
         Path(f"{name}.jwt").write_text(token("officer", name, "corrections:write,orders:approve,gaps:dismiss"))
 
 

@@ -4,6 +4,7 @@ mod account_number;
 pub mod controls;
 pub mod end_of_day;
 mod error_code;
+mod finding;
 pub mod general_ledger;
 pub mod messages;
 mod money;
@@ -13,5 +14,6 @@ pub mod rules;
 
 pub use account_number::{AccountNumber, AccountNumberError, SERIAL_LIMIT};
 pub use error_code::BankCode;
+pub use finding::{FINDING_TEXT_BYTES_MAX, Finding, FindingKind};
 pub use money::{Currency, Money, MoneyError};
 pub use payout_source::PayoutSource;

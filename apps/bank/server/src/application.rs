@@ -31,7 +31,7 @@ use crate::operations::payments::recalls::{self, RECALL_MESSAGE};
 use crate::operations::payments::reference_claims::{self, REFERENCE_CLAIM_MESSAGE};
 use crate::operations::staff::{self, STAFF_MESSAGE};
 use crate::policy::principal::caller_name;
-use crate::schema::{self, MIGRATIONS};
+use crate::schema;
 
 /// Settings of a bank instance.
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl Bank {
             end_of_day_metrics: Metrics::default(),
             migrations: config
                 .first_day
-                .map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
+                .map_or_else(schema::migrations, schema::with_first_day),
         }
     }
 }

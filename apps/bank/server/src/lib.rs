@@ -45,5 +45,5 @@ pub use journal::verify::{
 };
 pub use ledger::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 pub use ledger::posting::{PostingKind, PostingState};
-pub use schema::MIGRATIONS;
+pub use schema::migrations;
 pub use seed::runner::seed;

@@ -146,7 +146,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
 
 fn write_migrations(dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    for migration in dujiang_bank::MIGRATIONS {
+    for migration in dujiang_bank::migrations() {
         let file = dir.join(format!("{:03}.sql", migration.version));
         std::fs::write(file, migration.sql)?;
     }

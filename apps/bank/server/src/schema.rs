@@ -1,95 +1,107 @@
-//! The database migrations.
+//! The database schema: the numbered files of `migrations/`, followed by the editable files of `functions/`.
+//!
+//! A file of `migrations/` never changes once it is released. The current definition of every SQL function and view is in
+//! `functions/`, and those files together form the last migration. After an edit, `functions/versions.txt` gives that
+//! migration a higher version, so every database applies the files again. Versions only ascend, so an older program cannot
+//! put its functions back (ADR 0143).
+
+use std::sync::LazyLock;
 
 use dujiang_sdk::Migration;
 use jiff::civil::Date;
 
-/// The baseline schema. Applied migrations are checksummed: add a new file instead of editing one.
-pub const MIGRATIONS: &[Migration] = &[
-    Migration {
-        component: "bank",
-        version: 1,
-        sql: include_str!("../migrations/001_customers.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 2,
-        sql: include_str!("../migrations/002_ledger.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 3,
-        sql: include_str!("../migrations/003_payments.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 4,
-        sql: include_str!("../migrations/004_catalog.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 5,
-        sql: include_str!("../migrations/005_deposits_and_loans.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 6,
-        sql: include_str!("../migrations/006_general_ledger.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 7,
-        sql: include_str!("../migrations/007_controls.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 8,
-        sql: include_str!("../migrations/008_splits.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 9,
-        sql: include_str!("../migrations/009_imports.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 10,
-        sql: include_str!("../migrations/010_restores.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 11,
-        sql: include_str!("../migrations/011_restore_check.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 12,
-        sql: include_str!("../migrations/012_restore_restrictions.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 13,
-        sql: include_str!("../migrations/013_loan_servicing.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 14,
-        sql: include_str!("../migrations/014_cancelled_notices.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 15,
-        sql: include_str!("../migrations/015_forfeiture_differences.sql"),
-    },
-    Migration {
-        component: "bank",
-        version: 16,
-        sql: include_str!("../migrations/016_earlier_write_offs.sql"),
-    },
+const COMPONENT: &str = "bank";
+
+/// The files of `migrations/`, by version. The numbers that `functions/versions.txt` has used are skipped.
+const FROZEN: &[(i32, &str)] = &[
+    (1, include_str!("../migrations/001_customers.sql")),
+    (2, include_str!("../migrations/002_ledger.sql")),
+    (3, include_str!("../migrations/003_payments.sql")),
+    (4, include_str!("../migrations/004_catalog.sql")),
+    (5, include_str!("../migrations/005_deposits_and_loans.sql")),
+    (6, include_str!("../migrations/006_general_ledger.sql")),
+    (7, include_str!("../migrations/007_controls.sql")),
+    (8, include_str!("../migrations/008_splits.sql")),
+    (9, include_str!("../migrations/009_imports.sql")),
+    (10, include_str!("../migrations/010_restores.sql")),
+    (11, include_str!("../migrations/011_restore_check.sql")),
+    (
+        12,
+        include_str!("../migrations/012_restore_restrictions.sql"),
+    ),
+    (13, include_str!("../migrations/013_loan_servicing.sql")),
+    (14, include_str!("../migrations/014_cancelled_notices.sql")),
+    (
+        15,
+        include_str!("../migrations/015_forfeiture_differences.sql"),
+    ),
+    (16, include_str!("../migrations/016_earlier_write_offs.sql")),
+    (17, include_str!("../migrations/017_findings.sql")),
 ];
+
+/// The files of `functions/`. A view, or a function in the language SQL, can use only what precedes it.
+const FUNCTIONS: &str = concat!(
+    // Replacing a view locks it, and requests queue behind that lock. The platform tries again after this timeout.
+    "SET LOCAL lock_timeout = '500ms';\n",
+    include_str!("../functions/slots.sql"),
+    include_str!("../functions/ledger.sql"),
+    include_str!("../functions/accounts.sql"),
+    include_str!("../functions/end_of_day.sql"),
+    include_str!("../functions/splits.sql"),
+    include_str!("../functions/discrepancies.sql"),
+    include_str!("../functions/restore_export.sql"),
+    include_str!("../functions/restore_replay.sql"),
+    include_str!("../functions/restore_apply.sql"),
+    include_str!("../functions/restore_check.sql"),
+    // Last, because every posting reads the view `fenced_imports`.
+    include_str!("../functions/imports.sql"),
+);
+
+/// One line for each version that [`FUNCTIONS`] has had, oldest first: the version, and the SHA-256 of that text.
+const FUNCTION_VERSIONS: &str = include_str!("../functions/versions.txt");
+
+static MIGRATIONS: LazyLock<Vec<Migration>> = LazyLock::new(|| {
+    let frozen = FROZEN.iter().map(|&(version, sql)| Migration {
+        component: COMPONENT,
+        version,
+        sql,
+    });
+    frozen
+        .chain(function_migration(FUNCTION_VERSIONS, FUNCTIONS))
+        .collect()
+});
+
+/// All migrations of the bank, in the order of their versions. The last one defines the functions and views.
+pub fn migrations() -> &'static [Migration] {
+    &MIGRATIONS
+}
+
+/// The migration that applies `functions` under the last of `versions`, and replaces the earlier versions.
+fn function_migration(versions: &str, functions: &str) -> Option<Migration> {
+    let mut versions: Vec<&str> = versions
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_whitespace().next())
+        .collect();
+    let version = versions.pop()?.parse().ok()?;
+
+    let sql = if versions.is_empty() {
+        functions.to_owned()
+    } else {
+        format!("-- dujiang: replaces {}\n{functions}", versions.join(" "))
+    };
+
+    // Migrations are static; this leaks once per process.
+    Some(Migration {
+        component: COMPONENT,
+        version,
+        sql: sql.leak(),
+    })
+}
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for
 /// drills. It has no effect once the unit has accounts.
-pub(crate) fn migrations(schema: &[Migration], day: Date) -> &'static [Migration] {
+pub(crate) fn with_first_day(day: Date) -> &'static [Migration] {
     // Waits for account openings in flight, which hold this lock shared.
     let sql = format!(
         "SELECT pg_advisory_xact_lock(1684826988, 2);
@@ -106,5 +118,69 @@ pub(crate) fn migrations(schema: &[Migration], day: Date) -> &'static [Migration
         version,
         sql: sql.leak(),
     };
-    [schema, &[step]].concat().leak()
+    [migrations(), &[step]].concat().leak()
+}
+
+#[cfg(test)]
+mod tests {
+    use sha2::{Digest as _, Sha256};
+
+    use super::*;
+
+    fn sha256(text: &str) -> String {
+        let bytes = Sha256::digest(text).into_iter();
+        bytes
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<Vec<_>>()
+            .concat()
+    }
+
+    #[test]
+    fn edited_functions_have_a_new_version() {
+        let versions: Vec<i32> = migrations()
+            .iter()
+            .map(|migration| migration.version)
+            .collect();
+        let highest = versions.iter().max().unwrap();
+        let checksum = sha256(FUNCTIONS);
+        assert!(
+            FUNCTION_VERSIONS.ends_with(&format!("\n{highest} {checksum}\n")),
+            "the functions or the migrations have changed; append this line to functions/versions.txt:\n{} {checksum}",
+            highest + 1
+        );
+
+        // A number that both directories use would skip one of the two texts in some databases.
+        for (version, _) in FROZEN {
+            assert!(
+                !FUNCTION_VERSIONS.contains(&format!("\n{version} ")),
+                "functions/versions.txt has used {version}; renumber the migration"
+            );
+        }
+        assert!(versions.is_sorted(), "{versions:?}");
+    }
+
+    #[test]
+    fn new_version_replaces_all_earlier_versions() {
+        let migration = function_migration("# comment\n18 aa\n20 bb\n21 cc\n", "SELECT").unwrap();
+        assert_eq!(
+            (migration.version, migration.sql),
+            (21, "-- dujiang: replaces 18 20\nSELECT")
+        );
+    }
+
+    #[test]
+    fn migrations_of_version_0_1_are_unchanged() {
+        let released: String = FROZEN[..12].iter().map(|(_, sql)| *sql).collect();
+        assert_eq!(
+            sha256(&released),
+            "5932da08f4c2918126e9f994ce6d17f6a4106a74b7eba3e5d11db8d755ebb881"
+        );
+    }
+
+    #[test]
+    fn functions_fit_120_columns() {
+        for line in FUNCTIONS.lines() {
+            assert!(line.chars().count() <= 120, "{line}");
+        }
+    }
 }

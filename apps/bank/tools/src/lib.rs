@@ -2,6 +2,7 @@
 
 pub mod audit;
 mod counterparty;
+pub mod discrepancies;
 pub mod end_of_day;
 pub mod gaps;
 pub mod hooks;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use comfy_table::{Table, presets};
+use dujiang_bank_tools::discrepancies::{self, Selection};
 use dujiang_bank_tools::hooks::Hook;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
@@ -31,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
   dujiang-bank-tools load --rate 100 --duration 60s
   dujiang-bank-tools load --mix within=90,reads=10 --duration 10s -o json
   dujiang-bank-tools verify --complete-history
-  dujiang-bank-tools losses reapply --token gu.jwt --reason order-2031"
+  dujiang-bank-tools discrepancies check --records records.csv"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -69,12 +70,9 @@ enum Command {
     Load(LoadArgs),
     /// Check the ledger's invariants and reconcile it with the journal; exits with 1 on a violation
     Verify(VerifyArgs),
-    /// Resume the writes that a restore or a forced promotion has suspended
+    /// Find and resolve what a restore or a forced promotion has lost; `dujiang report bank discrepancies` has the list
     #[command(subcommand)]
-    Gaps(GapsCommand),
-    /// Book the acknowledged postings of the units' loss reports again, each at most once
-    #[command(subcommand)]
-    Losses(LossesCommand),
+    Discrepancies(DiscrepanciesCommand),
     /// Measure peak throughput through one gateway and print it as JSON
     Saturate(saturate::Args),
     /// Serve a platform hook on stdin and stdout
@@ -82,41 +80,25 @@ enum Command {
 }
 
 #[derive(clap::Subcommand)]
-enum GapsCommand {
-    /// Check the ledger, reconcile it with the records of the channels and payout sources, and report the result to the bank
-    Verify {
-        /// One export of each source (counter, atm, drill, clearing, legacy) and of each other channel, from 24 hours before the loss until now
+enum DiscrepanciesCommand {
+    /// Compare the ledger with the loss reports, update the list of discrepancies, and count them
+    Check {
+        /// Also verify the open gaps against this file, and exit with 1 if that fails. It has one export of each source (counter, atm, drill, clearing, legacy) and of each other channel, from 24 hours before the loss until now
         #[arg(long, value_name = "FILE")]
-        records: PathBuf,
+        records: Option<PathBuf>,
     },
-    /// As an officer of the centre, order the dismissal of all gaps
+    /// As two officers of the centre, book the `lost` postings again, each at most once; exits with 1 if any is left to an officer
+    Book(OfficerArgs),
+    /// As two officers of the centre, dismiss discrepancies; a gap needs a passed verification
     Dismiss {
-        /// File with the officer's access token
-        #[arg(long, value_name = "FILE")]
-        token: PathBuf,
-        /// The reason, for the business journal
-        #[arg(long)]
-        reason: String,
+        /// gap, unconfirmed, unexplained or incomplete for all of that kind, or an ID from the list
+        #[arg(required = true, value_name = "KIND|ID")]
+        selections: Vec<Selection>,
+        #[command(flatten)]
+        officer: OfficerArgs,
     },
-    /// As a second officer, approve those orders; the bank refuses where no verification has passed
-    Approve {
-        /// File with the officer's access token
-        #[arg(long, value_name = "FILE")]
-        token: PathBuf,
-        /// The reason that the first officer has given; no other order is approved
-        #[arg(long)]
-        reason: String,
-    },
-    /// Outside production, take all three steps with test officers and without records
+    /// Outside production, verify and dismiss the gaps with test officers and without records
     Rehearse,
-}
-
-#[derive(clap::Subcommand)]
-enum LossesCommand {
-    /// As an officer of the centre, order the `reapply` rows; exits with 1 if any is left to an officer
-    Reapply(OfficerArgs),
-    /// As a second officer, approve the orders that have this reason and equal a row of the report
-    Approve(OfficerArgs),
 }
 
 #[derive(clap::Args)]
@@ -127,6 +109,15 @@ struct OfficerArgs {
     /// The reason, for the business journal; both officers give the same one
     #[arg(long)]
     reason: String,
+    /// As the second officer, approve what the first officer has ordered with the same command
+    #[arg(long)]
+    approve: bool,
+}
+
+impl OfficerArgs {
+    fn read_token(&self) -> Result<String, Failure> {
+        read_token_file(&self.token).map_err(Failure::file("read", &self.token))
+    }
 }
 
 #[derive(clap::Args)]
@@ -175,8 +166,7 @@ async fn main() -> ExitCode {
     let result = match &cli.command {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
-        Command::Gaps(command) => Box::pin(cli.gaps(command)).await,
-        Command::Losses(command) => Box::pin(cli.losses(command)).await,
+        Command::Discrepancies(command) => Box::pin(cli.discrepancies(command)).await,
         Command::Saturate(args) => {
             async {
                 print(
@@ -248,45 +238,116 @@ impl Cli {
             .await
     }
 
-    async fn gaps(&self, command: &GapsCommand) -> Result<(), Failure> {
-        let environment = self.environment().await?;
-        let read = |file: &Path| read_token_file(file).map_err(Failure::file("read", file));
-
-        let (state, count) = match command {
-            GapsCommand::Verify { records } => {
-                ("verified", gaps::verify(&environment, records).await?)
-            }
-            GapsCommand::Dismiss { token, reason } => (
-                "awaiting approval",
-                gaps::dismiss(&environment, &read(token)?, reason).await?,
-            ),
-            GapsCommand::Approve { token, reason } => (
-                "dismissed",
-                gaps::approve(&environment, &read(token)?, reason).await?,
-            ),
-            GapsCommand::Rehearse => ("dismissed", gaps::rehearse(&environment).await?),
-        };
-        self.print(&count, &format!("gaps {state}: {count}"))
+    /// A client of the platform, which has the loss reports.
+    fn platform(&self, environment: &Environment) -> Result<Client, Failure> {
+        match self.client()? {
+            Some(client) => Ok(client),
+            None => dujiang_hooks::connect(&environment.data, self.identity.as_deref()),
+        }
     }
 
-    async fn losses(&self, command: &LossesCommand) -> Result<(), Failure> {
+    async fn discrepancies(&self, command: &DiscrepanciesCommand) -> Result<(), Failure> {
         let environment = self.environment().await?;
-        let client = match self.client()? {
-            Some(client) => client,
-            None => dujiang_hooks::connect(&environment.data, self.identity.as_deref())?,
-        };
+        match command {
+            DiscrepanciesCommand::Check { records } => {
+                self.check(&environment, records.as_deref()).await
+            }
+            DiscrepanciesCommand::Book(officer) => self.book(&environment, officer).await,
+            DiscrepanciesCommand::Dismiss {
+                selections,
+                officer,
+            } => self.dismiss(&environment, selections, officer).await,
+            DiscrepanciesCommand::Rehearse => {
+                let count = gaps::rehearse(&environment).await?;
+                self.print(&count, &format!("gaps dismissed: {count}"))
+            }
+        }
+    }
 
-        let (LossesCommand::Reapply(args) | LossesCommand::Approve(args)) = command;
-        let token = read_token_file(&args.token).map_err(Failure::file("read", &args.token))?;
-        let (state, result) = match command {
-            LossesCommand::Reapply(_) => (
-                "awaiting approval",
-                gaps::order_reapplication(&client, &environment, &token, &args.reason).await?,
-            ),
-            LossesCommand::Approve(_) => (
+    async fn check(
+        &self,
+        environment: &Environment,
+        records: Option<&Path>,
+    ) -> Result<(), Failure> {
+        // Payments wait for the verification, so it comes first. Its failure must not hide the other evidence.
+        let verification = match records {
+            Some(file) => gaps::verify(environment, file).await.map(Some),
+            None => Ok(None),
+        };
+        let loss_reports = async {
+            discrepancies::check_loss_reports(&self.platform(environment)?, environment).await
+        };
+        let loss_reports = loss_reports.await;
+
+        let mut lines = Vec::new();
+        if let Ok(Some(count)) = verification {
+            lines.push(format!("gaps verified: {count}"));
+        }
+
+        // Without the loss reports, a count would claim too little.
+        if loss_reports.is_ok() {
+            let counts = discrepancies::open_counts(environment).await?;
+            lines.push(format!(
+                "open discrepancies: {}",
+                counts.values().sum::<u64>()
+            ));
+            lines.extend(
+                counts
+                    .iter()
+                    .map(|(kind, count)| format!("  {kind}: {count}")),
+            );
+            self.print(&counts, &lines.join("\n"))?;
+        } else if !lines.is_empty() {
+            eprintln!("{}", lines.join("\n"));
+        }
+
+        verification.and(loss_reports)
+    }
+
+    async fn dismiss(
+        &self,
+        environment: &Environment,
+        selections: &[Selection],
+        officer: &OfficerArgs,
+    ) -> Result<(), Failure> {
+        let token = officer.read_token()?;
+        let reason = &officer.reason;
+        let has_gaps = selections.contains(&Selection::Gaps);
+
+        let mut count;
+        let state;
+        if officer.approve {
+            count =
+                discrepancies::approve_dismissal(environment, selections, &token, reason).await?;
+            if has_gaps {
+                count += gaps::approve(environment, &token, reason).await?;
+            }
+            state = "dismissed";
+        } else {
+            count = discrepancies::order_dismissal(environment, selections, &token, reason).await?;
+            if has_gaps {
+                count += gaps::dismiss(environment, &token, reason).await?;
+            }
+            state = "awaiting approval";
+        }
+
+        self.print(&count, &format!("discrepancies {state}: {count}"))
+    }
+
+    async fn book(&self, environment: &Environment, officer: &OfficerArgs) -> Result<(), Failure> {
+        let client = self.platform(environment)?;
+        let token = officer.read_token()?;
+        let reason = &officer.reason;
+        let (state, result) = if officer.approve {
+            (
                 "booked again",
-                gaps::approve_reapplication(&client, &environment, &token, &args.reason).await?,
-            ),
+                discrepancies::approve_reapplication(&client, environment, &token, reason).await?,
+            )
+        } else {
+            (
+                "awaiting approval",
+                discrepancies::order_reapplication(&client, environment, &token, reason).await?,
+            )
         };
 
         self.print(&result, &format!("postings {state}: {}", result.postings))?;

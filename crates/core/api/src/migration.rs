@@ -1,6 +1,8 @@
 //! The `MigrationSet` kind: the schema migrations that all units of an application should have.
 
 use dujiang_types::{FieldErrors, ScopeLevel};
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -50,11 +52,34 @@ impl Migration {
     }
 
     fn has_directive(&self, word: &str) -> bool {
-        self.sql.lines().any(|line| {
-            line.strip_prefix("-- dujiang:")
-                .is_some_and(|rest| rest.trim() == word)
-        })
+        self.directives().any(|directive| directive == word)
     }
+
+    fn directives(&self) -> impl Iterator<Item = &str> {
+        self.sql
+            .lines()
+            .filter_map(|line| line.strip_prefix("-- dujiang:"))
+            .map(str::trim)
+    }
+}
+
+/// The earlier versions that `migrations` replace, with lines such as `-- dujiang: replaces 18 20`.
+///
+/// This is how an application keeps its functions and views in editable files. It ships all their definitions as one
+/// migration, and after each edit gives that migration a higher version, which replaces the former versions. A replaced
+/// version may leave the `MigrationSet`, and a database that gets the replacement does not need the replaced version.
+pub fn replaced_versions<'a>(migrations: impl IntoIterator<Item = &'a Migration>) -> BTreeSet<i32> {
+    let mut replaced = BTreeSet::new();
+    for migration in migrations {
+        let versions = migration
+            .directives()
+            .filter_map(|directive| directive.strip_prefix("replaces"))
+            .flat_map(str::split_whitespace)
+            .filter_map(|word| word.parse::<i32>().ok());
+        replaced.extend(versions.filter(|version| *version < migration.version));
+    }
+
+    replaced
 }
 
 impl Kind for MigrationSetSpec {

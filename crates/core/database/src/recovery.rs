@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::migration::Migration;
+use dujiang_api::migration::{Migration, replaced_versions};
 use dujiang_types::SlotRange;
 use jiff::Timestamp;
 
@@ -91,6 +91,7 @@ pub fn check_alone(
 }
 
 /// The migrations among `known` that take a copy from `applied` to `wanted`, in order. Both map versions to checksums.
+/// A version that another wanted migration replaces is skipped.
 ///
 /// # Errors
 /// If the text of one is not known any more, or the copy has applied another under its version.
@@ -99,8 +100,14 @@ pub fn missing_migrations(
     wanted: &BTreeMap<i32, String>,
     known: &[Migration],
 ) -> Result<Vec<Migration>, RecoveryError> {
+    let replacements = known
+        .iter()
+        .filter(|migration| wanted.contains_key(&migration.version));
+    let replaced = replaced_versions(replacements);
+
     wanted
         .iter()
+        .filter(|(version, _)| !replaced.contains(version))
         .filter(|&(version, sum)| applied.get(version) != Some(sum))
         .map(|(&version, sum)| {
             known
@@ -183,6 +190,20 @@ mod tests {
         assert_eq!(check("5-9", 90), Err(RecoveryError::Discarded));
         assert_eq!(check("5-9", 50), Ok(()));
         assert_eq!(check("0-4", 90), Ok(()));
+    }
+
+    #[test]
+    fn skips_only_versions_whose_replacement_is_wanted() {
+        let known = [Migration {
+            version: 2,
+            sql: "-- dujiang: replaces 1 2 x".to_owned(),
+        }];
+        let backup = BTreeMap::new();
+        let mut wanted = BTreeMap::from([(1, "lost text".to_owned())]);
+        assert!(missing_migrations(&backup, &wanted, &known).is_err());
+
+        wanted.insert(2, checksum(&known[0]));
+        assert_eq!(missing_migrations(&backup, &wanted, &known).unwrap(), known);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::HEXLOWER;
-use dujiang_api::migration::Migration;
+use dujiang_api::migration::{Migration, replaced_versions};
 use dujiang_types::UnitId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -85,13 +85,29 @@ pub fn differences(expected: &SchemaObjects, actual: &SchemaObjects) -> Vec<Stri
     names.into_iter().filter_map(describe).collect()
 }
 
+/// A state without the applied versions that another applied migration replaces. An old unit has those versions and a new
+/// unit does not, although both have the same schema.
+fn without_replaced(state: &SchemaState, desired: &[Migration]) -> SchemaState {
+    let applied = desired
+        .iter()
+        .filter(|migration| state.applied.contains_key(&migration.version));
+    let replaced = replaced_versions(applied);
+
+    let mut state = state.clone();
+    state
+        .applied
+        .retain(|version, _| !replaced.contains(version));
+    state
+}
+
 /// The drift of every unit. Of equally common schemas, that of the first unit is the reference.
 pub fn drift<E: std::fmt::Display>(
     units: &BTreeMap<UnitId, Result<SchemaState, E>>,
     desired: &[Migration],
 ) -> BTreeMap<UnitId, SchemaDrift> {
-    let mut counts = Vec::<(&SchemaState, usize)>::new();
+    let mut counts = Vec::<(SchemaState, usize)>::new();
     for state in units.values().flatten() {
+        let state = without_replaced(state, desired);
         match counts.iter_mut().find(|(other, _)| *other == state) {
             Some((_, count)) => *count += 1,
             None => counts.push((state, 1)),
@@ -104,10 +120,11 @@ pub fn drift<E: std::fmt::Display>(
             ..SchemaDrift::default()
         },
         Ok(state) => {
+            let applied = without_replaced(state, desired).applied;
             let peers = counts
                 .iter()
                 .rev()
-                .filter(|(other, _)| other.applied == state.applied);
+                .filter(|(other, _)| other.applied == applied);
             let reference = peers
                 .max_by_key(|(_, count)| *count)
                 .map_or(state, |(other, _)| other);
@@ -128,6 +145,36 @@ pub fn drift<E: std::fmt::Display>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compares_a_unit_that_never_had_a_replaced_version() {
+        let desired = [Migration {
+            version: 2,
+            sql: "-- dujiang: replaces 1".to_owned(),
+        }];
+        let unit = |name: &str, versions: &[i32], body: &str| {
+            let sum = |version: &i32| (*version, checksum(&desired[0]));
+            let state = SchemaState {
+                applied: versions.iter().map(sum).collect(),
+                objects: SchemaObjects::from([("function f".to_owned(), body.to_owned())]),
+            };
+            (
+                UnitId::new(name.to_owned()).unwrap(),
+                Ok::<_, String>(state),
+            )
+        };
+
+        let units = BTreeMap::from([
+            unit("a", &[1, 2], "new"),
+            unit("b", &[2], "tampered"),
+            unit("c", &[1], "old"),
+        ]);
+        let differences: Vec<usize> = drift(&units, &desired)
+            .values()
+            .map(|drift| drift.differences.len())
+            .collect();
+        assert_eq!(differences, [0, 1, 0]);
+    }
 
     #[test]
     fn reports_pending_edited_and_manual_changes() {

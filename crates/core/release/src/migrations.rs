@@ -1,6 +1,6 @@
 //! Orders a release's schema migrations around its rollout: expand before it, contract after it.
 
-use dujiang_api::migration::Migration;
+use dujiang_api::migration::{Migration, replaced_versions};
 
 /// A release that would break the order of expand and contract migrations.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +47,17 @@ pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(
     }
 }
 
+/// Removes from a release's migrations what the databases have replaced, so that a rollback keeps the newer definitions.
+///
+/// `stored` is the application's `MigrationSet`, and `applied` is the highest version that all units have.
+pub fn remove_replaced(release: &mut Vec<Migration>, stored: &[Migration], applied: i32) {
+    let replacements = stored
+        .iter()
+        .filter(|migration| migration.version <= applied);
+    let replaced = replaced_versions(replacements);
+    release.retain(|migration| !replaced.contains(&migration.version));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,6 +79,19 @@ mod tests {
                 sql: sql(kind),
             })
             .collect()
+    }
+
+    #[test]
+    fn older_release_does_not_put_back_a_replaced_migration() {
+        let mut stored = migrations("eee");
+        stored.remove(1);
+        stored[1].sql = "-- dujiang: replaces 2".to_owned();
+
+        for (applied, expected) in [(2, "ee"), (3, "e")] {
+            let mut release = migrations("ee");
+            remove_replaced(&mut release, &stored, applied);
+            assert_eq!(release, migrations(expected));
+        }
     }
 
     #[test]

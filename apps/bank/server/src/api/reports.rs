@@ -357,8 +357,8 @@ fn verdict(balanced: bool, open_discrepancies: i64) -> (ReportStatus, Text) {
         (true, open) => (
             ReportStatus::Failed,
             Text::new(
-                format!("Open discrepancies of a restore: {open}; see the report `restores`"),
-                format!("数据恢复遗留 {open} 笔未处理差错，详见“数据恢复”报表"),
+                format!("Open discrepancies: {open}; see the report `discrepancies`"),
+                format!("有 {open} 笔未处理差错，详见“差错”报表"),
             ),
         ),
         (false, _) => (

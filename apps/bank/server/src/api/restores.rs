@@ -1,8 +1,8 @@
-//! Endpoints to read what restores of a unit have discarded, and to resolve their discrepancies.
+//! Endpoints to read what restores of a unit have discarded, and to feed and resolve its list of discrepancies.
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_bank_domain::{BankCode, Money};
+use dujiang_bank_domain::{BankCode, FINDING_TEXT_BYTES_MAX, Money};
 use dujiang_sdk::{Code, Failure, Rejection, Reply, Transaction, TransactionBody, Write};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,15 +16,18 @@ use crate::common::rows::currency_of;
 use crate::operations::discrepancies::{
     DiscrepancyResolution, GapVerification, ResolvedDiscrepancy,
 };
+use crate::operations::findings::{ChangedFindings, FindingChanges};
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
 /// Maximum length of each list.
 pub(super) const LISTED_MAX: i64 = 200;
 
+/// What suspends the unit comes first, and the many findings of a check come last.
 const DISCREPANCIES: &str = "
-    SELECT discrepancy::text AS id, restore, kind, account, amount_minor, currency, count(*) OVER () AS total FROM discrepancies
-    WHERE resolution IS NULL AND ($2::text IS NULL OR responsible_member(account) = $2) ORDER BY discrepancy LIMIT $1";
+    SELECT discrepancy::text AS id, coalesce(restore, '') AS restore, kind, account, amount_minor, currency, detail, count(*) OVER () AS total
+    FROM discrepancy_list WHERE $2::text IS NULL OR member = $2
+    ORDER BY kind NOT IN ('gap', 'mismatch'), restore IS NULL, kind, discrepancy LIMIT $1";
 /// A new unit of a split inherits the rows of the old one's restores, but not their records.
 const RESTORES: &str = "
     SELECT restore, restored_to, is_complete, obstacle,
@@ -33,7 +36,7 @@ const RESTORES: &str = "
     FROM restores WHERE at >= ALL (SELECT at FROM splits WHERE inherited_through IS NOT NULL) ORDER BY at DESC LIMIT $1";
 const DISCARDED: &str = "
     SELECT key AS id, restore, kind, record ->> 'account' AS account, (record ->> 'amount_minor')::bigint AS amount_minor,
-        record ->> 'currency' AS currency
+        record ->> 'currency' AS currency, NULL::text AS detail
     FROM discarded_records WHERE restore = (SELECT restore FROM restores ORDER BY at DESC LIMIT 1) ORDER BY kind, key LIMIT $1";
 
 /// The restores of a unit. Each list has at most 200 items.
@@ -41,7 +44,7 @@ const DISCARDED: &str = "
 pub(super) struct UnitRestores {
     /// The number of open discrepancies, including unlisted ones.
     pub(super) open_discrepancies: i64,
-    /// Open discrepancies. A positive amount is owed to the customer.
+    /// Open discrepancies. For `cash` and `unreconciled`, a positive amount is owed to the customer.
     pub(super) discrepancies: Vec<RestoreItem>,
     /// Newest first. Only the centre sees them.
     pub(super) restores: Vec<RestoreSummary>,
@@ -72,14 +75,17 @@ pub(super) struct RestoreSummary {
 pub(super) struct RestoreItem {
     /// Its ID or number.
     pub(super) id: String,
-    /// The platform's operation.
+    /// The platform's operation; empty for a finding of a check.
     pub(super) restore: String,
-    /// Of a discrepancy: `unreconciled`, `cash`, `gap` or `mismatch`. Of a record: its type, such as `posting` or `account`.
+    /// Of a discrepancy: `unreconciled`, `cash`, `gap`, `mismatch` or a `FindingKind`. Of a record: its type, such as `posting` or `account`.
     pub(super) kind: String,
     /// The account that it concerns, which may no longer exist.
     pub(super) account: Option<String>,
     /// Amount.
     pub(super) amount: Option<Money>,
+    /// What the evidence of a finding says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) detail: Option<String>,
 }
 
 impl RestoreItem {
@@ -95,6 +101,7 @@ impl RestoreItem {
             kind: row.try_get("kind")?,
             account: row.try_get("account")?,
             amount,
+            detail: row.try_get("detail")?,
         })
     }
 }
@@ -167,10 +174,11 @@ pub(super) async fn list_restores(
 }
 
 /// Books or dismisses a discrepancy, and lifts its block. A gap or a mismatch requires a passed verification and two officers.
+/// A finding of a loss report can only be dismissed, by two officers of the centre.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/discrepancies/{discrepancy}/resolution", tag = "restores", request_body = ResolutionRequest,
     params(
-        ("account" = String, Path, description = "The discrepancy's account; for a gap, any account number of the unit"),
+        ("account" = String, Path, description = "The discrepancy's account; for a gap or a finding, any account number of the unit"),
         ("discrepancy" = String, Path, description = "Discrepancy ID"),
     ),
     responses(
@@ -211,7 +219,7 @@ pub(super) async fn resolve_discrepancy(
     Ok(access.execute(&write.key, task).await?)
 }
 
-/// Records the result of `dujiang-bank-tools gaps verify` for an open gap or mismatch, in place of any earlier one.
+/// Records the result of `dujiang-bank-tools discrepancies check --records` for an open gap or mismatch, in place of any earlier one.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/discrepancies/{discrepancy}/verification", tag = "restores", request_body = GapVerification,
     params(
@@ -231,6 +239,31 @@ pub(super) async fn record_verification(
         account: input::routed_account(&access, &account)?,
         discrepancy: input::posting(&discrepancy)?,
         result: write.body,
+    };
+    Ok(access.execute(&write.key, task).await?)
+}
+
+/// Adds what `dujiang-bank-tools discrepancies check` has found to the unit's discrepancies, and closes earlier findings.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/discrepancies", tag = "restores", request_body = FindingChanges,
+    params(("account" = String, Path, description = "Any account number of the unit")),
+    responses((status = 201, description = "Recorded", body = ChangedFindings)),
+)]
+pub(super) async fn change_findings(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<FindingChanges>,
+) -> Result<Reply, Rejection> {
+    for finding in &write.body.add {
+        let concerned = finding.account.as_deref().unwrap_or_default();
+        input::line("account", concerned, FINDING_TEXT_BYTES_MAX)?;
+        input::line("reference", &finding.reference, FINDING_TEXT_BYTES_MAX)?;
+        input::line("detail", &finding.detail, FINDING_TEXT_BYTES_MAX)?;
+    }
+
+    let task = Task::Findings {
+        account: input::routed_account(&access, &account)?,
+        changes: write.body,
     };
     Ok(access.execute(&write.key, task).await?)
 }

@@ -1,4 +1,6 @@
-//! The bank-wide report of restores, their discarded records and their open discrepancies.
+//! The bank-wide list of open discrepancies, whatever their evidence, with the restores and their discarded records.
+
+use std::collections::BTreeSet;
 
 use axum::{Extension, Json};
 use dujiang_sdk::{InstanceContext, Rejection};
@@ -8,7 +10,66 @@ use http::HeaderMap;
 use super::reports::{UnitResponses, amount, column, incomplete, query_units};
 use super::restores::{LISTED_MAX, RestoreItem, UnitRestores};
 
-/// Reports what restores have discarded, and the discrepancies that await a correction.
+/// The remedy for each kind of discrepancy, in English and in Chinese.
+const NEXT_STEPS: &[(&str, &str, &str)] = &[
+    (
+        "gap",
+        "gap: have the channels repeat their requests, run `dujiang-bank-tools discrepancies check --records FILE`, and dismiss the gap",
+        "数据缺口：请各渠道重发请求，运行 `dujiang-bank-tools discrepancies check --records FILE`，再解除缺口",
+    ),
+    (
+        "mismatch",
+        "mismatch: correct what `dujiang verify` or this report names, and then close the mismatch like a gap",
+        "历史账务不符：更正 `dujiang verify` 或本报表指出的问题，再按数据缺口的步骤解除",
+    ),
+    (
+        "cash",
+        "cash: book the amount if the till's journal confirms it, and otherwise dismiss the discrepancy",
+        "现金：柜面流水确认后补记，否则撤销该差错",
+    ),
+    (
+        "unreconciled",
+        "unreconciled: book the amount once the account can take it, or book it to another account",
+        "未入账：账户可以入账后补记，或记入其他账户",
+    ),
+    (
+        "lost",
+        "lost: run `dujiang-bank-tools discrepancies book`, and then check again",
+        "已确认但丢失：运行 `dujiang-bank-tools discrepancies book`，再重新检查",
+    ),
+    (
+        "unconfirmed",
+        "unconfirmed: have the channel repeat the request if its client saw a success, and otherwise dismiss the discrepancy",
+        "丢失且结果未知：如果客户已得到成功应答，请渠道重发请求，否则撤销该差错",
+    ),
+    (
+        "unexplained",
+        "unexplained: review the tables that `dujiang unit losses` names, and dismiss the discrepancy",
+        "无记录的事务：核查 `dujiang unit losses` 列出的表，再撤销该差错",
+    ),
+    (
+        "incomplete",
+        "incomplete: check again when the hosts are back; dismiss the discrepancy only if they are destroyed",
+        "丢失报告不完整：主机恢复后重新检查；仅在主机已损毁时撤销该差错",
+    ),
+    (
+        "unbooked",
+        "unbooked: have the channel repeat the request, and check the exports again",
+        "账本缺记：请渠道重发请求，再重新核验导出文件",
+    ),
+    (
+        "unexported",
+        "unexported: get a complete export from the source, and check the exports again",
+        "导出文件缺记：向来源系统索取完整的导出文件，再重新核验",
+    ),
+    (
+        "violation",
+        "violation: correct the ledger, and check the exports again",
+        "账本异常：更正账本，再重新核验导出文件",
+    ),
+];
+
+/// Lists the discrepancies that await a correction, and what restores have discarded.
 #[utoipa::path(
     get, path = "/v1/reports/restores", tag = "reports",
     responses((status = 200, description = "Open discrepancies, restores and discarded records", body = AppReport)),
@@ -28,7 +89,7 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
         "最近一次恢复丢弃的记录",
     ));
     let mut restores = restore_table();
-    let mut notes: Vec<Text> = Vec::new();
+    let mut notes = next_steps(responses);
     let mut open = 0;
 
     for (name, unit) in responses {
@@ -52,8 +113,8 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
         let last_discarded = unit.restores.first().map_or(0, |last| last.discarded);
         if last_discarded.max(unit.open_discrepancies) > LISTED_MAX {
             notes.push(Text::new(
-                format!("{name}: the lists end after {LISTED_MAX} rows; the tables discrepancies and discarded_records have all"),
-                format!("{name}：仅列出前 {LISTED_MAX} 行，完整内容见 discrepancies 表和 discarded_records 表"),
+                format!("{name}: the lists end after {LISTED_MAX} rows; the view discrepancy_list and the table discarded_records have all"),
+                format!("{name}：仅列出前 {LISTED_MAX} 行，完整内容见 discrepancy_list 视图和 discarded_records 表"),
             ));
         }
     }
@@ -81,6 +142,21 @@ fn report(responses: &UnitResponses<UnitRestores>) -> AppReport {
         notes,
         tables,
     }
+}
+
+/// One note for each kind of open discrepancy, which says how to resolve that kind.
+fn next_steps(responses: &UnitResponses<UnitRestores>) -> Vec<Text> {
+    let units = responses.values().flatten();
+    let kinds: BTreeSet<&str> = units
+        .flat_map(|unit| &unit.discrepancies)
+        .map(|item| item.kind.as_str())
+        .collect();
+
+    NEXT_STEPS
+        .iter()
+        .filter(|(kind, ..)| kinds.contains(kind))
+        .map(|(_, en, zh)| Text::new(*en, *zh))
+        .collect()
 }
 
 fn restore_table() -> ReportTable {
@@ -127,6 +203,7 @@ fn item_table(title: Text) -> ReportTable {
             column("ID", "编号", false),
             column("Account", "账号", false),
             column("Amount", "金额", true),
+            column("Evidence", "依据", false),
         ],
         rows: Vec::new(),
         footer: Vec::new(),
@@ -146,6 +223,7 @@ fn item_rows(unit: &str, items: &[RestoreItem]) -> Vec<Vec<Text>> {
             item.id.as_str().into(),
             item.account.as_deref().unwrap_or("-").into(),
             money.as_deref().unwrap_or("-").into(),
+            item.detail.as_deref().unwrap_or(&item.restore).into(),
         ]
     });
     rows.collect()
@@ -157,6 +235,13 @@ fn kind_name(kind: &str) -> Text {
         "cash" => "现金",
         "gap" => "数据缺口",
         "mismatch" => "历史账务不符",
+        "lost" => "已确认但丢失",
+        "unconfirmed" => "丢失且结果未知",
+        "unexplained" => "无记录的事务",
+        "incomplete" => "丢失报告不完整",
+        "unbooked" => "账本缺记",
+        "unexported" => "导出文件缺记",
+        "violation" => "账本异常",
         "posting" => "记账",
         "hold" => "预授权",
         "account" => "账户",

@@ -57,6 +57,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(restores::list_restores))
         .routes(routes!(restores::resolve_discrepancy))
         .routes(routes!(restores::record_verification))
+        .routes(routes!(restores::change_findings))
         .routes(routes!(lost_postings::reapply))
         .routes(routes!(receivables::list))
         .routes(routes!(

@@ -42,7 +42,7 @@ pub(super) struct TrialBalanceReport {
     pub(super) day: Date,
     /// True if every ledger balances. False indicates corruption and needs immediate investigation.
     pub(super) balanced: bool,
-    /// The discrepancies of restores that await a correction now. Until then, balances may be wrong.
+    /// The discrepancies of restores and forced promotions that await a correction now. Until then, balances may be wrong.
     #[serde(default)]
     pub(super) open_discrepancies: i64,
     /// By member, branch and currency.

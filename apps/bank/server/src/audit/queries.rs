@@ -68,7 +68,7 @@ const ACCOUNTS: &str = "
         )) END AS takeover,
         coalesce(imports.state <> 'live' AND NOT is_unloaded
             OR (SELECT max(day) FROM closed_days) BETWEEN started_on AND current_on - 1, false) AS is_unverifiable,
-        import_id IS NOT NULL AND (is_unloaded OR accounts.state = 'closed' AND blocks & 3 = 3 AND contract IS NULL
+        import_id IS NOT NULL AND (is_unloaded OR accounts.state = 'closed' AND is_bank_managed(blocks) AND contract IS NULL
             AND NOT EXISTS (SELECT FROM repayment_schedule WHERE account = accounts.account OFFSET 0)) AS is_void
     FROM accounts LEFT JOIN imports USING (import_id) LEFT JOIN deposit_state USING (account) LEFT JOIN loan_agreements USING (account)
         LEFT JOIN repaid USING (account) LEFT JOIN contracts USING (account)";

@@ -55,7 +55,7 @@ const DELETE_CONTRACTS: &str = "
     WITH deposits AS (DELETE FROM time_deposits WHERE account = ANY($1)) DELETE FROM repayment_schedule WHERE account = ANY($1)";
 /// A loan's limit stays at its highest principal. The bank computes interest from the day of an account's last record.
 const UPDATE: &str = "
-    UPDATE accounts SET limit_minor = CASE WHEN blocks & 3 = 3 THEN accounts.limit_minor ELSE new.limit_minor END,
+    UPDATE accounts SET limit_minor = CASE WHEN is_bank_managed(blocks) THEN accounts.limit_minor ELSE new.limit_minor END,
         imported_interest_minor = new.interest, state = new.state, opened_on = $5::date
     FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::text[]) AS new (account, limit_minor, interest, state)
     WHERE accounts.account = new.account AND accounts.account = ANY($1)";

@@ -29,7 +29,7 @@ const FIELDS: &[&str] = &[
 ];
 
 const ACCOUNTS: &str = "
-    SELECT account, currency FROM accounts WHERE account = ANY($1) AND blocks & 3 = 0 ORDER BY account FOR NO KEY UPDATE";
+    SELECT account, currency FROM accounts WHERE account = ANY($1) AND is_customer_operated(blocks) ORDER BY account FOR NO KEY UPDATE";
 /// The reference is the block's note. No officer's ID has a space. A lifted block stays as it is, and is a break if it differs.
 const UPSERT: &str = "
     INSERT INTO account_blocks (account, block, note, scope, reason, amount_minor, from_day, until_day, placed_by, lifted_by, lifted_at)

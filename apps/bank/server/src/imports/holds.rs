@@ -18,7 +18,7 @@ use crate::common::rows::currency_of;
 pub(super) const DEFAULT_STATE: &str = "open";
 
 const ACCOUNTS: &str = "
-    SELECT account, currency FROM accounts WHERE account = ANY($1) AND state <> 'closed' AND blocks & 3 = 0
+    SELECT account, currency FROM accounts WHERE account = ANY($1) AND state <> 'closed' AND is_customer_operated(blocks)
     ORDER BY account FOR NO KEY UPDATE";
 const STORED: &str = "
     SELECT hold, legacy_number, customer, text, amount_minor, holds.currency, holds.state = 'open' AS is_open,

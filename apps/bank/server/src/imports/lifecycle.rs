@@ -35,7 +35,7 @@ const IS_BUSY: &str = "
     UNION ALL SELECT WHERE has_open_gap()";
 /// Before the cutover, ended holds count too: each one in the extract would otherwise hide a surplus open one.
 const COUNTS: &str = "
-    SELECT CASE WHEN blocks & 3 = 0 THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
+    SELECT CASE WHEN is_customer_operated(blocks) THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
     FROM accounts WHERE import_id = $1 GROUP BY 1
     UNION ALL SELECT 'number', count(*) FROM legacy_numbers WHERE import_id = $1
     UNION ALL SELECT 'block', count(*) FROM account_blocks JOIN accounts USING (account) WHERE import_id = $1 AND placed_by = 'legacy system'

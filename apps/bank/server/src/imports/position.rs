@@ -32,7 +32,7 @@ pub(super) const MIGRATION: &str = "300106";
 /// Subledger rows exist only from the first end of day on. A preloaded account stays on the day of its last record.
 const ACCOUNTS: &str = "
     SELECT account, import_id, legacy_number, customer, member, branch, product, currency, state, limit_minor, balance_minor,
-        held_minor, opened_on, imported_interest_minor, blocks & 3 = 3 AS is_managed,
+        held_minor, opened_on, imported_interest_minor, is_bank_managed(blocks) AS is_managed,
         CASE WHEN import_id IN (SELECT import_id FROM preloaded_imports) THEN opened_on ELSE day END AS day,
         CASE WHEN opened_on < day THEN (
             SELECT booked_minor - settled_interest_minor FROM deposit_state WHERE deposit_state.account = found.account

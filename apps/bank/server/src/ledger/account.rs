@@ -18,6 +18,7 @@ use crate::common::rows::parse_account_number;
 use crate::policy::principal::Owner;
 
 /// Bits of `accounts.blocks`: the product forbids customer debits or credits; restrictions must be loaded.
+/// `functions/accounts.sql` names the same bits for queries.
 const BLOCKED_OUT: i16 = 1;
 const BLOCKED_IN: i16 = 2;
 const RESTRICTED: i16 = 4;

@@ -1,4 +1,4 @@
-//! Resolves the discrepancies that a restore has left. The booking itself is in `migrations/010_restores.sql`.
+//! Resolves the discrepancies that a restore or a forced promotion has left. The booking itself is in `functions/discrepancies.sql`.
 
 use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use super::findings;
 use crate::common::business_day::open_day;
 use crate::common::rows::enum_to_text;
 
-/// A gap has no account, so the one in the request only selects the unit.
-const RESPONSIBLE_MEMBER: &str = "
-    SELECT responsible_member(CASE WHEN NOT EXISTS (SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL) THEN $2::text END)";
-const GAP: &str = "SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL";
+const RESPONSIBLE_MEMBER: &str = "SELECT responsible_member($1)";
+const NEEDS_RECOVERY_OFFICERS: &str = "
+    SELECT FROM discrepancies WHERE discrepancy = $1 AND account IS NULL UNION ALL SELECT FROM findings WHERE finding = $1";
 const LOCK: &str = "
     SELECT resolution IS NOT NULL FROM discrepancies WHERE discrepancy = $1 AND coalesce(account = $2, true) FOR UPDATE";
 const RECORD_VERIFICATION: &str = "
@@ -75,21 +75,25 @@ impl GapVerification {
     }
 }
 
-/// The member whose officers and channels may resolve a discrepancy.
+/// The member whose officers and channels may resolve the discrepancies of an account.
 pub(crate) async fn responsible_member(
     tx: &Transaction,
     account: AccountNumber,
-    discrepancy: Uuid,
 ) -> Result<String, Failure> {
     let row = tx
-        .query_one(RESPONSIBLE_MEMBER, &[&discrepancy, &account.to_string()])
+        .query_one(RESPONSIBLE_MEMBER, &[&account.to_string()])
         .await?;
     Ok(row.try_get(0)?)
 }
 
-/// Whether a discrepancy suspends the whole unit: a gap or a mismatch.
-pub(crate) async fn is_gap(tx: &Transaction, discrepancy: Uuid) -> Result<bool, Failure> {
-    Ok(tx.query_opt(GAP, &[&discrepancy]).await?.is_some())
+/// Whether only the centre's officers with `gaps:dismiss` may resolve a discrepancy: a gap, a mismatch or a finding.
+/// The account in such a request only selects the unit.
+pub(crate) async fn needs_recovery_officers(
+    tx: &Transaction,
+    discrepancy: Uuid,
+) -> Result<bool, Failure> {
+    let rows = tx.query(NEEDS_RECOVERY_OFFICERS, &[&discrepancy]).await?;
+    Ok(!rows.is_empty())
 }
 
 pub(crate) struct ResolveDiscrepancy<'a> {
@@ -101,6 +105,23 @@ pub(crate) struct ResolveDiscrepancy<'a> {
     pub(crate) officer: Option<&'a str>,
 }
 
+impl ResolveDiscrepancy<'_> {
+    async fn dismiss_finding(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        // A correction would have a new key, so the channel's retry would book the posting a second time.
+        if self.resolution == DiscrepancyResolution::Book {
+            let detail = "a lost posting is booked only under its original key; run `dujiang-bank-tools discrepancies book`";
+            return Err(Failure::rejected(Code::Rejected, detail));
+        }
+
+        findings::dismiss(tx, self.discrepancy, self.officer).await?;
+        let resolved = ResolvedDiscrepancy {
+            discrepancy: self.discrepancy,
+            posting: None,
+        };
+        StoredResponse::json(StatusCode::CREATED, &resolved)
+    }
+}
+
 impl TransactionBody for ResolveDiscrepancy<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
@@ -108,6 +129,10 @@ impl TransactionBody for ResolveDiscrepancy<'_> {
         open_day(tx).await?;
 
         let discrepancy = self.discrepancy;
+        if findings::lock_for_dismissal(tx, discrepancy).await? {
+            return self.dismiss_finding(tx).await;
+        }
+
         let account = self.account.to_string();
         let Some(row) = tx.query_opt(LOCK, &[&discrepancy, &account]).await? else {
             let detail = "the account has no discrepancy with this ID";
@@ -161,7 +186,7 @@ fn rejection(code: &str) -> Failure {
         ),
         "restore.gap_unverified" => (
             BankCode::GapUnverified,
-            "the gap has no passed verification, or a payout was reversed since; run `dujiang-bank-tools gaps verify`, and approve again with a new key",
+            "the gap has no passed verification, or a payout was reversed since; run `dujiang-bank-tools discrepancies check --records FILE`, and approve again with a new key",
         ),
         _ => return Failure::internal(format!("unknown error code {code:?}")),
     };

@@ -8,6 +8,7 @@ pub(crate) mod customers;
 pub(crate) mod cut_off;
 pub(crate) mod discrepancies;
 pub(crate) mod exchange;
+pub(crate) mod findings;
 pub(crate) mod lending;
 pub(crate) mod lost_postings;
 pub(crate) mod members;

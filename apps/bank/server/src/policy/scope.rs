@@ -207,9 +207,11 @@ impl Scope {
             | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => {
                 Self::ImportsWrite
             }
-            ("POST", "accounts/{account}/discrepancies/{discrepancy}/verification") => {
-                Self::GapsVerify
-            }
+            (
+                "POST",
+                "accounts/{account}/discrepancies"
+                | "accounts/{account}/discrepancies/{discrepancy}/verification",
+            ) => Self::GapsVerify,
             ("POST", "accounts/{account}/legacy-credits") => Self::LegacyCredits,
             ("POST", "accounts/{account}/pacs.008") => Self::Clearing,
             _ => return None,

@@ -12,7 +12,9 @@ use super::task::Task;
 use crate::common::chart::CENTRE;
 use crate::common::errors::{account_not_found, forbidden};
 use crate::common::rows::{currency_of, parse_account_number};
-use crate::operations::discrepancies::{DiscrepancyResolution, is_gap, responsible_member};
+use crate::operations::discrepancies::{
+    DiscrepancyResolution, needs_recovery_officers, responsible_member,
+};
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
 use crate::operations::staff::{self, LOCK_STAFF, OfficerChange};
@@ -173,14 +175,15 @@ impl Task {
                 discrepancy,
                 ..
             } => {
-                if is_gap(tx, *discrepancy).await? {
+                if needs_recovery_officers(tx, *discrepancy).await? {
                     principal
                         .require(Scope::GapsDismiss)
                         .map_err(Failure::Rejected)?;
+                    Resource::Member(CENTRE)
+                } else {
+                    responsible = responsible_member(tx, *account).await?;
+                    Resource::Member(&responsible)
                 }
-
-                responsible = responsible_member(tx, *account, *discrepancy).await?;
-                Resource::Member(&responsible)
             }
             Self::Reapplication(_) => {
                 require_recovery_officer(principal)?;
@@ -349,6 +352,7 @@ impl Task {
             | Self::Waiver(_)
             | Self::DiscrepancyResolution { .. }
             | Self::Reapplication(_)
+            | Self::Findings { .. }
             | Self::GapVerification { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
             Self::SuspenseRelease { item, to, .. } => {
                 let business = if to.is_some() {

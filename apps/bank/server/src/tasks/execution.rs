@@ -292,6 +292,7 @@ impl Task {
                 .await
             }
             Self::Reapplication(lost) => lost.reapply(tx, unit).await,
+            Self::Findings { changes, .. } => changes.apply(tx).await,
             Self::GapVerification {
                 discrepancy,
                 result,

@@ -20,6 +20,7 @@ use crate::operations::catalog::{LaunchRequest, RateRequest, TableRequest};
 use crate::operations::customers::kyc::{DocumentRequest, RelationRequest};
 use crate::operations::discrepancies::{DiscrepancyResolution, GapVerification};
 use crate::operations::exchange::rates::ExchangeRateRequest;
+use crate::operations::findings::FindingChanges;
 use crate::operations::lending::credit_lines::OpenCreditLine;
 use crate::operations::lending::disbursement::DisburseLoan;
 use crate::operations::lost_postings::LostPosting;
@@ -175,6 +176,11 @@ pub(crate) enum Task {
         discrepancy: Uuid,
         result: GapVerification,
     },
+    /// A check adds and closes findings. The account only selects the unit.
+    Findings {
+        account: AccountNumber,
+        changes: FindingChanges,
+    },
     /// A posting of the loss report is booked again.
     Reapplication(LostPosting),
     /// An identity document is added.
@@ -322,6 +328,7 @@ impl Task {
             | Self::Waiver(WaiveCharge { account, .. })
             | Self::DiscrepancyResolution { account, .. }
             | Self::GapVerification { account, .. }
+            | Self::Findings { account, .. }
             | Self::Reapplication(LostPosting { account, .. })
             | Self::Suspense { account, .. }
             | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
@@ -374,6 +381,7 @@ impl Task {
             Self::SuspenseRelease { .. } => "suspense_release",
             Self::DiscrepancyResolution { .. } => "discrepancy_resolution",
             Self::GapVerification { .. } => "gap_verification",
+            Self::Findings { .. } => "findings",
             Self::Reapplication(_) => "reapplication",
             Self::Document { .. } => "document",
             Self::Relation { .. } => "relation",
@@ -409,6 +417,7 @@ impl Task {
                 | Self::EndOfDayRetry
                 | Self::DiscrepancyResolution { .. }
                 | Self::GapVerification { .. }
+                | Self::Findings { .. }
                 | Self::Document { .. }
                 | Self::Relation { .. }
                 | Self::RelationEnd { .. }

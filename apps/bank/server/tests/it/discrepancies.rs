@@ -94,6 +94,84 @@ async fn reports_fail_until_each_discrepancy_is_resolved_once() {
 }
 
 #[tokio::test]
+async fn lists_all_evidence_together_and_needs_the_centre_to_dismiss_a_finding() {
+    let world = World::new(1).await;
+    let account = world.account(0, 0, 0).await;
+    staff(&world).await;
+    let admin = world.units[0].postgres.admin().await;
+    let cash = cash_discrepancy(&world, &account, 700).await;
+
+    let path = format!("/v1/accounts/{account}/discrepancies");
+    let checker = tokens::token("channel", "0000", "tests");
+    let add = ["lost", "unbooked"].map(|kind| {
+        json!({"kind": kind, "reference": "p", "account": account, "amount": amount(500), "detail": "key k1"})
+    });
+    let change = async |close: &[&str]| {
+        let body = json!({"add": add, "close": close});
+        world.post_as(&checker, &path, body).await.body
+    };
+    let listed = async |token: &str| -> Vec<serde_json::Value> {
+        let unit = format!("/v1/accounts/{account}/restores");
+        serde_json::from_value(world.get_as(token, &unit).await.body["discrepancies"].take())
+            .unwrap()
+    };
+    let hook = async || -> i64 {
+        admin
+            .query_one("SELECT open_discrepancies()", &[])
+            .await
+            .unwrap()
+            .get(0)
+    };
+
+    assert_eq!(change(&[]).await, json!({"added": 2, "closed": 0}));
+    let items = listed(&checker).await;
+    let kinds: Vec<_> = items.iter().map(|item| &item["kind"]).collect();
+    assert_eq!(kinds, ["cash", "lost", "unbooked"]);
+    assert_eq!(hook().await, 3);
+    assert_eq!(
+        listed(&tokens::token("channel", "0001", "app")).await.len(),
+        1
+    );
+    let report = world.get("/v1/reports/restores").await.body.to_string();
+    assert!(
+        report.contains("key k1") && report.contains("已确认但丢失"),
+        "{report}"
+    );
+
+    let lost = items[1]["id"].as_str().unwrap();
+    let unbooked = items[2]["id"].as_str().unwrap();
+    let resolve = async |member: &str, [maker, approver]: [&str; 2], id: &str, resolution: &str| {
+        let maker = tokens::token("officer", member, maker);
+        let body = json!({"resolution": resolution});
+        let order = world
+            .post_as(&maker, &format!("{path}/{id}/resolution"), body)
+            .await;
+        if order.status != 202 {
+            return order.status;
+        }
+
+        let approver = tokens::token("officer", member, approver);
+        let approval = format!("{}/approval", order.text("location"));
+        world.post_as(&approver, &approval, json!({})).await.status
+    };
+    assert_eq!(resolve("0001", ["sun", "zhou"], lost, "dismiss").await, 403);
+    assert_eq!(resolve("0000", ["gu", "gu"], lost, "dismiss").await, 403);
+    assert_eq!(resolve("0000", ["gu", "shen"], lost, "book").await, 409);
+    assert_eq!(
+        resolve("0000", ["gu", "shen"], unbooked, "dismiss").await,
+        409
+    );
+    assert_eq!(resolve("0000", ["gu", "shen"], lost, "dismiss").await, 201);
+
+    // A check neither raises a dismissed finding again, nor closes what the reconciliation has found.
+    assert_eq!(
+        change(&[&cash, lost, unbooked]).await,
+        json!({"added": 0, "closed": 1})
+    );
+    assert_eq!((hook().await, world.balance(&account).await), (1, 0));
+}
+
+#[tokio::test]
 async fn only_payout_sources_pay_out_cash() {
     let world = World::new(1).await;
     let account = world.account(0, 1_000, 0).await;

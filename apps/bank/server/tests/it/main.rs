@@ -27,6 +27,7 @@ mod parties;
 mod payment_details;
 mod random_workload;
 mod restores;
+mod schema;
 mod seed;
 mod sequences;
 mod states;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_bank_domain::PayoutSource;
+use dujiang_bank_domain::{Finding, FindingKind, PayoutSource};
 use dujiang_types::Failure;
 use dujiang_types::headers::{key_scope, scoped_key};
 use jiff::Timestamp;
@@ -102,7 +102,7 @@ pub(super) async fn differences(
     restored_to: Timestamp,
     has_gap: bool,
     records: &[Record],
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<Finding>, Failure> {
     let owns = |account: &str| {
         exports::slot(account)
             .is_some_and(|slot| primary.slots.iter().any(|range| range.contains(slot)))
@@ -133,8 +133,21 @@ pub(super) async fn differences(
     Ok(compare(&records, &postings))
 }
 
+fn finding(
+    kind: FindingKind,
+    difference: &str,
+    reference: &str,
+    account: &str,
+    (minor, currency): (i64, &str),
+) -> Finding {
+    // The whole line identifies the finding, so that a corrected amount in the next export replaces this finding.
+    let detail =
+        format!("{difference}: {reference} ({minor} minor units of {currency} from {account})");
+    Finding::new(kind, &detail, &detail).concerning(account, Some(minor), currency)
+}
+
 /// Matches in both directions. A source may also list a payment that it has requested, but that does not replace the receiver's record.
-fn compare(records: &[&Record], postings: &[Posting]) -> Vec<String> {
+fn compare(records: &[&Record], postings: &[Posting]) -> Vec<Finding> {
     let mut by_reference = BTreeMap::<&str, &Posting>::new();
     let mut unlisted = BTreeMap::new();
     for posting in postings {
@@ -156,18 +169,22 @@ fn compare(records: &[&Record], postings: &[Posting]) -> Vec<String> {
                 && posting.currency == record.currency
         });
 
-        let difference = match found {
-            None => "not in the ledger",
+        let (kind, difference) = match found {
+            None => (FindingKind::Unbooked, "not in the ledger"),
             Some(posting) if posting.source().is_none() || posting.source() == record.source => {
                 unlisted.remove(&posting.record_group());
                 continue;
             }
             Some(_) if record.request().is_some() => continue,
-            Some(_) => "in another source's export",
+            Some(_) => (FindingKind::Unexported, "in another source's export"),
         };
-        differences.push(format!(
-            "{difference}: {} ({} minor units of {} from {})",
-            record.reference, record.amount_minor, record.currency, record.account
+        let amount = (record.amount_minor, record.currency.as_str());
+        differences.push(finding(
+            kind,
+            difference,
+            &record.reference,
+            &record.account,
+            amount,
         ));
     }
 
@@ -176,9 +193,13 @@ fn compare(records: &[&Record], postings: &[Posting]) -> Vec<String> {
             Some(source) => format!("not in the records of {}", source.name()),
             None => "the records have no request of this kind by the caller of".to_owned(),
         };
-        format!(
-            "{difference}: {} ({} minor units of {} from {})",
-            posting.id, posting.amount_minor, posting.currency, posting.account
+        let amount = (posting.amount_minor, posting.currency.as_str());
+        finding(
+            FindingKind::Unexported,
+            &difference,
+            &posting.id,
+            &posting.account,
+            amount,
         )
     }));
     differences
@@ -230,7 +251,9 @@ mod tests {
 
             assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
             assert!(
-                found.concat().contains(expected.unwrap_or_default()),
+                found
+                    .iter()
+                    .all(|finding| finding.detail.contains(expected.unwrap_or_default())),
                 "{found:?}"
             );
         }
@@ -282,8 +305,12 @@ mod tests {
                 .collect();
             let found = compare(&records.iter().collect::<Vec<_>>(), &[payout]);
 
-            let counts = ["ledger", "records", "export"]
-                .map(|side| found.iter().filter(|line| line.contains(side)).count());
+            let counts = ["ledger", "records", "export"].map(|side| {
+                found
+                    .iter()
+                    .filter(|finding| finding.detail.contains(side))
+                    .count()
+            });
             assert_eq!(counts, expected, "{listed:?}: {found:?}");
         }
     }

@@ -8,7 +8,8 @@ use dujiang_types::auth::AppTokenRequest;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::steps::{self, Call, SuspendedUnit};
+use super::steps::{self, SuspendedUnit};
+use crate::discrepancies::calls::{Call, connect};
 
 const MAKER: &str = "rehearsal-maker";
 const CHECKER: &str = "rehearsal-checker";
@@ -25,7 +26,7 @@ pub(crate) struct Officers {
 impl Officers {
     /// Registers them if necessary, and waits until all units know them.
     pub(crate) async fn register(environment: &Environment) -> Result<Self, Failure> {
-        let primaries = steps::connect(environment).await?;
+        let primaries = connect(environment).await?;
 
         for name in [MAKER, CHECKER] {
             let query = format!(

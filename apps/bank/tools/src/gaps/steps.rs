@@ -5,23 +5,22 @@ use std::path::Path;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use dujiang_bank_domain::AccountNumber;
-use dujiang_hooks::environment::{Environment, Secret};
-use dujiang_types::{Failure, Slot, slot_of};
+use dujiang_bank_domain::{Finding, FindingKind};
+use dujiang_hooks::environment::Environment;
+use dujiang_types::Failure;
 use jiff::Timestamp;
-use reqwest::Method;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::Json;
-use uuid::Uuid;
 
 use super::exports::{self, Period, Record};
 use super::records;
-use crate::load::{Client, HttpRequest, RetryPolicy};
+use crate::discrepancies::calls::{Call, connect};
+use crate::discrepancies::findings;
 use crate::verify::Options;
-use crate::verify::source::{Primary, UnitSource, primaries};
+use crate::verify::source::{Primary, UnitSource};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,66 +39,6 @@ const SHORTFALLS: &str = "
         SELECT format('not funded: %s minor units of %s that %s has paid out; repeat the postings that funded it', amount_minor, currency, account)
         FROM shortfalls ORDER BY account)";
 
-/// A write to the bank, as its path and body.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Call {
-    Post(String, Value),
-    Put(String, Value),
-}
-
-impl Call {
-    /// Sends it with a new idempotency key, and requires its success.
-    pub(super) async fn send(&self, environment: &Environment, token: &str) -> Result<(), Failure> {
-        let mut environment = environment.clone();
-        environment.credentials.token = Some(Secret(token.to_owned()));
-        environment.credentials.token_file = None;
-
-        let client = Client::new(&environment, None, RetryPolicy::default())?;
-        let key = Uuid::new_v4().to_string();
-        Box::pin(client.require(&key, 0, self)).await.map(drop)
-    }
-}
-
-impl HttpRequest for Call {
-    type Receipt = Value;
-
-    fn method(&self) -> Method {
-        match self {
-            Self::Post(..) => Method::POST,
-            Self::Put(..) => Method::PUT,
-        }
-    }
-
-    fn path(&self) -> String {
-        match self {
-            Self::Post(path, _) | Self::Put(path, _) => path.clone(),
-        }
-    }
-
-    fn body(&self) -> Option<Value> {
-        match self {
-            Self::Post(_, body) | Self::Put(_, body) => Some(body.clone()),
-        }
-    }
-
-    /// Any slot will do, because the call is not journaled.
-    fn slot(&self) -> Option<Slot> {
-        Some(slot_of(b""))
-    }
-
-    fn is_measured_write(&self) -> bool {
-        false
-    }
-
-    fn is_retried_when_forbidden(&self) -> bool {
-        false
-    }
-
-    fn receipt(&self, _: u16, response: &Value) -> Option<Value> {
-        Some(response.clone())
-    }
-}
-
 /// An open gap or mismatch.
 #[derive(Debug, Deserialize)]
 struct Gap {
@@ -115,8 +54,6 @@ struct Gap {
 /// A unit that accepts no writes.
 pub(super) struct SuspendedUnit {
     primary: Primary,
-    /// Any account number of the unit.
-    account: AccountNumber,
     gaps: Vec<Gap>,
 }
 
@@ -127,22 +64,12 @@ impl SuspendedUnit {
         for primary in connect(environment).await? {
             wait_for(&primary, "the reconciliation", IS_RECONCILED).await?;
 
-            let account = primary
-                .slots
-                .first()
-                .and_then(|range| AccountNumber::new(range.first, 0));
-            let account =
-                account.ok_or_else(|| Failure::failed(format!("{} has no slots", primary.unit)))?;
             let gaps = primary
                 .value::<Json<Vec<Gap>>>("the open gaps", OPEN_GAPS, &[])
                 .await?
                 .0;
             if !gaps.is_empty() {
-                units.push(Self {
-                    primary,
-                    account,
-                    gaps,
-                });
+                units.push(Self { primary, gaps });
             }
         }
 
@@ -158,23 +85,14 @@ impl SuspendedUnit {
     ) -> Result<(), Failure> {
         for gap in &self.gaps {
             let body = json!({"passed": has_passed, "reversed_payouts": gap.reversed_payouts, "text": text});
-            let call = self.post(&format!("discrepancies/{}/verification", gap.id), body);
+            let path = format!("discrepancies/{}/verification", gap.id);
+            let call = Call::to_unit(&self.primary, &path, body)?;
             call.send(environment, &environment.credentials.token())
                 .await?;
         }
 
         Ok(())
     }
-
-    fn post(&self, path: &str, body: Value) -> Call {
-        Call::Post(format!("/v1/accounts/{}/{path}", self.account), body)
-    }
-}
-
-/// The primaries of all units.
-pub(super) async fn connect(environment: &Environment) -> Result<Vec<Primary>, Failure> {
-    let sources = UnitSource::all(environment);
-    Ok(Box::pin(primaries(&sources)).await?.0)
 }
 
 /// Waits until `query` returns true.
@@ -208,7 +126,7 @@ async fn ledger_violations(environment: &Environment) -> Result<Vec<String>, Fai
 }
 
 /// Checks the ledger's invariants, reconciles each suspended unit with the exports in the file `path`, and reports the results to
-/// the bank. Returns the number of gaps and mismatches.
+/// the bank, which lists each difference as a discrepancy. Returns the number of gaps and mismatches.
 ///
 /// # Errors
 /// If no gap is open, or an export is missing or incomplete. With all violations and differences, if any unit fails.
@@ -250,32 +168,45 @@ pub(super) async fn verify_units(
     records: Option<&[Record]>,
     text: &str,
 ) -> Result<usize, Failure> {
-    let mut findings = ledger_violations(environment).await?;
+    let mut violations = ledger_violations(environment).await?;
+    let mut details = Vec::new();
 
     for unit in units {
+        let mut found = Vec::new();
         let earliest = unit.gaps.iter().map(|gap| gap.restored_to).min();
         if let Some((records, since)) = records.zip(earliest) {
             let has_gap = unit.gaps.iter().any(|gap| !gap.is_mismatch);
-            findings.extend(records::differences(&unit.primary, since, has_gap, records).await?);
-            findings.extend(
+            found = records::differences(&unit.primary, since, has_gap, records).await?;
+            violations.extend(
                 unit.primary
                     .value::<Vec<String>>("the shortfalls", SHORTFALLS, &[])
                     .await?,
             );
         }
+
+        // A violation of the ledger can span units, so the first suspended unit lists them all.
+        for violation in std::mem::take(&mut violations) {
+            found.push(Finding::new(FindingKind::Violation, &violation, &violation));
+        }
+
+        findings::record(environment, &unit.primary, &found, |old| {
+            old.kind.is_of_verification()
+        })
+        .await?;
+        details.extend(found.iter().map(ToString::to_string));
     }
 
     // A lost transfer from one unit may have funded the payout that another lacks, so none passes alone.
     for unit in units {
-        unit.report(environment, findings.is_empty(), text).await?;
+        unit.report(environment, details.is_empty(), text).await?;
     }
 
-    if findings.is_empty() {
+    if details.is_empty() {
         return Ok(units.iter().map(|unit| unit.gaps.len()).sum());
     }
     Err(Failure::failed(format!(
         "the verification has failed; correct the following, and repeat it:\n{}",
-        findings.join("\n")
+        details.join("\n")
     )))
 }
 
@@ -290,7 +221,8 @@ pub async fn dismiss(
     for unit in SuspendedUnit::all(environment).await? {
         for gap in unit.gaps.iter().filter(|gap| !gap.is_mismatch) {
             let body = json!({"resolution": "dismiss", "text": reason});
-            let call = unit.post(&format!("discrepancies/{}/resolution", gap.id), body);
+            let path = format!("discrepancies/{}/resolution", gap.id);
+            let call = Call::to_unit(&unit.primary, &path, body)?;
             call.send(environment, token).await?;
             count += 1;
         }
@@ -319,7 +251,11 @@ pub async fn approve(
                 continue;
             };
 
-            let call = unit.post(&format!("orders/{order}/approval"), json!({}));
+            let call = Call::to_unit(
+                &unit.primary,
+                &format!("orders/{order}/approval"),
+                json!({}),
+            )?;
             results.push(call.send(environment, token).await);
         }
     }

@@ -205,6 +205,12 @@ async fn correct_losses(cluster: &Cluster, lost: u64) {
     std::fs::write(&records, exports(&acknowledged_records(cluster))).unwrap();
     operators.assert_refused(verify, "not in the ledger").await;
 
+    let listed = operators.follow(RUNBOOK, "Report the losses").await;
+    assert!(
+        listed.contains(&format!("  lost: {lost}\n")) && listed.contains("  unbooked: "),
+        "{listed}"
+    );
+
     for booked in [lost, 0] {
         let output = operators.follow(RUNBOOK, "Apply the loss report").await;
         assert!(
@@ -213,6 +219,10 @@ async fn correct_losses(cluster: &Cluster, lost: u64) {
         );
     }
     operators.follow(RUNBOOK, "Resume payments").await;
+    operators.follow(RUNBOOK, "Dismiss the rest").await;
+    let listed = operators.follow(RUNBOOK, "Report the losses").await;
+    assert!(listed.contains("open discrepancies: 0\n"), "{listed}");
+
     let strict = verify_command(cluster, &[]).await;
     assert!(strict.status.success(), "{strict:?}");
 

@@ -38,7 +38,7 @@ const INSERT_INTEREST_PAYEE: &str = "
     INSERT INTO payees (account, paid_to)
     SELECT payer.account, payee.account FROM accounts AS payer
         JOIN accounts AS payee ON payee.member = payer.member AND payee.currency = payer.currency
-    WHERE payer.account = $1 AND payee.account = $2 AND payee.state <> 'closed' AND payee.blocks & 3 = 0 FOR SHARE OF payee
+    WHERE payer.account = $1 AND payee.account = $2 AND payee.state <> 'closed' AND is_customer_operated(payee.blocks) FOR SHARE OF payee
     RETURNING 1";
 
 /// Request to open a current account.

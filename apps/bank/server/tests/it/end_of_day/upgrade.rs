@@ -1,8 +1,5 @@
 //! Tests of the upgrade from version 0.1.
 
-use std::path::Path;
-use std::process::Command;
-
 use dujiang_bank_auditor::audit;
 use jiff::civil::date;
 use serde_json::{Value, json};
@@ -108,25 +105,4 @@ async fn corrects_forfeitures_that_were_accrued_twice() {
     until_open(&world, &admin, date(2026, 2, 14)).await;
     assert_eq!(world.balance(&current).await, before + 5_000);
     assert_eq!(violated_rules(&admin).await, [""; 0]);
-}
-
-#[test]
-fn writes_every_migration_of_the_source_tree() {
-    let contents = |dir: &Path| -> Vec<String> {
-        let entries = dir.read_dir().unwrap();
-        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-        files.sort();
-        let read = |file| std::fs::read_to_string(file).unwrap();
-        files.into_iter().map(read).collect()
-    };
-
-    let dir = tempfile::tempdir().unwrap();
-    let status = Command::new(env!("CARGO_BIN_EXE_dujiang-bank"))
-        .arg("migrations")
-        .arg(dir.path())
-        .status();
-    assert!(status.unwrap().success());
-
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations");
-    assert_eq!(contents(dir.path()), contents(&source));
 }

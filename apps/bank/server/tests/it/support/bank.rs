@@ -147,11 +147,15 @@ impl Bank {
 
     /// Opens a separate connection to the unit.
     pub(crate) async fn unit(&self) -> UnitContext {
+        self.open_as(&dujiang_bank::Bank::default()).await
+    }
+
+    /// Connects to the unit as `application`, which creates its schema if the database is empty.
+    pub(crate) async fn open_as(&self, application: &impl dujiang_sdk::Application) -> UnitContext {
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
-        let bank = dujiang_bank::Bank::default();
         let secret = self.dir.join("secret");
         wait_for("the unit's database answers", || async {
-            dujiang_sdk::local_primaries(&bank, &self.units, &secret, &identity)
+            dujiang_sdk::local_primaries(application, &self.units, &secret, &identity)
                 .await
                 .unwrap()
                 .pop()

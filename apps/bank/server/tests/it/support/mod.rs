@@ -93,7 +93,20 @@ impl World {
         Self::with(units, false, false, day).await
     }
 
+    /// `units` units whose databases are empty, and whose banks do not run yet.
+    pub(crate) async fn stopped(units: usize) -> Self {
+        Self::prepare(units, false, false, FIRST_DAY).await
+    }
+
     async fn with(count: usize, standby: bool, clearing: bool, first_day: &'static str) -> Self {
+        let mut world = Self::prepare(count, standby, clearing, first_day).await;
+        for unit in &mut world.units {
+            unit.bank.start().await;
+        }
+        world
+    }
+
+    async fn prepare(count: usize, standby: bool, clearing: bool, first_day: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("secret"), "a secret of the tests\n").unwrap();
 
@@ -109,10 +122,6 @@ impl World {
             bank.first_day = Some(first_day);
             gateway.route(&name, &slots, bank.address());
             units.push(TestUnit { postgres, bank });
-        }
-
-        for unit in &mut units {
-            unit.bank.start().await;
         }
 
         Self {

@@ -27,7 +27,7 @@ pub(crate) const LOCK_TIMEOUT_MS: u32 = 500;
 /// stops the run before any change.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  dujiang db migrate --all --application bank --dir apps/bank/server/migrations"
+    after_help = "Example:\n  dujiang db migrate --all --application bank --dir migrations"
 )]
 pub(super) struct MigrateArgs {
     /// The application

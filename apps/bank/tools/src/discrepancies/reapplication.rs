@@ -6,18 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dujiang_api::unit::UnitSpec;
-use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::{AccountNumber, FindingKind};
 use dujiang_client::Client;
 use dujiang_hooks::environment::Environment;
-use dujiang_hooks::losses::{Action, LossReport, LostWrite};
+use dujiang_hooks::losses::{Action, LostWrite};
 use dujiang_types::Failure;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio_postgres::types::Json;
 
-use super::steps::{self, Call};
-use crate::losses::COLUMNS;
+use super::calls::{Call, connect};
+use super::findings;
+use super::loss_reports::{self, column};
 use crate::verify::source::Primary;
 
 /// How long a transfer from another unit may take to fund a later posting.
@@ -67,13 +67,6 @@ struct Row {
     amount_minor: String,
     currency: String,
     created_at: String,
-}
-
-fn column<'a>(lost: &'a LostWrite, name: &str) -> &'a str {
-    let mut values = COLUMNS.iter().zip(&lost.record.values);
-    values
-        .find(|(column, _)| **column == name)
-        .map_or("", |(_, value)| value)
 }
 
 impl Row {
@@ -178,26 +171,34 @@ impl Plan {
         environment: &Environment,
         reason: &str,
     ) -> Result<Self, Failure> {
+        let primaries = connect(environment).await?;
         let mut lost = Vec::new();
         let mut incomplete = Vec::new();
-        for unit in environment.units.keys() {
-            let status = client
-                .resources::<UnitSpec>()
-                .get(unit.as_str())
-                .await?
-                .status;
-            let report = Box::pin(LossReport::read(
-                client,
-                environment,
-                unit,
-                &status.unverified,
-            ))
-            .await?;
+        for primary in &primaries {
+            let unit = &primary.unit;
+            let mut report = loss_reports::read(client, environment, unit).await?;
+            let stored = findings::stored(primary).await?;
+            let dismissed: BTreeSet<_> = stored
+                .iter()
+                .filter(|finding| finding.is_dismissed)
+                .map(|finding| (finding.kind, finding.reference.as_str()))
+                .collect();
+
+            // Officers have decided not to book these rows. The rows stay, because `select` looks at their reversals.
+            for write in &mut report.lost {
+                if dismissed.contains(&(FindingKind::Lost, write.record.id.as_str())) {
+                    write.action = Action::None;
+                }
+            }
             lost.extend(report.lost);
+
             for cause in report.unknown {
-                incomplete.push(format!(
-                    "the loss report of {unit} may be incomplete: {cause}"
-                ));
+                let finding = loss_reports::incomplete(&cause);
+                if !dismissed.contains(&(finding.kind, finding.reference.as_str())) {
+                    incomplete.push(format!(
+                        "the loss report of {unit} may be incomplete: {cause}"
+                    ));
+                }
             }
         }
 
@@ -214,8 +215,8 @@ impl Plan {
             .into_iter()
             .filter_map(|write| write.record.key)
             .collect();
-        for primary in steps::connect(environment).await? {
-            plan.compare_with(&primary, &keys, reason).await?;
+        for primary in &primaries {
+            plan.compare_with(primary, &keys, reason).await?;
         }
 
         Ok(plan)

@@ -1,0 +1,178 @@
+//! Dismisses findings of loss reports: one officer orders the dismissal, and another approves it.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use dujiang_bank_domain::FindingKind;
+use dujiang_hooks::environment::Environment;
+use dujiang_types::Failure;
+use serde_json::json;
+use tokio_postgres::types::Json;
+use uuid::Uuid;
+
+use super::calls::{Call, connect};
+use super::findings::{self, StoredFinding};
+use crate::verify::source::Primary;
+
+/// The pending dismissals with the reason `$1`, by the ID of their discrepancy.
+const ORDERS: &str = "
+    SELECT coalesce(jsonb_object_agg(task ->> 'discrepancy', id ORDER BY id), '{}') FROM officer_orders
+    WHERE state = 'pending' AND expires_at > now() AND task ->> 'resolution' = 'dismiss' AND task ->> 'text' = $1";
+
+/// Which discrepancies to dismiss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selection {
+    /// All gaps. The functions of [`crate::gaps`] dismiss them.
+    Gaps,
+    /// All findings of a kind.
+    Kind(FindingKind),
+    /// One finding.
+    Id(Uuid),
+}
+
+/// A command-line argument that selects nothing.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected gap, unconfirmed, unexplained, incomplete or an ID; a lost posting is dismissed only by its ID"
+)]
+pub struct SelectionError;
+
+impl FromStr for Selection {
+    type Err = SelectionError;
+
+    fn from_str(text: &str) -> Result<Self, SelectionError> {
+        Ok(match text {
+            "gap" => Self::Gaps,
+            "unconfirmed" => Self::Kind(FindingKind::Unconfirmed),
+            "unexplained" => Self::Kind(FindingKind::Unexplained),
+            "incomplete" => Self::Kind(FindingKind::Incomplete),
+            _ => Self::Id(text.parse().map_err(|_| SelectionError)?),
+        })
+    }
+}
+
+impl Selection {
+    fn matches(self, finding: &StoredFinding) -> bool {
+        match self {
+            Self::Gaps => false,
+            Self::Kind(kind) => finding.kind == kind,
+            Self::Id(id) => finding.id == id.to_string(),
+        }
+    }
+}
+
+/// The selected open findings of one unit.
+struct SelectedFindings {
+    primary: Primary,
+    findings: Vec<StoredFinding>,
+    /// The ID of each pending order with the officers' reason, by the ID of its finding.
+    orders: BTreeMap<String, String>,
+}
+
+/// Fails if an ID names no open finding.
+async fn select(
+    environment: &Environment,
+    selections: &[Selection],
+    reason: &str,
+) -> Result<Vec<SelectedFindings>, Failure> {
+    let mut units = Vec::new();
+    for primary in connect(environment).await? {
+        let mut findings = findings::stored(&primary).await?;
+        findings.retain(|finding| {
+            !finding.is_dismissed
+                && selections
+                    .iter()
+                    .any(|selection| selection.matches(finding))
+        });
+
+        let Json(orders) = primary.value("the orders", ORDERS, &[&reason]).await?;
+        units.push(SelectedFindings {
+            primary,
+            findings,
+            orders,
+        });
+    }
+
+    for selection in selections {
+        let mut selected = units.iter().flat_map(|unit| &unit.findings);
+        if let Selection::Id(id) = selection
+            && !selected.any(|finding| selection.matches(finding))
+        {
+            return Err(Failure::failed(format!(
+                "{id} is no open discrepancy of a loss report; resolve cash, unreconciled and mismatch through the bank's API"
+            )));
+        }
+    }
+
+    Ok(units)
+}
+
+/// Orders the dismissal of the selected findings as the officer with `token`, and returns how many now await approval.
+/// The business journal records `reason`, of at most 140 characters.
+///
+/// # Errors
+/// If an ID names no open finding, or the bank rejects an order. The command can then be repeated.
+pub async fn order_dismissal(
+    environment: &Environment,
+    selections: &[Selection],
+    token: &str,
+    reason: &str,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    for unit in select(environment, selections, reason).await? {
+        for finding in &unit.findings {
+            if !unit.orders.contains_key(&finding.id) {
+                let path = format!("discrepancies/{}/resolution", finding.id);
+                let body = json!({"resolution": "dismiss", "text": reason});
+                Call::to_unit(&unit.primary, &path, body)?
+                    .send(environment, token)
+                    .await?;
+            }
+            count += 1;
+        }
+    }
+
+    Ok(count)
+}
+
+/// Approves the orders of [`order_dismissal`] that have this `reason` as the officer with `token`, and returns their number.
+///
+/// # Errors
+/// If a selected finding has no such order, or the bank rejects an approval. The command can then be repeated.
+pub async fn approve_dismissal(
+    environment: &Environment,
+    selections: &[Selection],
+    token: &str,
+    reason: &str,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    for unit in select(environment, selections, reason).await? {
+        for finding in &unit.findings {
+            let Some(order) = unit.orders.get(&finding.id) else {
+                return Err(Failure::failed(format!(
+                    "no pending order with this reason dismisses {}; have the first officer order it",
+                    finding.id
+                )));
+            };
+
+            let path = format!("orders/{order}/approval");
+            Call::to_unit(&unit.primary, &path, json!({}))?
+                .send(environment, token)
+                .await?;
+            count += 1;
+        }
+    }
+
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_postings_cannot_be_selected_together() {
+        assert!("lost".parse::<Selection>().is_err());
+        assert!("unconfirmed".parse::<Selection>().is_ok());
+    }
+}

@@ -1,0 +1,137 @@
+//! Brings the findings that a unit stores up to date with their evidence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_bank_domain::{Finding, FindingKind};
+use dujiang_hooks::environment::Environment;
+use dujiang_types::Failure;
+use serde::Deserialize;
+use serde_json::json;
+use tokio_postgres::types::Json;
+
+use super::calls::{Call, connect};
+use crate::verify::source::Primary;
+
+/// Findings per request. The bank accepts a body of 64 KiB.
+const PAGE_SIZE: usize = 20;
+
+const STORED: &str = "
+    SELECT coalesce(jsonb_agg(jsonb_build_object(
+        'id', finding, 'kind', kind, 'reference', reference, 'is_dismissed', dismissed_at IS NOT NULL)), '[]') FROM findings";
+const OPEN_COUNTS: &str = "
+    SELECT coalesce(jsonb_object_agg(kind, count), '{}') FROM (SELECT kind, count(*) FROM discrepancy_list GROUP BY kind) AS counted";
+
+/// A finding that a unit has, open or dismissed.
+#[derive(Debug, Deserialize)]
+pub(crate) struct StoredFinding {
+    pub(crate) id: String,
+    pub(crate) kind: FindingKind,
+    pub(crate) reference: String,
+    pub(crate) is_dismissed: bool,
+}
+
+/// All findings of a unit.
+pub(crate) async fn stored(primary: &Primary) -> Result<Vec<StoredFinding>, Failure> {
+    let Json(findings) = primary.value("the findings", STORED, &[]).await?;
+    Ok(findings)
+}
+
+/// The findings to add, and the IDs to close.
+fn changes<'a>(
+    stored: &'a [StoredFinding],
+    found: &'a [Finding],
+    was_examined: impl Fn(&StoredFinding) -> bool,
+) -> (Vec<&'a Finding>, Vec<&'a str>) {
+    let known: BTreeSet<_> = stored
+        .iter()
+        .map(|old| (old.kind, &old.reference))
+        .collect();
+    let current: BTreeSet<_> = found.iter().map(|new| (new.kind, &new.reference)).collect();
+
+    let add = found
+        .iter()
+        .filter(|new| !known.contains(&(new.kind, &new.reference)));
+    let close = stored
+        .iter()
+        .filter(|old| !old.is_dismissed && was_examined(old))
+        .filter(|old| !current.contains(&(old.kind, &old.reference)))
+        .map(|old| old.id.as_str());
+
+    (add.collect(), close.collect())
+}
+
+/// Stores `found` in a unit, and closes the unit's other findings for which `was_examined` is true. A finding whose evidence
+/// was not read therefore stays open.
+pub(crate) async fn record(
+    environment: &Environment,
+    primary: &Primary,
+    found: &[Finding],
+    was_examined: impl Fn(&StoredFinding) -> bool,
+) -> Result<(), Failure> {
+    let stored = stored(primary).await?;
+    let (add, close) = changes(&stored, found, was_examined);
+
+    // Add first, so that an interrupted check never leaves the list shorter than the truth.
+    let mut bodies = Vec::new();
+    for page in add.chunks(PAGE_SIZE) {
+        bodies.push(json!({"add": page, "close": []}));
+    }
+    for page in close.chunks(PAGE_SIZE) {
+        bodies.push(json!({"add": [], "close": page}));
+    }
+
+    for body in bodies {
+        Call::to_unit(primary, "discrepancies", body)?
+            .send(environment, &environment.credentials.token())
+            .await?;
+    }
+
+    Ok(())
+}
+
+/// The number of open discrepancies of all units, by kind.
+///
+/// # Errors
+/// If a unit cannot be read.
+pub async fn open_counts(environment: &Environment) -> Result<BTreeMap<String, u64>, Failure> {
+    let mut total = BTreeMap::new();
+    for primary in connect(environment).await? {
+        let Json(counts): Json<BTreeMap<String, u64>> =
+            primary.value("the discrepancies", OPEN_COUNTS, &[]).await?;
+        for (kind, count) in counts {
+            *total.entry(kind).or_default() += count;
+        }
+    }
+
+    Ok(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closes_only_what_was_examined_and_keeps_dismissals() {
+        use FindingKind::{Lost, Unbooked, Unconfirmed};
+
+        let stored = [
+            (Lost, "missing", false),
+            (Lost, "booked", false),
+            (Lost, "dismissed", true),
+            (Unconfirmed, "acknowledged after all", true),
+            (Unbooked, "other evidence", false),
+        ]
+        .map(|(kind, reference, is_dismissed)| StoredFinding {
+            id: reference.to_owned(),
+            kind,
+            reference: reference.to_owned(),
+            is_dismissed,
+        });
+        let found = ["missing", "dismissed", "acknowledged after all"]
+            .map(|reference| Finding::new(Lost, reference, ""));
+
+        let (add, close) = changes(&stored, &found, |old| !old.kind.is_of_verification());
+        assert_eq!(add, [&found[2]]);
+        assert_eq!(close, ["booked"]);
+    }
+}

@@ -1,0 +1,203 @@
+//! Turns the platform's loss reports into findings.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::unit::UnitSpec;
+use dujiang_bank_domain::{Finding, FindingKind};
+use dujiang_client::Client;
+use dujiang_hooks::environment::Environment;
+use dujiang_hooks::losses::{Action, LossReport, LostWrite};
+use dujiang_types::{Failure, UnitId};
+
+use super::calls::connect;
+use super::findings::{self, StoredFinding};
+use crate::losses::COLUMNS;
+
+/// What `dujiang unit losses` prints for a unit.
+pub(super) async fn read(
+    client: &Client,
+    environment: &Environment,
+    unit: &UnitId,
+) -> Result<LossReport, Failure> {
+    let status = client
+        .resources::<UnitSpec>()
+        .get(unit.as_str())
+        .await?
+        .status;
+    Box::pin(LossReport::read(
+        client,
+        environment,
+        unit,
+        &status.unverified,
+    ))
+    .await
+}
+
+/// A value of a lost record; empty if the record has none.
+pub(super) fn column<'a>(lost: &'a LostWrite, name: &str) -> &'a str {
+    let mut values = COLUMNS.iter().zip(&lost.record.values);
+    values
+        .find(|(column, _)| **column == name)
+        .map_or("", |(_, value)| value)
+}
+
+/// The finding for one reason why a loss report may be incomplete.
+pub(super) fn incomplete(cause: &str) -> Finding {
+    // The text after the colon is an error, which can differ between checks.
+    let subject = cause.split_once(": ").map_or(cause, |(subject, _)| subject);
+    Finding::new(FindingKind::Incomplete, subject, cause)
+}
+
+fn missing_record(write: &LostWrite) -> Option<Finding> {
+    let kind = match write.action {
+        Action::Reapply => FindingKind::Lost,
+        Action::Confirm => FindingKind::Unconfirmed,
+        Action::None => return None,
+    };
+
+    let detail = format!(
+        "{} {} at {}, key {}",
+        column(write, "kind"),
+        write.record.id,
+        column(write, "created_at"),
+        write.record.key.as_deref().unwrap_or("-")
+    );
+    let minor = column(write, "amount_minor").parse().ok();
+    let finding = Finding::new(kind, &write.record.id, &detail);
+    Some(finding.concerning(column(write, "account"), minor, column(write, "currency")))
+}
+
+fn findings_of(report: &LossReport) -> Vec<Finding> {
+    let mut found: Vec<Finding> = report.lost.iter().filter_map(missing_record).collect();
+    found.extend(report.unknown.iter().map(|cause| incomplete(cause)));
+
+    // Background jobs lose many such transactions, so they are one finding. A later loss changes the reference.
+    if let Some(last) = report.transactions.last() {
+        let detail = format!(
+            "transactions without a record: {}, the last at {}; `dujiang unit losses` lists their tables",
+            report.transactions.len(),
+            last.committed_at
+        );
+        found.push(Finding::new(FindingKind::Unexplained, &detail, &detail));
+    }
+
+    found
+}
+
+/// Whether the report can show that a stored finding is over. An incomplete report may merely lack the finding's manifest.
+fn was_examined(old: &StoredFinding, is_complete: bool, records: &BTreeSet<&str>) -> bool {
+    match old.kind {
+        FindingKind::Incomplete => true,
+        FindingKind::Unexplained => is_complete,
+        FindingKind::Lost | FindingKind::Unconfirmed => {
+            is_complete || records.contains(old.reference.as_str())
+        }
+        FindingKind::Unbooked | FindingKind::Unexported | FindingKind::Violation => false,
+    }
+}
+
+/// Compares each unit's loss report with its ledger, and updates the unit's findings. A report that cannot be read becomes
+/// the finding `incomplete`.
+///
+/// # Errors
+/// If a ledger cannot be read, or the bank rejects the findings. The environment's token needs the scope `gaps:verify`.
+pub async fn check_loss_reports(client: &Client, environment: &Environment) -> Result<(), Failure> {
+    for primary in connect(environment).await? {
+        let report = match read(client, environment, &primary.unit).await {
+            Ok(report) => report,
+            Err(failure) => LossReport {
+                unknown: vec![format!("the loss report cannot be read: {failure}")],
+                ..LossReport::default()
+            },
+        };
+
+        let is_complete = report.unknown.is_empty();
+        let records = report
+            .lost
+            .iter()
+            .map(|write| write.record.id.as_str())
+            .collect();
+        findings::record(environment, &primary, &findings_of(&report), |old| {
+            was_examined(old, is_complete, &records)
+        })
+        .await?;
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_bank_domain::{Currency, Money};
+    use dujiang_hooks::losses::Acknowledged;
+    use dujiang_hooks::protocol::LostRecord;
+    use dujiang_types::loss::LostCommit;
+
+    use super::*;
+
+    #[test]
+    fn lists_everything_that_a_report_leaves_open() {
+        let write = |id: &str, action| LostWrite {
+            record: LostRecord {
+                id: id.to_owned(),
+                key: None,
+                values: ["10:00", "transfer", "a", "b", "700", "CNY", ""]
+                    .map(str::to_owned)
+                    .into(),
+                present: false,
+                correction: String::new(),
+            },
+            acknowledged: Acknowledged::Unknown,
+            action,
+        };
+        let found = findings_of(&LossReport {
+            lost: vec![
+                write("acknowledged", Action::Reapply),
+                write("present", Action::None),
+                write("unanswered", Action::Confirm),
+            ],
+            transactions: vec![LostCommit::default(); 2],
+            unknown: vec!["host-1 may have loss manifests: timed out".to_owned()],
+            ..LossReport::default()
+        });
+
+        let listed: Vec<_> = found
+            .iter()
+            .map(|finding| (finding.kind, finding.reference.as_str()))
+            .collect();
+        assert_eq!(
+            listed[..3],
+            [
+                (FindingKind::Lost, "acknowledged"),
+                (FindingKind::Unconfirmed, "unanswered"),
+                (FindingKind::Incomplete, "host-1 may have loss manifests"),
+            ]
+        );
+        assert_eq!((listed[3].0, listed.len()), (FindingKind::Unexplained, 4));
+        assert_eq!(found[0].amount, Some(Money::new(700, Currency::CNY)));
+    }
+
+    #[test]
+    fn incomplete_report_closes_only_its_own_records() {
+        let records = BTreeSet::from(["listed"]);
+        for (kind, reference, is_complete, expected) in [
+            (FindingKind::Lost, "listed", false, true),
+            (FindingKind::Lost, "on a silent host", false, false),
+            (FindingKind::Lost, "unlisted", true, true),
+            (FindingKind::Unexplained, "", false, false),
+            (FindingKind::Unbooked, "listed", true, false),
+        ] {
+            let old = StoredFinding {
+                id: String::new(),
+                kind,
+                reference: reference.to_owned(),
+                is_dismissed: false,
+            };
+            assert_eq!(
+                was_examined(&old, is_complete, &records),
+                expected,
+                "{old:?}"
+            );
+        }
+    }
+}
