@@ -71,7 +71,6 @@ async fn is_allowed(browser: &Browser, method: &str, path: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: starts a control plane"]
 async fn permissions_match_documentation() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -327,7 +327,6 @@ async fn recertified(server: &TestServer, name: &str) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: ten users obtain every kind of credential"]
 async fn every_credential_ends_with_its_person() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -117,7 +117,6 @@ async fn upload_is_opt_in_unverified_and_needs_a_second_person() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: starts a control plane"]
 async fn service_account_counts_as_the_creator_of_its_token() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

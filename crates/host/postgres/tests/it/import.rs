@@ -535,7 +535,6 @@ async fn assert_declared_privileges(client: &Client) {
 }
 
 #[tokio::test]
-#[ignore = "extended: starts PostgreSQL"]
 async fn declared_roles_keep_exactly_their_privileges() {
     let dir = temp_dir();
     let server = PlainServer::start(dir.path()).await;

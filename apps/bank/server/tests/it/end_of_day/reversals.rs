@@ -20,7 +20,6 @@ async fn cash(world: &World, account: &str, action: &str, minor: i64) -> String 
 
 /// Each kind of credit is spent on its first day, and the account is funded again on the next day.
 #[tokio::test]
-#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn spent_credit_cannot_be_reversed() {
     let world = World::new(2).await;
     let first = date(2026, 1, 5);

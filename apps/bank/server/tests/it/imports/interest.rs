@@ -27,7 +27,6 @@ fn deposit(migration: &Migration, rate: &str, start: &str) -> Extract {
 }
 
 #[tokio::test]
-#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn wrong_rate_is_a_break() {
     let migration = Migration::new().await;
     let term = json!({"type": "fixed_term", "months": [12], "rates": [{"from_months": 12, "rate": {"fixed": "1.15%"}}],
