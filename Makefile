@@ -11,9 +11,9 @@ ARGS ?=
 BUDGET ?=
 PARTS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools gateway harness iaas lab logs platform)
+RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools lab platform)
 
-.PHONY: help up down build release release-tools package provider test test-engines verify guide reference drill bench bench-shipped bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
+.PHONY: help up down build release release-tools package provider test test-engines verify guide reference drill lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -70,7 +70,7 @@ test-engines: ## short tests that need root or Incus
 	@scripts/verify test --tier engines $(ARGS)
 
 # Make reports every failure as status 2. For a status that tells "failed" from "not run", call scripts/verify directly.
-verify: ## all tests, guides, the package proof and the fault matrix; resumable: BUDGET=60m, PARTS="guide matrix"
+verify: ## all tests, guides, the package proof, the fault matrix and the benchmarks; resumable: BUDGET=60m, PARTS="guide bench"
 	@set -f; exec scripts/verify run $(if $(BUDGET),--budget $(BUDGET)) $(ARGS) $(PARTS)
 
 guide: build ## run the shell blocks of docs/guides/NAME.md on a temporary platform; all guides without NAME=
@@ -83,33 +83,6 @@ reference: ## regenerate docs/reference from the sources
 # At this rate, a debug build on two shared CPUs quickly catches up with the requests that the outage has delayed.
 drill: build ## kill a data center under load and prove that nothing acknowledged is lost
 	TARGET=$(TARGET) scripts/drill dc-loss $(DC) --strict $(if $(findstring --rate,$(ARGS)),,--rate 8) $(ARGS)
-
-bench: ## failover, gateway and cloud benchmarks against their peers; ARGS=build measures a first build
-ifneq ($(ARGS),build)
-	@$(MAKE) --no-print-directory release
-	@scripts/install-deps bench
-	@scripts/install-deps storage
-	$(RELEASE) --example serve --example upstream --example rate --example dujiang-next --bin fleet
-endif
-	bench/run $(ARGS)
-
-bench-shipped: release ## the example's topology at real distances, against pgbench and Patroni
-	@scripts/install-deps bench
-	TARGET=$(TARGET) bench/shipped.py $(ARGS)
-
-bench-ledger: release ## one unit's transfers per second against pgbench's TPC-B
-	TARGET=$(TARGET) bench/ledger/run.py $(ARGS)
-
-bench-ledger-large: ## the same load on up to ten million accounts: an hour, and 60 GB of disk
-	$(MAKE) bench-ledger ARGS="growth --sizes 100000,1000000,10000000 $(ARGS)"
-
-bench-telemetry: release ## telemetry overhead and query latency against peers
-	@scripts/install-deps bench
-	$(RELEASE) --example measure
-	bench/run scraping logs viewers payments $(ARGS)
-
-bench-end-of-day: ## end-of-day duration for a million accounts, idle and under load
-	cargo test --release --locked -p dujiang-bank --test it -- --ignored --nocapture million
 
 lint: ## check formatting and lints
 	cargo fmt --all --check

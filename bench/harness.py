@@ -1,52 +1,75 @@
-"""What every benchmark program shares: cleanup after an interruption, progress messages, and the description of the machine."""
+"""The one procedure of every benchmark: warm up, alternate between Dujiang and the peer, and compare."""
 
-import os
-import pathlib
-import platform
-import re
-import signal
-import subprocess
 import sys
-import tempfile
 import time
+from collections.abc import Callable
+from dataclasses import dataclass
 
-CONTAINED = "DUJIANG_BENCH_CONTAINED"
-# The shell is process 1, and reaps orphans. A killed PostgreSQL server leaves files in /dev/shm.
-INIT = 'mount -t tmpfs tmpfs /dev/shm && mkdir -p "$TMPDIR" && "$@"; exit $?'
+from .comparison import Comparison, Series, Target, alternate, number
+from .cpu import busy_cores
 
-
-def contain():
-    """Runs this program again in a PID namespace, and returns only there.
-
-    However the program ends, the kernel then kills all that it started, including daemons. Its temporary files are removed too,
-    except after SIGKILL. Without root, a signal only unwinds the stack.
-    """
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda received, _: sys.exit(128 + received))
-    if CONTAINED in os.environ or os.geteuid() != 0:
-        return
-
-    command = ["setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--ipc", "--mount-proc", "--kill-child",
-               "sh", "-c", INIT, "sh", sys.executable, *sys.argv]
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory:
-        os.chmod(directory, 0o1777)
-        unshare = subprocess.Popen(command, env={**os.environ, CONTAINED: "1", "TMPDIR": directory}, start_new_session=True)
-        try:
-            sys.exit(unshare.wait())
-        finally:
-            if unshare.poll() is None:
-                # Process 1 is reaped only after every other process of its namespace.
-                subprocess.run(["pkill", "-KILL", "--parent", str(unshare.pid)], check=False)
-                unshare.wait()
+# An idle platform uses about 0.2 cores.
+QUIET_CORES = 0.5
+QUIET_INTERVAL_S = 0.5
 
 
-def machine():
-    """Time, hardware and kernel of this run."""
-    cpu = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    now = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
-    return f"{now}, {os.cpu_count()} cores of {cpu.group(1) if cpu else platform.machine()}, Linux {platform.release()}"
+@dataclass(frozen=True)
+class Size:
+    # The accounts on each side. 0 if the benchmark stores no data.
+    accounts: int
+    # The duration of a sample under load, and the longest wait for a quiet machine before a sample.
+    seconds: int = 8
 
 
-def progress(text):
-    """Prints progress to stderr."""
-    print(text, file=sys.stderr, flush=True)
+@dataclass(frozen=True)
+class Side:
+    """Dujiang or the peer, ready to be measured."""
+
+    name: str
+    # The amount of data; see `accounts_in`.
+    data: str
+    # Measures once, and returns a `Sample`.
+    sample: Callable
+
+
+@dataclass(frozen=True)
+class Benchmark:
+    # What the value of a sample is, with its unit.
+    measures: str
+    # Takes a `Size`. Returns a context that starts both systems, yields our `Side` and the peer's `Side`, and stops the systems.
+    start: Callable
+    target: Target
+    size: Size
+    # Whether a first round is discarded.
+    warms_up: bool = True
+
+
+def measure(benchmark, size, rounds):
+    """Returns the `Comparison` of `rounds` samples of each side."""
+    started_at = time.monotonic()
+
+    def progress(text):
+        print(f"{time.monotonic() - started_at:4.0f} s  {text}", file=sys.stderr, flush=True)
+
+    def sample(side, title):
+        wait_until_quiet(size.seconds)
+        result = side.sample()
+        progress(f"{title}, {side.name}: {number(result.value)}")
+        return result
+
+    progress("starting both systems")
+    with benchmark.start(size) as (ours, peer):
+        if benchmark.warms_up:
+            sample(ours, "warm-up")
+            sample(peer, "warm-up")
+        our_samples, peer_samples = alternate(rounds, lambda: sample(ours, "sample"), lambda: sample(peer, "sample"))
+
+    return Comparison(Series(ours.name, ours.data, our_samples), Series(peer.name, peer.data, peer_samples), benchmark.target)
+
+
+def wait_until_quiet(timeout_s):
+    """Lets the previous sample's replay and archiving end. Whatever still runs afterwards is in `Sample.other_cores`."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        if busy_cores(QUIET_INTERVAL_S) <= QUIET_CORES:
+            return

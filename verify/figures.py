@@ -2,7 +2,7 @@
 
 A page marks a number with its part and the name of the part's figure:
 
-    <!-- figure bench/failover gap_s -->3.0<!-- end --> s
+    <!-- figure bench/failover ours -->3.0<!-- end --> s
 
 The unit stays outside the marks, so that the Chinese edition has the same marks.
 """
@@ -23,6 +23,14 @@ def marks(root):
                 yield page, part, figure, text
 
 
+def by_part(found):
+    """Maps each pair of a page and a part to the names of its figures. `found` has the items of `marks`."""
+    groups = {}
+    for page, part, figure, _ in found:
+        groups.setdefault((page, part), []).append(figure)
+    return groups
+
+
 def recorded(record, part, figure):
     """The figure from the part's latest pass on a release build, or None. A debug build's numbers are never published."""
     result = record.latest(part)
@@ -39,11 +47,8 @@ def publish(root, record):
 
 def unverified(root, record):
     """Describes each published number that does not come from the record. A release must have none."""
-    problems = [
-        f"{page}: {part} has not recorded {text} as its figure {figure}"
-        for page, part, figure, text in marks(root)
-        if recorded(record, part, figure) != text
-    ]
+    unrecorded = [(page, part, figure, text) for page, part, figure, text in marks(root) if recorded(record, part, figure) != text]
+    problems = [f"{page}: {part} has not recorded the published {', '.join(names)}" for (page, part), names in by_part(unrecorded).items()]
 
     section = (root / PAGES[0]).read_text().partition("\n## Benchmarks\n")[2].partition("\n## ")[0]
     # The first line that starts with a bar and a space is the table's header.

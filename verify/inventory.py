@@ -16,8 +16,8 @@ BUILD_COMMANDS = [["scripts/build-console"], ["scripts/with-progress", "cargo", 
 
 DEFAULT = "default"
 TIERS = [DEFAULT, "extended", "engines", "full"]
-# These marks are not tiers: a benchmark, and the child process of another test.
-OTHER_MARKS = ["bench", "subprocess"]
+# This mark is not a tier: it marks the child process of another test.
+OTHER_MARKS = ["subprocess"]
 
 
 @dataclass(frozen=True)

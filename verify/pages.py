@@ -77,6 +77,7 @@ class Pages:
 
     def verification(self):
         counts = Counter(self._outcomes.values())
+        published = figures.by_part(figures.marks(self._root))
         unverified = figures.unverified(self._root, self._record)
         state = "complete" if counts[PASSED] == len(self._outcomes) and not unverified else "incomplete"
         results = [result for _, result in map(self._shown, self._catalog.parts) if result]
@@ -98,7 +99,7 @@ class Pages:
             "\n## Parts",
             table(["Part", "Needs", "Result", "Last run", "Build", "Seconds", "Remarks"], part_rows),
             "\n## Published numbers",
-            *(f"* {page}: {text} is the figure `{figure}` of `{part}`" for page, part, figure, text in figures.marks(self._root)),
+            *(f"* {page}: {', '.join(names)} of `{part}`" for (page, part), names in published.items()),
             *(f"* **Not verified.** {problem}" for problem in unverified),
             "\n## Invariants",
             "The [invariants](invariants.md), and the parts that run their tests.\n",

@@ -1,7 +1,6 @@
 //! End-of-day tests against PostgreSQL, with crashes and concurrent postings, verified by the auditor.
 
 pub(crate) mod audit_input;
-mod benchmark;
 mod closing;
 mod conditions;
 mod corrections;

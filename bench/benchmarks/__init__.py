@@ -1,0 +1,59 @@
+"""The list of benchmarks. Each is the part bench/NAME in verify/parts.toml, and has a row in the table of ../README.md."""
+
+from functools import partial
+
+from ..comparison import at_least, at_most
+from ..harness import Benchmark, Size
+from ..systems.bank import BULK, SINGLE
+from . import cutovers, ledger, migration, restore, traffic
+
+BENCHMARKS = {
+    "transfers": Benchmark(
+        "Single transfers per second, against pgbench", partial(ledger.transfers, SINGLE), at_least(1.2), Size(100_000)
+    ),
+    # The seed takes half of the ten minutes, so the samples are short.
+    "transfers-million": Benchmark(
+        "Single transfers per second among a million accounts, against pgbench",
+        partial(ledger.transfers, SINGLE),
+        at_least(1.5),
+        Size(1_000_000, seconds=5),
+    ),
+    "transfers-distance": Benchmark(
+        "Single transfers per second with distance between the data centers, against pgbench",
+        ledger.transfers_with_distance,
+        at_least(1.2),
+        Size(100_000),
+    ),
+    "bulk-transfers": Benchmark(
+        "Transfers per second in requests of 1,000, against pgbench", partial(ledger.transfers, BULK), at_least(3), Size(100_000)
+    ),
+    # A round takes about a minute, and no cache affects the expiry of a lease.
+    "failover": Benchmark(
+        "Write gap in seconds after the loss of a data center, against Patroni",
+        cutovers.failover,
+        at_most(0.25),
+        Size(10_000, seconds=3),
+        warms_up=False,
+    ),
+    "move": Benchmark(
+        "Write gap in seconds of a planned move, against Patroni", cutovers.idle_move, at_most(0.167), Size(100_000)
+    ),
+    "move-loaded": Benchmark(
+        "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.333), Size(100_000)
+    ),
+    "major-upgrade": Benchmark(
+        "Write gap in seconds of a major upgrade, against pg_upgrade --link", cutovers.major_upgrade, at_most(1), Size(30_000, seconds=3)
+    ),
+    "restore": Benchmark("Seconds to restore a unit, against pgBackRest", restore.restore, at_most(1.2), Size(200_000)),
+    "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1), Size(0, seconds=5)),
+    "database-endpoint": Benchmark(
+        "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(0.9), Size(100_000, seconds=5)
+    ),
+    "migration": Benchmark(
+        "Seconds to load and reconcile a mainframe's accounts, against COPY",
+        migration.migration,
+        at_most(5),
+        Size(50_000),
+        warms_up=False,
+    ),
+}

@@ -1,0 +1,125 @@
+"""The write gap when a unit changes its primary: after a failure, in a planned move, and in a major upgrade."""
+
+import contextlib
+
+from .. import ROOT, Unsupported
+from ..cpu import CpuTimer
+from ..harness import Side
+from ..systems import postgres_bin
+from ..systems.bank import SINGLE, Bank
+from ..systems.patroni import Patroni
+from ..systems.pgbackrest import BareServer
+from ..systems.probe import sample_write_gap
+
+UNIT = "unit-1"
+# The fraction of its own peak that each system carries during a loaded move.
+MOVE_LOAD = 0.5
+# Transfers per second during an upgrade.
+UPGRADE_LOAD = 300
+# `scripts/install-deps databases` installs these.
+NEW_VERSION = "18.6"
+NEW_BIN = ROOT / f"target/tools/postgresql-{NEW_VERSION}/bin"
+NEW_PGBACKREST = ROOT / "target/tools/pgbackrest/usr/bin/pgbackrest"
+
+
+@contextlib.contextmanager
+def failover(size):
+    """Kills all processes of the primary's data center or node, and starts them again after the sample."""
+    with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
+        account = bank.account(UNIT)
+
+        def sample_ours():
+            home = bank.home(UNIT)
+            sample = sample_write_gap(bank.writer(account, exclude=home), lambda: bank.kill(home), bank.data, event_kills=True)
+            bank.revive(home)
+            bank.wait_healthy()
+            return sample
+
+        def sample_peer():
+            node = patroni.primary_node()
+            sample = sample_write_gap(patroni.writer, lambda: patroni.kill(node), patroni.directory, event_kills=True)
+            patroni.start_node(node)
+            patroni.wait_healthy()
+            return sample
+
+        yield Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+
+
+@contextlib.contextmanager
+def idle_move(size):
+    with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
+        yield _move_sides(bank, contextlib.nullcontext, patroni, contextlib.nullcontext)
+
+
+@contextlib.contextmanager
+def loaded_move(size):
+    with Bank(size.accounts) as bank, Patroni(size.accounts) as patroni:
+        # The first run warms up. The higher peak gives the heavier load.
+        our_rate = MOVE_LOAD * max(bank.sample_transfers(SINGLE, size.seconds).value for _ in range(2))
+        peer_rate = MOVE_LOAD * max(patroni.tpcb_peak(size.seconds) for _ in range(2))
+        print(f"load per second: Dujiang {our_rate:.0f}, Patroni {peer_rate:.0f}", flush=True)
+        yield _move_sides(bank, lambda: bank.background_load(our_rate), patroni, lambda: patroni.background_load(peer_rate))
+
+
+def _move_sides(bank, our_load, patroni, peer_load):
+    """Each load is a function that returns a context. A system carries its load only during its own samples."""
+    account = bank.account(UNIT)
+
+    def sample_ours():
+        bank.wait_healthy()
+        target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
+        with our_load():
+            return sample_write_gap(bank.writer(account), lambda: bank.run("move", UNIT, "--to", target), bank.data)
+
+    def sample_peer():
+        patroni.wait_healthy()
+        with peer_load():
+            return sample_write_gap(patroni.writer, patroni.switchover, patroni.directory)
+
+    return Side("Dujiang", bank.describe_data(), sample_ours), Side("Patroni", patroni.pgbench.data(), sample_peer)
+
+
+@contextlib.contextmanager
+def major_upgrade(size):
+    """Each of our samples is rolled back. Only the warm-up copies the data; later upgrades find the new database in step."""
+    if not (NEW_BIN.exists() and NEW_PGBACKREST.exists()):
+        raise Unsupported(f"PostgreSQL {NEW_VERSION} or its pgBackRest is missing; run `scripts/install-deps databases`")
+
+    environment = {"DUJIANG_PG_PATH": str(NEW_BIN), "DUJIANG_PGBACKREST": str(NEW_PGBACKREST)}
+    with Bank(size.accounts, environment) as bank, BareServer(bank, "original") as original:
+        account = bank.account(UNIT)
+        bank.run("db", "backup", UNIT)
+        original.restore(original.backups_of(UNIT))
+        original.run(postgres_bin() / "pg_ctl", "stop", "-D", "data")
+        (original.directory / "data/pg_hba.conf").write_text("local all all trust\n")
+
+        def upgrade():
+            bank.run("db", "upgrade", UNIT, "--to", NEW_VERSION)
+
+        def sample_ours():
+            with bank.background_load(UPGRADE_LOAD):
+                sample = sample_write_gap(bank.writer(account), upgrade, bank.data)
+            bank.run("db", "upgrade", "rollback", UNIT)
+            bank.wait_healthy()
+            return sample
+
+        data = bank.describe_data(UNIT)
+        yield Side("Dujiang", data, sample_ours), Side("pg_upgrade --link", data, lambda: _sample_pg_upgrade(bank, original))
+
+
+def _sample_pg_upgrade(bank, original):
+    """Seconds from the shutdown of the old server until the new one accepts writes, without standbys or statistics."""
+    old_bin = postgres_bin()
+    with BareServer(bank, "upgraded") as server:
+        server.run("cp", "-a", original.directory / "data", "old")
+        server.run(NEW_BIN / "initdb", "-D", "new", "-U", "dujiang", "-A", "trust", "--wal-segsize=4", "--no-locale", "--encoding=UTF8")
+        server.run("sync", "--file-system", ".")
+        server.run(old_bin / "pg_ctl", "start", "-D", "old", "-l", "log", "-o", server.options)
+
+        with CpuTimer(server.directory) as timer:
+            server.run(old_bin / "pg_ctl", "stop", "-D", "old")
+            server.run(NEW_BIN / "pg_upgrade", "--link", "-U", "dujiang", "-b", old_bin, "-d", "old", "-D", "new")
+            server.run(NEW_BIN / "pg_ctl", "start", "-D", "new", "-l", "log", "-o", server.options)
+        server.run(NEW_BIN / "pg_ctl", "stop", "-D", "new")
+
+    return timer.sample(timer.elapsed_s, 1)

@@ -1,0 +1,39 @@
+"""The bank's transfers against pgbench's TPC-B, with the same number of accounts and the same PostgreSQL settings."""
+
+import contextlib
+
+from ..harness import Side
+from ..systems.bank import SINGLE, Bank
+from ..systems.distance import Network
+from ..systems.pgbench import TPCB
+from ..systems.postgres import ReplicatedPostgres
+
+# The peer runs with the best of these numbers of clients.
+PEER_CLIENTS = (8, 16, 32, 64)
+CALIBRATION_S = 2
+
+
+@contextlib.contextmanager
+def transfers(workload, size):
+    with Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
+        yield _sides(bank, peer, workload, size)
+
+
+@contextlib.contextmanager
+def transfers_with_distance(size):
+    with Network() as network, Bank(size.accounts) as bank, ReplicatedPostgres(bank.settings(), size.accounts) as peer:
+        network.place_all(bank.directories() | peer.directories())
+        with network.distance():
+            network.check_distance()
+            yield _sides(bank, peer, SINGLE, size)
+
+
+def _sides(bank, peer, workload, size):
+    def sample_peer(clients, seconds):
+        return peer.pgbench.sample(TPCB, clients, seconds, [peer.data])
+
+    clients = max(PEER_CLIENTS, key=lambda count: sample_peer(count, CALIBRATION_S).value)
+    return (
+        Side("Dujiang", bank.describe_data(), lambda: bank.sample_transfers(workload, size.seconds)),
+        Side(f"pgbench with {clients} clients", peer.pgbench.data(), lambda: sample_peer(clients, size.seconds)),
+    )

@@ -1,0 +1,165 @@
+"""The statistics of a benchmark: from the samples of both sides to a ratio, its spread and a verdict. Does no I/O."""
+
+import math
+import statistics
+from collections import Counter
+from dataclasses import dataclass, field
+
+# The range of five independent ratios contains their true median with a probability of 1 - 2 / 2^5, or 94 %.
+SAMPLES_MIN = 5
+MET = "met"
+MISSED = "missed"
+UNDECIDED = "undecided"
+CHINESE_VERDICTS = {MET: "达成", MISSED: "未达成", UNDECIDED: "无法判定"}
+
+
+@dataclass(frozen=True)
+class Sample:
+    """One measurement of one side."""
+
+    # A rate per second, or a duration in seconds.
+    value: float
+    # The completed operations: transfers, requests, or 1 for an event such as a failover.
+    operations: int
+    # CPU seconds by kind of process.
+    cpu_s: dict
+    # The cores that the rest of the machine used meanwhile, including the idle other side.
+    other_cores: float = 0
+    failed_requests: int = 0
+    # Bytes written, by name, such as "WAL".
+    written_bytes: dict = field(default_factory=dict)
+
+    def __post_init__(self):
+        if not (self.operations > 0 and 0 < self.value < math.inf):
+            raise ValueError(f"the sample has completed no work: {self}")
+
+
+@dataclass(frozen=True)
+class Target:
+    """A bound on the ratio of our value to the peer's value."""
+
+    ratio: float
+    is_minimum: bool
+
+    def is_met_by(self, ratio):
+        return ratio >= self.ratio if self.is_minimum else ratio <= self.ratio
+
+    def __str__(self):
+        return f"{'≥' if self.is_minimum else '≤'} {self.ratio:g}"
+
+
+def at_least(ratio):
+    return Target(ratio, is_minimum=True)
+
+
+def at_most(ratio):
+    return Target(ratio, is_minimum=False)
+
+
+@dataclass(frozen=True)
+class Series:
+    """All samples of one side, in the order of the rounds."""
+
+    name: str
+    # The amount of data before the first sample, such as "100,000 accounts in 330 MB".
+    data: str
+    samples: list
+
+    def median(self):
+        return statistics.median(sample.value for sample in self.samples)
+
+    def cpu_s_per_operation(self):
+        """CPU seconds by kind of process."""
+        return self._per_operation(sample.cpu_s for sample in self.samples)
+
+    def _per_operation(self, amounts):
+        totals = Counter()
+        for amount in amounts:
+            totals.update(amount)
+
+        operations = sum(sample.operations for sample in self.samples)
+        return {name: total / operations for name, total in totals.most_common()}
+
+    def note(self):
+        """One line with every sample, so that the record explains the published numbers."""
+        cpu = ", ".join(f"{kind} {duration(seconds)}" for kind, seconds in self.cpu_s_per_operation().items() if seconds > 0)
+        written = self._per_operation(sample.written_bytes for sample in self.samples)
+        other_cores = statistics.median(sample.other_cores for sample in self.samples)
+        sentences = [
+            f"{self.name}, with {self.data}: {' / '.join(number(sample.value) for sample in self.samples)}",
+            f"Failed requests: {sum(sample.failed_requests for sample in self.samples)}",
+            f"CPU time per operation: {cpu}",
+            *(f"{name} per operation: {size:,.0f} bytes" for name, size in written.items()),
+            f"Other processes used {other_cores:.2f} cores",
+        ]
+        return ". ".join(sentences)
+
+
+@dataclass(frozen=True)
+class Comparison:
+    ours: Series
+    peer: Series
+    target: Target
+
+    def ratios(self):
+        """One ratio per round. The two samples of a round are adjacent in time, so a slow period of the machine affects both."""
+        return [ours.value / peer.value for ours, peer in zip(self.ours.samples, self.peer.samples, strict=True)]
+
+    def verdict(self):
+        """Met or missed only if there are enough rounds, and all of them agree."""
+        outcomes = [self.target.is_met_by(ratio) for ratio in self.ratios()]
+        if len(outcomes) < SAMPLES_MIN or len(set(outcomes)) > 1:
+            return UNDECIDED
+        return MET if outcomes[0] else MISSED
+
+    def figures(self):
+        """The texts that pages can publish, by name. See verify/figures.py."""
+        ratios = self.ratios()
+        sides = (self.ours, self.peer)
+        return {
+            "ours": number(self.ours.median()),
+            "peer": number(self.peer.median()),
+            "ratio": number(statistics.median(ratios)),
+            "spread": f"{number(min(ratios))}–{number(max(ratios))}",
+            "verdict": self.verdict(),
+            "verdict_zh": CHINESE_VERDICTS[self.verdict()],
+            "cpu": "; ".join(duration(sum(side.cpu_s_per_operation().values())) for side in sides),
+            "data": "; ".join(side.data for side in sides),
+        }
+
+    def report(self):
+        """The document for VERIFY_RESULT. Raises ValueError if there are too few samples to publish."""
+        if len(self.ratios()) < SAMPLES_MIN:
+            raise ValueError(f"a published result needs at least {SAMPLES_MIN} samples of each side")
+        return {"figures": self.figures(), "notes": [self.ours.note(), self.peer.note()]}
+
+
+def alternate(rounds, sample_ours, sample_peer):
+    """Returns the samples of both sides. Every other round reverses the order, so that a steady drift favors neither side."""
+    ours = []
+    peer = []
+    for index in range(rounds):
+        turns = [(ours, sample_ours), (peer, sample_peer)]
+        for samples, take_sample in reversed(turns) if index % 2 else turns:
+            samples.append(take_sample())
+    return ours, peer
+
+
+def number(value):
+    """Three significant digits without an exponent, such as 0.450, 20.2 or 21,300."""
+    rounded = float(f"{value:.3g}")
+    decimals = max(0, 2 - math.floor(math.log10(abs(rounded)))) if rounded else 0
+    return f"{rounded:,.{decimals}f}"
+
+
+def duration(seconds):
+    if seconds >= 1:
+        return f"{number(seconds)} s"
+    if seconds >= 0.01:
+        return f"{number(seconds * 1e3)} ms"
+    return f"{number(seconds * 1e6)} µs"
+
+
+def accounts_in(accounts, size_bytes):
+    """Describes an amount of data, such as "100,000 accounts in 330 MB"."""
+    return f"{accounts:,} accounts in {size_bytes / 1e6:,.0f} MB"

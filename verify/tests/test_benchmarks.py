@@ -1,0 +1,115 @@
+"""Tests the statistics of the benchmarks, and that the pages and parts agree with the list of benchmarks."""
+
+import contextlib
+import io
+import itertools
+import unittest
+
+from bench import ROOT, harness
+from bench.benchmarks import BENCHMARKS
+from bench.comparison import MET, MISSED, UNDECIDED, Comparison, Sample, Series, alternate, at_least, at_most, duration, number
+from verify import figures
+from verify.catalog import Catalog
+
+
+def series(values):
+    return Series("side", "10 accounts in 1 MB", [Sample(value, 1, {"primary": 1}) for value in values])
+
+
+def compare(ours, peer, target=at_least(1)):
+    return Comparison(series(ours), series(peer), target)
+
+
+class Statistics(unittest.TestCase):
+    def test_verdict_is_undecided_if_the_spread_covers_the_target(self):
+        cases = [
+            ([13, 14, 15, 16, 17], at_least(1.2), MET),
+            ([12, 14, 15, 16, 17], at_least(1.2), MET),
+            ([11, 14, 15, 16, 17], at_least(1.2), UNDECIDED),
+            ([7, 8, 9, 10, 12], at_least(1.2), UNDECIDED),
+            ([7, 8, 9, 10, 11], at_least(1.2), MISSED),
+            ([7, 8, 9, 10, 12], at_most(1.2), MET),
+            ([7, 8, 9, 10, 13], at_most(1.2), UNDECIDED),
+            ([13, 14, 15, 16, 17], at_most(1.2), MISSED),
+        ]
+        for ours, target, verdict in cases:
+            with self.subTest(ours=ours, target=target):
+                self.assertEqual(compare(ours, [10] * 5, target).verdict(), verdict)
+
+    def test_four_samples_decide_nothing_and_are_not_published(self):
+        comparison = compare([100] * 4, [1] * 4)
+        self.assertEqual(comparison.verdict(), UNDECIDED)
+        self.assertRaises(ValueError, comparison.report)
+
+    def test_ratios_pair_the_samples_of_one_round(self):
+        # The machine's speed varies by a factor of five. The ratio of the medians would be 1.5.
+        result = compare([20, 30, 60, 100, 110], [10, 15, 40, 50, 44]).report()["figures"]
+        self.assertEqual([result[name] for name in ("ours", "peer", "ratio", "spread")], ["60.0", "40.0", "2.00", "1.50–2.50"])
+        self.assertEqual((result["verdict"], result["verdict_zh"]), (MET, "达成"))
+
+    def test_sides_with_different_numbers_of_samples_are_an_error(self):
+        self.assertRaises(ValueError, compare([1] * 6, [1] * 5).report)
+
+    def test_sample_without_completed_work_is_an_error(self):
+        for value, operations in [(0, 1), (1, 0), (float("inf"), 1), (float("nan"), 1)]:
+            with self.subTest(value=value, operations=operations):
+                self.assertRaises(ValueError, Sample, value, operations, {})
+
+    def test_cpu_time_and_bytes_are_divided_by_all_operations(self):
+        slow = Sample(1, 1000, {"primary": 2, "client": 1}, failed_requests=2, written_bytes={"WAL": 1e6})
+        fast = Sample(4, 4000, {"primary": 1}, written_bytes={"WAL": 1e6})
+        ours = Series("ours", "our data", [slow, slow, slow, slow, fast])
+        report = Comparison(ours, series([1] * 5), at_least(1)).report()
+
+        self.assertEqual(report["figures"]["cpu"], "1,620 µs; 1.00 s")
+        self.assertEqual(report["figures"]["data"], "our data; 10 accounts in 1 MB")
+        for text in ["1.00 / 1.00 / 1.00 / 1.00 / 4.00", "Failed requests: 8", "client 500 µs", "WAL per operation: 625 bytes"]:
+            self.assertIn(text, report["notes"][0])
+
+    def test_every_other_round_reverses_the_order(self):
+        clock = itertools.count(1)
+        self.assertEqual(alternate(5, clock.__next__, clock.__next__), ([1, 4, 5, 8, 9], [2, 3, 6, 7, 10]))
+
+    def test_numbers_have_three_significant_digits(self):
+        for value, text in [(0, "0"), (0.4504, "0.450"), (0.99996, "1.00"), (20.226, "20.2"), (999.6, "1,000"), (21_349, "21,300")]:
+            self.assertEqual(number(value), text)
+        self.assertEqual([duration(seconds) for seconds in (0.000557, 0.25, 12)], ["557 µs", "250 ms", "12.0 s"])
+
+
+class Harness(unittest.TestCase):
+    def test_warm_up_is_discarded(self):
+        clock = itertools.count(1)
+        side = harness.Side("side", "no data", lambda: Sample(next(clock), 1, {}))
+        size = harness.Size(accounts=0, seconds=0)
+        benchmark = harness.Benchmark("turns", lambda _size: contextlib.nullcontext((side, side)), at_least(1), size)
+
+        with contextlib.redirect_stderr(io.StringIO()):
+            comparison = harness.measure(benchmark, size, rounds=2)
+        self.assertEqual(comparison.ratios(), [3 / 4, 6 / 5])
+
+
+class Publication(unittest.TestCase):
+    def test_each_benchmark_is_one_part_on_the_release_build(self):
+        parts = Catalog(ROOT).select(["bench"])
+        self.assertLessEqual(len(BENCHMARKS), 12, "delete a benchmark for each new one; see bench/README.md")
+        self.assertEqual({part.name: part.subject for part in parts}, {f"bench/{name}": f"bench/run {name}" for name in BENCHMARKS})
+        self.assertTrue(all(part.is_optimized for part in parts))
+
+    def test_pages_name_only_figures_that_exist(self):
+        names = compare([1] * 5, [1] * 5).figures()
+        for page, part, figure, _ in figures.marks(ROOT):
+            if part.startswith("bench/"):
+                self.assertIn(figure, names, page)
+
+    def test_each_row_has_one_part_and_shows_its_target(self):
+        for page in figures.PAGES:
+            published = set()
+            for line in (ROOT / page).read_text().splitlines():
+                parts = {part for _, part, *_ in figures.MARK.findall(line) if part.startswith("bench/")}
+                if parts and line.startswith("|"):
+                    [part] = parts
+                    self.assertIn(f"| {BENCHMARKS[part.removeprefix('bench/')].target} |", line, page)
+                    published.add(part)
+
+            if page == "bench/README.md":
+                self.assertEqual(published, {f"bench/{name}" for name in BENCHMARKS})
