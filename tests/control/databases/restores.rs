@@ -13,9 +13,11 @@ use dujiang_database::kinds::DatabaseSpec;
 use dujiang_harness::approvals::approve_as_another;
 use dujiang_harness::fake_hosts::{self, FakeHosts};
 use dujiang_harness::fleet::{Fleet, UNIT, dc};
+use dujiang_harness::host_model::VERSIONS;
 use dujiang_harness::server::{DEADLINE, TestServer, application, unit};
 use dujiang_harness::tenants::make_cloud;
 use dujiang_types::Scope;
+use dujiang_unit::controller::mismatch;
 use dujiang_workflow::{Driver as _, Progress, advance};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -112,6 +114,46 @@ async fn survives_a_new_leader_but_not_a_new_primary() {
             status.activation.map(|activation| activation.epoch)
         );
     }
+}
+
+/// The closure for a mismatch lets a DBA write, so a restore must not keep that closure.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
+async fn replaces_the_closure_for_a_mismatch_until_it_fails() {
+    let mut server = TestServer::paused().await;
+    let mut hosts = fake_hosts::with_unit(&server).await;
+    hosts
+        .run(&server, "backup", json!({"database": UNIT}))
+        .await;
+    {
+        let mut world = hosts.world.state();
+        world.icu_versions = [(VERSIONS[0].to_owned(), "78".to_owned())].into();
+        "75".clone_into(&mut world.indexed_with);
+        world.has_duplicates = true;
+    }
+    hosts
+        .until(&server, "the failure of the reindex", &|cache| {
+            let mut operations = cache.list::<OperationSpec>();
+            operations.any(|operation| operation.status.state == OperationState::Failed)
+        })
+        .await;
+
+    let params = json!({"application": "shop"});
+    let restore = run_until(&server, &hosts, "restore-application", &params, "seal");
+    Box::pin(restore).await;
+    assert!(!mismatch::is_cause_of(
+        &unit_status(&server).closed.unwrap()
+    ));
+
+    // A silent host makes the restore fail. The unit must not be open at any time afterwards.
+    hosts.world.state().down.insert("c".parse().unwrap());
+    replace_leader(&mut server, &mut hosts).await;
+    hosts
+        .until(&server, "closed for the mismatch again", &|cache| {
+            let status = &cache.get::<UnitSpec>(UNIT).unwrap().status;
+            mismatch::is_cause_of(status.closed.as_ref().unwrap())
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

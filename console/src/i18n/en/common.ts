@@ -470,7 +470,7 @@ export const messages = {
     true: 'True',
     false: 'False',
     unknown: 'Unknown',
-    restoring: 'Closed for a restore or import',
+    restoring: 'Closed for a restore, import or repair',
     initializing: 'Initializing',
     serving: 'Serving',
     holding: 'Holding requests',

@@ -470,7 +470,7 @@ export const messages = {
     true: '是',
     false: '否',
     unknown: '未知',
-    restoring: '恢复或导入中，暂停服务',
+    restoring: '恢复、导入或修复中，暂停服务',
     initializing: '初始化中',
     serving: '服务中',
     holding: '暂存请求',

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
-use zip::ZipArchive;
+use flate2::CrcReader;
+use flate2::bufread::DeflateDecoder;
+use zip::{CompressionMethod, ZipArchive};
 
 /// The bytes that may be read to find and parse the central directory, which takes several times as much memory.
 const DIRECTORY_BYTES_MAX: usize = 16 << 20;
@@ -14,9 +16,14 @@ const ENTRIES_MAX: u64 = DIRECTORY_BYTES_MAX as u64 / 46;
 const TAIL_BYTES: usize = 65 << 10;
 
 // The signatures of PKWARE's application note, section 4.3.
-const ENTRY_SIGNATURE: &[u8] = b"PK\x01\x02";
+const LOCAL_SIGNATURE: &[u8] = b"PK\x03\x04";
+const END_SIGNATURE: &[u8] = b"PK\x05\x06";
 const ZIP64_END_SIGNATURE: &[u8] = b"PK\x06\x06";
 const ZIP64_LOCATOR_SIGNATURE: &[u8] = b"PK\x06\x07";
+/// The flag of a local header which says that a data descriptor follows the entry's data.
+const DESCRIPTOR_FLAG: usize = 1 << 3;
+/// The lengths of a data descriptor: without and with its signature, and the same with the sizes of ZIP64.
+const DESCRIPTOR_BYTES: &[usize] = &[12, 16, 20, 24];
 
 /// A reader that fails once it has used up an allowance of bytes.
 struct Metered<'a> {
@@ -59,12 +66,78 @@ fn states_too_many_entries(bytes: &[u8]) -> bool {
         .any(|entries| entries > ENTRIES_MAX)
 }
 
+/// The little-endian number of `width` bytes at `offset`.
+fn number(bytes: &[u8], offset: usize, width: usize) -> Option<usize> {
+    let mut padded = [0; 8];
+    padded[..width].copy_from_slice(bytes.get(offset..)?.get(..width)?);
+    usize::try_from(u64::from_le_bytes(padded)).ok()
+}
+
+/// Succeeds if the entries fill the bytes before the central directory without a gap or an overlap.
+///
+/// Only a launch script may precede them. `zip` looks for whole local headers in gaps, but accepts any other bytes there.
+fn check_entries_are_adjacent(zip: &mut ZipArchive<Metered<'_>>, bytes: &[u8]) -> Option<()> {
+    let mut spans = Vec::with_capacity(zip.len());
+    for index in 0..zip.len() {
+        let entry = zip.by_index_raw(index).ok()?;
+        let start = usize::try_from(entry.header_start()).ok()?;
+        let end = entry.data_start()?.checked_add(entry.compressed_size())?;
+        spans.push((start, usize::try_from(end).ok()?));
+    }
+    spans.sort_unstable();
+
+    let mut next = usize::try_from(zip.central_directory_start()).ok()?;
+    for (start, end) in spans.into_iter().rev() {
+        let flags = number(bytes.get(start..)?, 6, 2)?;
+        let allowed_gaps = if flags & DESCRIPTOR_FLAG == 0 {
+            &[0]
+        } else {
+            DESCRIPTOR_BYTES
+        };
+        if !allowed_gaps.contains(&next.checked_sub(end)?) {
+            return None;
+        }
+        next = start;
+    }
+
+    let mut script = bytes.get(..next)?.windows(4);
+    script.all(|window| window != LOCAL_SIGNATURE).then_some(())
+}
+
+/// Succeeds if `directory` consists of exactly `entries` headers and the end records (application note, 4.3.12 to 4.3.16).
+fn check_directory_ends_the_file(mut directory: &[u8], entries: usize) -> Option<()> {
+    for _ in 0..entries {
+        // The lengths of the name, the extra field and the comment.
+        let variable = [28, 30, 32].map(|offset| number(directory, offset, 2));
+        let variable: usize = variable.into_iter().sum::<Option<_>>()?;
+        directory = directory.get(46 + variable..)?;
+    }
+
+    if directory.starts_with(ZIP64_END_SIGNATURE) {
+        let record = number(directory, 4, 8)?;
+        let locator = directory.get(12..)?.get(record..)?;
+        directory = locator.strip_prefix(ZIP64_LOCATOR_SIGNATURE)?.get(16..)?;
+    }
+
+    let comment = number(directory, 20, 2)?;
+    (directory.starts_with(END_SIGNATURE) && directory.len() == 22 + comment).then_some(())
+}
+
+/// The length and the CRC-32 of at most `limit` bytes of `reader`.
+fn checksum(reader: impl Read, limit: u64) -> Option<(u64, u32)> {
+    let mut reader = CrcReader::new(reader.take(limit));
+    let length = io::copy(&mut reader, &mut io::sink()).ok()?;
+    Some((length, reader.crc().sum()))
+}
+
 /// An open archive.
 pub(crate) struct Archive<'a> {
     zip: ZipArchive<Metered<'a>>,
+    bytes: &'a [u8],
     /// The names of the entries, by index.
     pub(crate) names: Vec<String>,
-    /// Whether the directory has more entries than `names`, because a name is repeated or the stated number is too low.
+    /// Whether another reader could find other entries than `names`: a name is repeated, a local header differs from the
+    /// directory, or some bytes belong to no listed entry.
     pub(crate) has_hidden_entries: bool,
 }
 
@@ -80,23 +153,53 @@ impl<'a> Archive<'a> {
             cursor: Cursor::new(bytes),
             allowance: Rc::clone(&allowance),
         };
-        let zip = ZipArchive::new(reader).ok()?;
+        let mut zip = ZipArchive::new(reader).ok()?;
         allowance.set(usize::MAX);
 
         let directory = bytes.get(usize::try_from(zip.central_directory_start()).ok()?..)?;
-        let headers = directory
-            .windows(4)
-            .filter(|window| *window == ENTRY_SIGNATURE);
+        // The library's check comes last, because its time is bounded only if no entries overlap.
+        let is_accounted_for = check_directory_ends_the_file(directory, zip.len()).is_some()
+            && check_entries_are_adjacent(&mut zip, bytes).is_some()
+            && zip.validate_header_consistency().is_ok();
+
         let names: Vec<String> = zip
             .file_names_raw()
             .map(|name| String::from_utf8_lossy(name).into_owned())
             .collect();
 
         Some(Self {
-            has_hidden_entries: headers.count() > names.len(),
+            has_hidden_entries: !is_accounted_for,
+            bytes,
             names,
             zip,
         })
+    }
+
+    /// Succeeds if every entry has its stated size and checksum. No entry is kept in memory. The budget shrinks by the sizes.
+    pub(crate) fn verify(&mut self, budget: &mut u64) -> Option<()> {
+        for index in 0..self.zip.len() {
+            let entry = self.zip.by_index_raw(index).ok()?;
+            *budget = budget.checked_sub(entry.size())?;
+
+            let start = usize::try_from(entry.data_start()?).ok()?;
+            let length = usize::try_from(entry.compressed_size()).ok()?;
+            let mut data = self.bytes.get(start..)?.get(..length)?;
+
+            // `zip` would not tell whether bytes remain after the deflate stream, where Java's `ZipInputStream` finds more entries.
+            let limit = entry.size() + 1;
+            let found = if data.is_empty() || entry.compression() == CompressionMethod::Stored {
+                checksum(&mut data, limit)?
+            } else if entry.compression() == CompressionMethod::Deflated {
+                checksum(DeflateDecoder::new(&mut data), limit)?
+            } else {
+                return None;
+            };
+            if found != (entry.size(), entry.crc32()) || !data.is_empty() {
+                return None;
+            }
+        }
+
+        Some(())
     }
 
     /// The index of the entry with this name.
@@ -125,6 +228,9 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    const ENTRY_SIGNATURE: &[u8] = b"PK\x01\x02";
+    const THREE: &str = "for name in 'abc': z.writestr(name, name * 100)";
 
     /// The archive that Python writes when it runs `statements` on the `ZipFile` named `z`.
     fn written(statements: &str) -> Vec<u8> {
@@ -198,7 +304,63 @@ mod tests {
 
         let mut two = written("z.writestr('a', '1')\nz.writestr('b', '2')");
         assert!(!hides(&two));
-        patch(&mut two, b"PK\x05\x06", 8, &[1, 0, 1, 0]);
+        patch(&mut two, END_SIGNATURE, 8, &[1, 0, 1, 0]);
         assert!(hides(&two));
+    }
+
+    fn is_accepted(bytes: &[u8]) -> bool {
+        Archive::open(bytes).is_some_and(|mut archive| {
+            !archive.has_hidden_entries && archive.verify(&mut 1000).is_some()
+        })
+    }
+
+    #[test]
+    fn accepts_scripts_descriptors_zip64_and_comments() {
+        for statements in [
+            "z.comment = b'text'",
+            "zipfile.ZIP_FILECOUNT_LIMIT = 0",
+            "z._seekable = False",
+            "z._seekable = False\nwith z.open('d', 'w', force_zip64=True) as entry: entry.write(b'd')",
+            "z.writestr('d/', '')\nz.writestr('e.jar', b'PK\\3\\4', zipfile.ZIP_STORED)",
+            "z.start_dir = out.write(b'#!/bin/sh')",
+        ] {
+            let archive = written(&format!("{statements}\n{THREE}"));
+            assert!(is_accepted(&archive), "{statements}");
+
+            let launchable = [b"#!/bin/sh\n".as_slice(), &archive].concat();
+            assert!(is_accepted(&launchable), "{statements}");
+        }
+    }
+
+    #[test]
+    fn refuses_bytes_outside_the_entries_and_damaged_entries() {
+        for statements in [
+            "del z.filelist[0]",
+            "del z.filelist[1]",
+            "del z.filelist[2]",
+            "z.start_dir += out.write(b'gap')",
+            "z.filelist[1].filename = 'x'",
+            "out.getbuffer()[z.filelist[1].header_offset + 32] ^= 1",
+            // The last entry claims bytes after the end of its deflate stream.
+            "last = z.filelist[2]\nlast.compress_size += 4\nz.start_dir += out.write(b'more')\n\
+             out.seek(last.header_offset)\nout.write(last.FileHeader())",
+        ] {
+            let archive = written(&format!("{THREE}\n{statements}"));
+            assert!(!is_accepted(&archive), "{statements}");
+        }
+
+        let whole = written(THREE);
+        assert!(!is_accepted(&whole.repeat(2)));
+        assert!(!is_accepted(&[&whole, &whole[..40]].concat()));
+        assert!(Archive::open(&whole).unwrap().verify(&mut 299).is_none());
+
+        // No cut is accepted, not even the one directly after a stored archive.
+        let nesting = written(&format!(
+            "z.writestr('a.jar', bytes({whole:?}), zipfile.ZIP_STORED)"
+        ));
+        assert!(is_accepted(&nesting));
+        for length in 0..nesting.len() {
+            assert!(!is_accepted(&nesting[..length]), "{length}");
+        }
     }
 }

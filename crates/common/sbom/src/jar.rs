@@ -9,9 +9,18 @@ use crate::xml::Element;
 pub const BYTES_MAX: u64 = 256 << 20;
 /// Bytes that are extracted from one archive and all within it.
 const EXTRACTED_BYTES_MAX: usize = 512 << 20;
+/// Bytes that are inflated only to verify their checksums, which takes time but no memory. Class files inflate about
+/// threefold, so only a decompression bomb reaches this limit.
+const VERIFIED_BYTES_MAX: u64 = 16 * BYTES_MAX;
 /// A JAR in a WAR in an EAR.
 const DEPTH_MAX: u8 = 2;
 const UNREADABLE: ReadError = ReadError::Format("a ZIP archive of at most 3 levels and 512 MiB");
+
+/// The bytes that one archive and all within it may still use.
+struct Budget {
+    extracted: usize,
+    verified: u64,
+}
 
 /// Whether the file's name is that of a Java archive.
 pub fn is_archive(path: &str) -> bool {
@@ -24,7 +33,10 @@ pub fn is_archive(path: &str) -> bool {
 ///
 /// Fails if the archive, or one nested in it, is damaged, too large or has hidden entries.
 pub fn read(path: &str, archive: &[u8]) -> Result<Inventory, ReadError> {
-    let mut budget = EXTRACTED_BYTES_MAX;
+    let mut budget = Budget {
+        extracted: EXTRACTED_BYTES_MAX,
+        verified: VERIFIED_BYTES_MAX,
+    };
     read_nested(path, archive, 0, &mut budget)
 }
 
@@ -32,7 +44,7 @@ fn read_nested(
     path: &str,
     archive: &[u8],
     depth: u8,
-    budget: &mut usize,
+    budget: &mut Budget,
 ) -> Result<Inventory, ReadError> {
     if depth > DEPTH_MAX {
         return Err(UNREADABLE);
@@ -42,22 +54,33 @@ fn read_nested(
 
     if archive.has_hidden_entries {
         return Err(ReadError::Format(
-            "a ZIP archive without repeated or unlisted entries",
+            "a ZIP archive without repeated or unlisted entries, or bytes outside its entries",
         ));
     }
+    archive
+        .verify(&mut budget.verified)
+        .ok_or(ReadError::Format(
+            "a ZIP archive whose entries match their checksums and inflate to at most 4 GiB",
+        ))?;
 
     let mut inventory = Inventory::default();
     for (index, name) in names.iter().enumerate() {
         if let Some(dir) = name.strip_suffix("/pom.properties") {
-            let properties = archive.content(index, budget).ok_or(UNREADABLE)?;
-            let pom = text_of(&mut archive, &format!("{dir}/pom.xml"), budget)?;
+            let properties = archive
+                .content(index, &mut budget.extracted)
+                .ok_or(UNREADABLE)?;
+            let pom = text_of(
+                &mut archive,
+                &format!("{dir}/pom.xml"),
+                &mut budget.extracted,
+            )?;
             inventory
                 .components
                 .push(described(dir, &String::from_utf8_lossy(&properties), &pom));
         }
     }
 
-    let manifest = text_of(&mut archive, "META-INF/MANIFEST.MF", budget)?;
+    let manifest = text_of(&mut archive, "META-INF/MANIFEST.MF", &mut budget.extracted)?;
     let nested: Vec<(usize, &String)> = names
         .iter()
         .enumerate()
@@ -83,7 +106,9 @@ fn read_nested(
     inventory.components.extend(named);
 
     for (index, name) in nested {
-        let content = archive.content(index, budget).ok_or(UNREADABLE)?;
+        let content = archive
+            .content(index, &mut budget.extracted)
+            .ok_or(UNREADABLE)?;
         inventory.add(name, read_nested(name, &content, depth + 1, budget)?);
     }
 
@@ -191,6 +216,7 @@ sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.jar': re
         for entries in [
             "z.writestr('a', '1'); z.writestr('a', '2')",
             "z.writestr('lib/a-1.0.jar', 'damaged')",
+            "z.writestr('A.class', 'code'); out.getbuffer()[38] ^= 1",
         ] {
             let script = format!(
                 "import io, sys, zipfile; out = io.BytesIO(); z = zipfile.ZipFile(out, 'w'); {entries}; z.close(); sys.stdout.buffer.write(out.getvalue())"

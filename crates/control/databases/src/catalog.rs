@@ -21,6 +21,7 @@ use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
 };
 use dujiang_database::lineage::begin_period;
+use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BACKUPS_INTACT, Series};
 use dujiang_store::Txn;
 use dujiang_unit::controller::sender_epochs;
@@ -36,6 +37,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const CHANGE_DELAY: Duration = Duration::from_secs(1);
 /// The age from which a retired database is forgotten, if it has never served and has neither backups nor children.
 const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// It omits the error's text, which can change at every attempt, and would then be written to the store each time.
+const BACKUPS_FAIL: &str = "WAL cannot be archived, or the last backup has failed; see the error in `dujiang db list`, and follow the runbook BackupFailing";
 
 /// Its keys are the ids of applications.
 pub(crate) struct Catalog;
@@ -89,7 +92,7 @@ impl Controller for Catalog {
         fence_senders(cluster, id).await?;
         let is_reconciling = reconciliation::track(cluster, id).await?;
         show_write_restrictions(cluster, id).await?;
-        show_backup_damage(cluster, id).await?;
+        show_backup_faults(cluster, id).await?;
         dependencies::track(cluster, id).await?;
         compare_fences(cluster, id).await?;
 
@@ -304,8 +307,25 @@ async fn show_write_restrictions(cluster: &Cluster, application: &str) -> ApiRes
     Ok(())
 }
 
+/// The reason of the condition `BackupsIntact`, whose previous reason is `known`. Damage takes precedence over a failure.
+fn backup_fault(status: &BackupStatus, known: Option<&str>) -> Option<String> {
+    let damage = match &status.series {
+        // The list has no upper bound, so the record keeps only its first entry.
+        Some(series) if series.error.is_none() => series.damage().first().map(|first| {
+            format!("the backup repository is damaged: {first}; follow the runbook BackupDamaged")
+        }),
+        // Known damage does not end because the primary cannot read the repository.
+        _ => known
+            .filter(|reason| *reason != BACKUPS_FAIL)
+            .map(str::to_owned),
+    };
+
+    let is_failing = status.error.is_some();
+    damage.or_else(|| is_failing.then(|| BACKUPS_FAIL.to_owned()))
+}
+
 /// Sets the condition `BackupsIntact` of an application's units from the reports of their primaries.
-async fn show_backup_damage(cluster: &Cluster, application: &str) -> ApiResult<()> {
+async fn show_backup_faults(cluster: &Cluster, application: &str) -> ApiResult<()> {
     for unit in lineage::units(&cluster.unguarded_snapshot(), application) {
         // A workflow or a failover is writing the records of the other units.
         if unit.status.phase != Phase::Serving || unit.status.holds() {
@@ -313,17 +333,11 @@ async fn show_backup_damage(cluster: &Cluster, application: &str) -> ApiResult<(
         }
 
         let view = agents::view(cluster, &unit);
-        let damage = match view.backups().and_then(|status| status.series.as_ref()) {
-            Some(series) if series.error.is_none() => series.damage(),
-            _ if view.repository.is_none() => Vec::new(),
-            // Known damage does not end because the primary cannot read the repository.
-            _ => continue,
+        let reason = match view.backups() {
+            Some(status) => backup_fault(status, conditions::fault(&unit, BACKUPS_INTACT)),
+            None if view.repository.is_none() => None,
+            None => continue,
         };
-
-        // The list has no upper bound, so the record keeps only its first entry.
-        let reason = damage.first().map(|first| {
-            format!("the backup repository is damaged: {first}; follow the runbook BackupDamaged")
-        });
         conditions::set_fault(cluster, &unit, BACKUPS_INTACT, reason.as_deref()).await?;
     }
 
@@ -360,4 +374,29 @@ async fn compare_fences(cluster: &Cluster, application: &str) -> ApiResult<()> {
     }
 
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_archiving_is_a_fault_until_it_succeeds_and_keeps_known_damage() {
+        let working = BackupStatus::default();
+        let failing = BackupStatus {
+            error: Some("no space left on device".to_owned()),
+            ..BackupStatus::default()
+        };
+
+        for (status, known, expected) in [
+            (&working, None, None),
+            (&failing, None, Some(BACKUPS_FAIL)),
+            (&failing, Some(BACKUPS_FAIL), Some(BACKUPS_FAIL)),
+            (&working, Some(BACKUPS_FAIL), None),
+            (&failing, Some("damage"), Some("damage")),
+            (&working, Some("damage"), Some("damage")),
+        ] {
+            assert_eq!(backup_fault(status, known).as_deref(), expected);
+        }
+    }
 }

@@ -88,12 +88,17 @@ impl Replica {
     }
 
     /// SQL that lets the [`Self::writer_roles`] log in, unless the fence admits no slot, a promotion awaits its reconciliation,
-    /// or the database has kept growing past its size limit.
+    /// or the database has kept growing past its size limit. A fence that is closed for a repair still lets the DBA role in.
     pub(crate) fn login_sql(&self) -> String {
+        let repair_generation = *lock(&self.repair_generation);
         let alter = |role| {
             let object = format!("ROLE {}", identifier(role));
+            let unless_repair = match repair_generation {
+                Some(generation) if role == ROLE_DBA => format!(" AND generation <> {generation}"),
+                _ => String::new(),
+            };
             format!(
-                "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted))
+                "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted){unless_repair})
                     OR EXISTS (SELECT FROM dujiang.promotions WHERE is_pending) OR {IS_CLOSED} THEN ALTER {object} NOLOGIN;
                  ELSE ALTER {object} LOGIN; END IF; END $$; {}",
                 store_digest_sql(&object, &role_digest(role))

@@ -38,6 +38,8 @@ pub struct Replica {
     timing: Mutex<TimingProfile>,
     /// See [`Self::secret_version`].
     pub(crate) secret_version: Mutex<Option<u32>>,
+    /// The generation of the closed fence at which the DBA role may log in, to repair the data for a reindex.
+    pub(crate) repair_generation: Mutex<Option<u64>>,
     /// Version of the certificate file that PostgreSQL has loaded.
     pub(crate) loaded_certificate: Mutex<Option<FileVersion>>,
     pub(crate) state_file: Arc<StateFile>,
@@ -96,6 +98,7 @@ impl Replica {
             disk: Arc::default(),
             timing: Mutex::default(),
             secret_version: Mutex::default(),
+            repair_generation: Mutex::default(),
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
             unlogged_tables: Mutex::default(),

@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use dujiang_api::unit::Unit;
 use dujiang_database::fence::FenceState;
+use dujiang_service::lock;
 use dujiang_types::hooks::SplitHooks;
 use dujiang_types::ids::multirange;
 use dujiang_types::validation::join;
 use dujiang_types::{SlotRange, tolerant};
+use dujiang_unit::controller::mismatch;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
+use crate::settings::ROLE_DBA;
 use crate::sql::{Session, field, flag, literal};
 
 /// A terminated session ends at once, unless it is blocked on I/O.
@@ -22,6 +25,16 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(300);
 /// Lets requests take the locks of a batch. It does not grow with the batch's duration, which on a busy host is mostly spent
 /// waiting for a CPU; the replicated commit already keeps the cleanup from outrunning the standbys.
 const CLEANUP_PAUSE: Duration = Duration::from_millis(10);
+
+/// Whether a unit is closed only because of a version mismatch, so that a DBA may delete the duplicate keys that stop its reindex.
+///
+/// A restore, an import or a handover replaces or copies the data, and would lose a DBA's writes.
+fn awaits_repair(unit: &Unit) -> bool {
+    let closure = unit.status.closed.as_ref();
+    closure.is_some_and(mismatch::is_cause_of)
+        && unit.status.handover().is_none()
+        && !unit.spec.slots.is_empty()
+}
 
 impl Replica {
     /// The fence's slots; `None` before the unit's first transfer or restore.
@@ -51,7 +64,8 @@ impl Replica {
     }
 
     /// Makes the fence admit the slots of the unit's record, unless it has seen a later one. If the data has more slots,
-    /// the application's hook runs first. While the fence admits no slot, no role that can write may log in.
+    /// the application's hook runs first. While the fence admits no slot, no role that can write may log in,
+    /// except the DBA role of a unit that a version mismatch has closed.
     ///
     /// A slot that a split has taken away is never admitted again, whatever an outdated record says.
     pub async fn apply_slots(
@@ -63,6 +77,9 @@ impl Replica {
             return Ok(());
         };
 
+        let is_repair = awaits_repair(unit);
+        *lock(&self.repair_generation) = is_repair.then_some(generation);
+
         let shared = self.session().await?;
         let admitted = slots_sql(admitted);
         let owned = slots_sql(&unit.spec.slots);
@@ -71,7 +88,7 @@ impl Replica {
         let row = shared.rows("read the fence's slots", &state).await?.pop();
 
         match row.map(|row| (flag(&row, 0), flag(&row, 1))) {
-            Some((true, _)) => return Ok(()),
+            Some((true, _)) => return self.update_dba_login(&shared, generation, is_repair).await,
             // A shadow has no slots, but keeps all its data.
             Some((_, false)) if !unit.spec.slots.is_empty() => {
                 let session = self.maintenance_session().await?;
@@ -104,6 +121,35 @@ impl Replica {
             .rows("write the fence's slots", &update)
             .await
             .map(drop)
+    }
+
+    /// Lets the DBA role into a closed fence, or shuts it out. The cause of a closure can change within one generation, for
+    /// example when a restore begins.
+    async fn update_dba_login(
+        &self,
+        session: &Session,
+        generation: u64,
+        is_repair: bool,
+    ) -> Result<(), PostgresError> {
+        let differs = format!(
+            "SELECT FROM dujiang.slots, pg_roles WHERE generation = {generation} AND isempty(admitted)
+                AND rolname = '{ROLE_DBA}' AND rolcanlogin <> {is_repair}"
+        );
+        if !session.exists("read the fence's slots", &differs).await? {
+            return Ok(());
+        }
+
+        session.rows("restore a role", &self.login_sql()).await?;
+        if !is_repair {
+            let terminate = format!(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{ROLE_DBA}'"
+            );
+            session
+                .rows("terminate the application's sessions", &terminate)
+                .await?;
+        }
+
+        Ok(())
     }
 
     /// Calls the `prepare` hook if the data has other slots than `kept`, and records that in the same transaction.

@@ -82,9 +82,10 @@ groups:
         annotations:
           summary: "No control server is known to be the leader; without a leader, units cannot move or fail over"
           runbook_url: docs/runbooks/NoLeader.md
+      # A collector on a full disk cannot record that its disk is full, so this alert waits no longer than DiskAlmostFull.
       - alert: MetricsMissing
         expr: platform:data_center:unobserved
-        for: 5m
+        for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Data center {{ $labels.dc }} responds but sends no metrics, so its faults raise no alerts"

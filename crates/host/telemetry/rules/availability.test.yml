@@ -114,7 +114,8 @@ tests:
       - { series: 'dujiang_control_is_leader{dc="c"}', values: "0x90" }
     alert_rule_test:
       - { eval_time: 3m, alertname: NoLeader }
-      - eval_time: 7m
+      - { eval_time: 2m, alertname: MetricsMissing }
+      - eval_time: 150s
         alertname: MetricsMissing
         exp_alerts:
           - exp_labels: { severity: critical, dc: a }

@@ -135,7 +135,7 @@ impl Hold {
         if matches!(route.target, Target::Unit(index) if route.view.compiled.units[index].is_closed)
         {
             return Err(problem::unavailable(
-                "The unit is closed for a restore or an import.",
+                "The unit is closed while its database is restored, imported or repaired.",
             ));
         }
 

@@ -88,7 +88,7 @@ pub struct FencedConnection<'a> {
     epoch: Epoch,
     mode: Mode,
     /// False after a lock timeout. The batch must then skip locked rows and fail their requests with
-    /// [`Failure::contended`].
+    /// [`Failure::not_executed`] and the code `Overloaded`.
     pub wait_for_locks: bool,
 }
 

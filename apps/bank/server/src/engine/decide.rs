@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use dujiang_bank_domain::rules::product::fee::FeeEvent;
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{Failure, IdempotencyRecord, IdempotencyRecords, Outbox, RequestKey};
-use dujiang_types::Problem;
+use dujiang_types::{Code, Problem};
 use uuid::Uuid;
 
 use super::instruction::{
@@ -104,6 +104,14 @@ pub(crate) struct Decisions {
     pub(crate) records: IdempotencyRecords,
 }
 
+/// The response to a request whose account or hold a batch has skipped. One long transaction is enough to cause that.
+pub(crate) fn busy_failure() -> Failure {
+    Failure::not_executed(
+        Code::Overloaded,
+        "the account or hold is locked by another transaction, or is being migrated; retry later",
+    )
+}
+
 /// Decides instructions sequentially, each against the balances left by its predecessors. A rejection has no
 /// effect.
 ///
@@ -129,7 +137,7 @@ pub(crate) fn decide(
         };
 
         let response = if is_busy {
-            Err(Failure::contended())
+            Err(busy_failure())
         } else if let Some(denial) = denied.get(&index) {
             Err(Failure::Rejected(denial.clone()))
         } else if let Some(&earlier) = first.get(instruction.key.as_str()) {

@@ -124,6 +124,49 @@ async fn each_loss_of_slots_runs_the_hooks_once() {
     );
 }
 
+#[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
+async fn only_a_closure_for_a_version_mismatch_lets_the_dba_write() {
+    let dir = temp_dir();
+    let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
+    node.replica.open_admission().await.unwrap();
+    let client = node.connect().await.unwrap();
+    let duplicates = "CREATE TABLE payee AS SELECT 'a' AS name FROM generate_series(1, 2)";
+    client.batch_execute(duplicates).await.unwrap();
+
+    let close = async |generation: u64, reason: &str| {
+        let mut unit = record(generation, "0-16383");
+        let closure = json!({"reason": reason, "since": Timestamp::UNIX_EPOCH});
+        unit.status.closed = from_value(closure).unwrap();
+        node.replica.apply_slots(&unit, None).await.unwrap();
+    };
+    let is_shut_out = async |role: &str| {
+        let refusal = node.connect_as(role).await.err();
+        format!("{refusal:?}").contains("not permitted to log in")
+    };
+
+    close(1, "VersionMismatch: in a").await;
+    assert!(is_shut_out("app").await);
+    let dba = node.connect_as("dujiang_dba").await.unwrap();
+    let delete = "DELETE FROM payee WHERE ctid = (SELECT max(ctid) FROM payee)";
+    assert_eq!(dba.execute(delete, &[]).await.unwrap(), 1);
+
+    // A restore takes the closure over within the same generation.
+    close(1, "it is being restored").await;
+    assert!(is_shut_out("dujiang_dba").await);
+    crate::support::wait_for("the end of the DBA's session", || dba.is_closed()).await;
+
+    close(1, "VersionMismatch: in a").await;
+    node.connect_as("dujiang_dba").await.unwrap();
+    assert!(is_shut_out("app").await);
+
+    // An outdated record does not let the DBA into a later closure.
+    close(3, "it is being imported").await;
+    close(1, "VersionMismatch: in a").await;
+    node.replica.set_passwords(0).await.unwrap();
+    assert!(is_shut_out("dujiang_dba").await);
+}
+
 /// Checks that a copy can be migrated and narrowed, also after a crash, and then starts as a standby with those changes.
 async fn check_writable(owner: &Settings, source: &BackupSource) {
     let slots = record(1, "0-99").spec.slots;

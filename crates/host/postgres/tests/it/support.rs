@@ -247,6 +247,7 @@ impl Node {
         };
         let identity = match role {
             "dujiang_readonly" => self.ca().identity("readonly"),
+            "dujiang_dba" => self.ca().identity("dba"),
             _ => self.ca().identity(&format!("dc/{}/{path}", settings.dc)),
         };
 

@@ -193,6 +193,40 @@ async fn authorizes_reads_and_remote_write() {
     collector.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts Alertmanager"]
+async fn lists_no_alerts_without_prometheus() {
+    let fixture = Fixture::new().await;
+
+    // Prometheus cannot start while a file is in the place of its storage directory.
+    let storage = fixture.dir(0).join("telemetry/metrics");
+    std::fs::create_dir_all(storage.parent().unwrap()).unwrap();
+    std::fs::write(&storage, "").unwrap();
+    let collector = fixture.start(0);
+
+    let status = async |path: &str| {
+        let url = format!("https://{}/api/v2/{path}", fixture.address(0));
+        let response = fixture.client("control").get(url).send().await;
+        response.ok().map(|response| response.status())
+    };
+    let succeeds = async |path: &str| status(path).await.filter(StatusCode::is_success);
+
+    fixture
+        .wait_for("the Alertmanager", async || succeeds("silences").await)
+        .await;
+    assert_eq!(
+        status("alerts").await,
+        Some(StatusCode::SERVICE_UNAVAILABLE)
+    );
+
+    std::fs::remove_file(&storage).unwrap();
+    fixture
+        .wait_for("the alerts", async || succeeds("alerts").await)
+        .await;
+
+    collector.stop().await;
+}
+
 /// Grafana's Prometheus data source uses both GET and form POST.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: waits for several scrapes"]

@@ -193,7 +193,7 @@ fn check_units(status: &Status) -> Vec<Finding> {
     findings
 }
 
-/// The units that serve, but whose queries may return wrong results, or whose backups are damaged.
+/// The units that serve, but whose queries may return wrong results, or whose backups fail or are damaged.
 fn check_integrity(units: &[&Unit]) -> Vec<Finding> {
     let units_with = |kind: &str| {
         let affected = units.iter().filter(|unit| {
@@ -224,8 +224,8 @@ fn check_integrity(units: &[&Unit]) -> Vec<Finding> {
     let damaged = units_with(BACKUPS_INTACT);
     if !damaged.is_empty() {
         findings.push(UNITS.warning(
-            format!("a backup or a WAL segment is damaged or missing: {damaged}"),
-            "follow the runbook BackupDamaged",
+            format!("a backup or a WAL segment cannot be written, or is damaged or missing: {damaged}"),
+            "see the cause in `dujiang status`, and follow the runbook BackupFailing or BackupDamaged",
         ));
     }
 
@@ -424,7 +424,9 @@ mod tests {
         assert!(findings[0].detail.ends_with("unit-1"), "{findings:?}");
         assert_eq!(
             findings[0].remedy.as_deref(),
-            Some("follow the runbook BackupDamaged")
+            Some(
+                "see the cause in `dujiang status`, and follow the runbook BackupFailing or BackupDamaged"
+            )
         );
     }
 }

@@ -272,6 +272,11 @@ fn busy_account_leaves_key_unused() {
         codes(&decisions),
         [Err(Code::Overloaded.as_str()), Ok(201), Ok(201)]
     );
+    let refusal = format!("{:?}", decisions.responses[0].as_ref().err());
+    assert!(
+        refusal.contains("locked by another transaction"),
+        "{refusal}"
+    );
 }
 
 #[test]

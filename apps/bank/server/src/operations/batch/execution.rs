@@ -13,7 +13,7 @@ use super::holds::{HoldAction, HoldBook, HoldCommand};
 use super::reads::Reads;
 use super::reversals::{ReversalBook, ReversalCommand};
 use super::writes::Writes;
-use crate::engine::decide::{Decisions, KeyUse, decide};
+use crate::engine::decide::{Decisions, KeyUse, busy_failure, decide};
 use crate::engine::instruction::{CreditMessage, InstructionKind, InstructionResult};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::usage::UsageRows;
@@ -144,7 +144,7 @@ impl Execution<'_> {
     fn hold(&mut self, index: usize, command: &HoldCommand) -> Result<Response, Failure> {
         // Without the account's row, the caller cannot be authorized.
         if self.busy.contains(&command.account) {
-            return Ok(Err(Failure::contended()));
+            return Ok(Err(busy_failure()));
         }
         if let Some(denial) = self.denied.remove(&index) {
             return Ok(Err(Failure::Rejected(denial)));
@@ -157,7 +157,7 @@ impl Execution<'_> {
                 .accounts()
                 .any(|account| self.busy.contains(&account))
         {
-            return Ok(Err(Failure::contended()));
+            return Ok(Err(busy_failure()));
         }
 
         let result = self

@@ -10,7 +10,7 @@ use dujiang_store::Txn;
 use dujiang_types::OperationId;
 use dujiang_types::scope::name_of;
 use dujiang_types::validation::join;
-use dujiang_unit::controller::{closure, sender_epochs, undrained_gateways};
+use dujiang_unit::controller::{closure, mismatch, sender_epochs, undrained_gateways};
 use dujiang_workflow::Progress;
 use jiff::SignedDuration;
 
@@ -62,6 +62,15 @@ impl Attempt<'_> {
         let mut units = self.units_by_closure(false)?;
         for unit in &mut units {
             closure::close(&mut unit.status, closed.clone());
+        }
+
+        // A closure for a version mismatch lets a DBA write, and the restore would lose those writes.
+        for mut unit in self.units_by_closure(true)? {
+            let earlier = unit.status.closed.as_ref();
+            if earlier.is_some_and(mismatch::is_cause_of) {
+                unit.status.closed = Some(closed.clone());
+                units.push(unit);
+            }
         }
 
         self.recovery.closed_at = Some(since);
@@ -188,7 +197,13 @@ pub(crate) async fn undo_close(ctx: &mut Context, recovery: &Recovery) -> ApiRes
     for batch in units.chunks_mut(BATCH) {
         let mut txn = Txn::new();
         for unit in batch {
-            closure::reopen(&mut unit.status);
+            let mut status = unit.status.clone();
+            closure::reopen(&mut status);
+
+            // A unit with a version mismatch must not serve, not even for a moment.
+            let observed = ObservedState::of(&ctx.cluster, unit);
+            mismatch::close_if_found(&observed.view(unit, None), &mut status);
+            unit.status = status;
             txn.save(&*unit)?;
         }
         ctx.cluster.commit(txn).await?;
