@@ -1,15 +1,29 @@
 //! Checks that a remote write request contains only series of the sender's data center.
 //!
 //! A request is a `WriteRequest` of [Remote-Write 1.0](https://prometheus.io/docs/specs/prw/remote_write_spec/), compressed
-//! in [Snappy's block format](https://github.com/google/snappy/blob/main/format_description.txt). The decoder accepts only
-//! what a collector sends, so that Prometheus cannot read other labels from a request than this check does.
+//! in Snappy's block format. A general protobuf decoder would skip unknown fields and merge repeated ones. This decoder
+//! refuses both, so that Prometheus cannot read other labels from a request than this check does.
+
+use std::collections::HashSet;
 
 use dujiang_types::DcId;
+
+use crate::inventory::Inventory;
 
 /// The largest request after decompression.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The protobuf wire type of strings and messages.
 const LENGTH_DELIMITED: usize = 2;
+/// The prefixes of the metrics whose label `host` is always the scraped host. Control servers and applications may use that
+/// label for any host, but cannot have metrics with these names.
+const HOST_METRICS: [&[u8]; 4] = [
+    b"node_",
+    b"dujiang_agent_",
+    b"dujiang_gateway_",
+    b"dujiang_logs_",
+];
+/// The scrape job whose series `up` describe the collectors of other data centers.
+const PROBE_JOB: &[u8] = b"datacenters";
 
 /// Why a request is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,27 +32,45 @@ pub(crate) enum WriteError {
     Malformed,
     #[error("each series must have exactly one label `dc`, with the sender's data center")]
     ForeignSeries,
+    #[error("the metrics of a host in another data center cannot be written")]
+    ForeignHost,
     #[error("alerts and the results of recording rules cannot be written")]
     RuleResult,
 }
 
 /// Accepts a compressed request if all of its series were scraped in `dc`.
-pub(crate) fn check(body: &[u8], dc: &DcId) -> Result<(), WriteError> {
+pub(crate) fn check(body: &[u8], dc: &DcId, inventory: &Inventory) -> Result<(), WriteError> {
     let request = decompress(body).ok_or(WriteError::Malformed)?;
+    let foreign_hosts: HashSet<&[u8]> = inventory
+        .hosts
+        .iter()
+        .filter(|host| host.spec.dc != *dc)
+        .map(|host| host.name().as_bytes())
+        .collect();
 
     let mut rest = request.as_slice();
     while !rest.is_empty() {
         let Some((1, series)) = field(&mut rest) else {
             return Err(WriteError::Malformed);
         };
-        check_series(series, dc)?;
+        check_series(series, dc, &foreign_hosts)?;
     }
 
     Ok(())
 }
 
-fn check_series(mut series: &[u8], dc: &DcId) -> Result<(), WriteError> {
+fn check_series(
+    mut series: &[u8],
+    dc: &DcId,
+    foreign_hosts: &HashSet<&[u8]>,
+) -> Result<(), WriteError> {
     let mut has_origin = false;
+    let mut has_foreign_host = false;
+    let mut is_host_metric = false;
+    let mut is_up = false;
+    // `None` without the label `job`. If the label is repeated, every value counts.
+    let mut is_probe = None;
+
     while !series.is_empty() {
         let (name, value) = match field(&mut series) {
             Some((1, bytes)) => label(bytes).ok_or(WriteError::Malformed)?,
@@ -56,6 +88,20 @@ fn check_series(mut series: &[u8], dc: &DcId) -> Result<(), WriteError> {
         if name == b"__name__" && (value.starts_with(b"ALERTS") || value.contains(&b':')) {
             return Err(WriteError::RuleResult);
         }
+
+        match name {
+            b"__name__" => {
+                is_host_metric |= HOST_METRICS.iter().any(|prefix| value.starts_with(prefix));
+                is_up |= value == b"up";
+            }
+            b"host" => has_foreign_host |= foreign_hosts.contains(value),
+            b"job" => *is_probe.get_or_insert(true) &= value == PROBE_JOB,
+            _ => {}
+        }
+    }
+
+    if has_foreign_host && (is_host_metric || (is_up && is_probe != Some(true))) {
+        return Err(WriteError::ForeignHost);
     }
 
     has_origin.then_some(()).ok_or(WriteError::ForeignSeries)
@@ -84,7 +130,7 @@ fn field<'a>(input: &mut &'a [u8]) -> Option<(usize, &'a [u8])> {
 fn varint(input: &mut &[u8]) -> Option<usize> {
     let mut value = 0;
     for shift in [0, 7, 14, 21] {
-        let byte = little_endian(input, 1)?;
+        let byte = usize::from(*input.split_off_first()?);
         value |= (byte & 0x7F) << shift;
         if byte < 0x80 {
             return Some(value);
@@ -94,51 +140,19 @@ fn varint(input: &mut &[u8]) -> Option<usize> {
     None
 }
 
-/// Takes a number of `width` bytes from `input`.
-fn little_endian(input: &mut &[u8], width: usize) -> Option<usize> {
-    let bytes = input.split_off(..width)?.iter().rev();
-    Some(bytes.fold(0, |value, byte| (value << 8) | usize::from(*byte)))
-}
-
-/// Decodes a Snappy block: its length, and then literals and copies of earlier output.
-fn decompress(mut input: &[u8]) -> Option<Vec<u8>> {
-    let total = varint(&mut input).filter(|total| *total <= DECODED_BYTES_MAX)?;
-
-    let mut output = Vec::new();
-    while !input.is_empty() && output.len() < total {
-        let tag = little_endian(&mut input, 1)?;
-        let upper = tag >> 2;
-        let (length, offset) = match tag & 3 {
-            0 => {
-                let last = match upper {
-                    ..60 => upper,
-                    _ => little_endian(&mut input, upper - 59)?,
-                };
-                output.extend_from_slice(input.split_off(..last.checked_add(1)?)?);
-                continue;
-            }
-            1 => (
-                (upper & 7) + 4,
-                ((upper >> 3) << 8) | little_endian(&mut input, 1)?,
-            ),
-            2 => (upper + 1, little_endian(&mut input, 2)?),
-            _ => (upper + 1, little_endian(&mut input, 4)?),
-        };
-
-        // A copy may overlap its own output, so it proceeds byte by byte.
-        let start = output.len().checked_sub(offset)?;
-        for index in start..start + length {
-            output.push(*output.get(index)?);
-        }
+/// Decompresses a Snappy block, unless the result would be too large.
+fn decompress(block: &[u8]) -> Option<Vec<u8>> {
+    if snap::raw::decompress_len(block).ok()? > DECODED_BYTES_MAX {
+        return None;
     }
 
-    (input.is_empty() && output.len() == total).then_some(output)
+    snap::raw::Decoder::new().decompress_vec(block).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inventory::tests::dc;
+    use crate::inventory::tests::{dc, inventory};
 
     fn message(number: u8, content: &[u8]) -> Vec<u8> {
         let length = u8::try_from(content.len()).unwrap();
@@ -153,10 +167,8 @@ mod tests {
         message(1, &labels.iter().flat_map(encode).collect::<Vec<_>>())
     }
 
-    /// A Snappy block of one literal.
     fn block(request: &[u8]) -> Vec<u8> {
-        let length = u8::try_from(request.len()).unwrap();
-        [&[length, 60 << 2, length - 1], request].concat()
+        snap::raw::Encoder::new().compress_vec(request).unwrap()
     }
 
     #[test]
@@ -165,7 +177,7 @@ mod tests {
 
         let own = series(&[("__name__", "up"), ("dc", "a")]);
         let two_values = [message(1, b"dc"), message(2, b"a"), message(2, b"b")].concat();
-        assert_eq!(check(&block(&own), &dc("a")), Ok(()));
+        assert_eq!(check(&block(&own), &dc("a"), &inventory()), Ok(()));
 
         for (other, expected) in [
             (series(&[("dc", "b")]), ForeignSeries),
@@ -178,24 +190,43 @@ mod tests {
             (message(5, b""), Malformed),
         ] {
             let body = block(&[own.clone(), other].concat());
-            assert_eq!(check(&body, &dc("a")), Err(expected));
+            assert_eq!(check(&body, &dc("a"), &inventory()), Err(expected));
         }
 
         let body = block(&own);
         for length in 0..body.len() {
-            assert_eq!(check(&body[..length], &dc("a")), Err(Malformed));
+            assert_eq!(
+                check(&body[..length], &dc("a"), &inventory()),
+                Err(Malformed)
+            );
         }
     }
 
     #[test]
-    fn decodes_each_kind_of_copy() {
-        for copy in [&[1, 2][..], &[14, 2, 0], &[15, 2, 0, 0, 0]] {
-            let block = [b"\x07\x08xab", copy].concat();
-            assert_eq!(decompress(&block).unwrap(), b"xababab");
-        }
+    fn refuses_host_metrics_of_another_data_center() {
+        for (name, job, host, is_accepted) in [
+            ("node_load1", "telemetry", "a", true),
+            ("node_load1", "telemetry", "just-joined", true),
+            ("node_load1", "telemetry", "b", false),
+            ("node_load1", "datacenters", "b", false),
+            ("dujiang_agent_x", "control", "b", false),
+            ("up", "agent", "a", true),
+            ("up", "agent", "b", false),
+            ("up", "datacenters", "b", true),
+            ("scrape_duration_seconds", "datacenters", "b", true),
+            ("dujiang_control_unit_fault", "control", "b", true),
+            ("orders_total", "shop", "b", true),
+        ] {
+            let labels = [
+                ("__name__", name),
+                ("dc", "a"),
+                ("host", host),
+                ("job", job),
+            ];
+            let result = check(&block(&series(&labels)), &dc("a"), &inventory());
 
-        for offset in [0, 4] {
-            assert_eq!(decompress(&[7, 8, 1, 2, 3, 1, offset]), None);
+            let expected = is_accepted.then_some(()).ok_or(WriteError::ForeignHost);
+            assert_eq!(result, expected, "{labels:?}");
         }
     }
 }

@@ -317,7 +317,17 @@ fn now() -> f64 {
 }
 
 /// Lists alerts, excluding the heartbeat.
+///
+/// Without Prometheus, for example on a full disk, Alertmanager's list is empty whatever happens. The request then fails,
+/// and the control server asks the next collector.
 async fn alerts(State(app): State<App>, mut request: Request) -> Response {
+    if !*app.servers.is_collecting.borrow() {
+        return problem_response(&Problem::new(
+            Code::MetricsUnavailable,
+            "Prometheus is unreachable; see the telemetry collector's log",
+        ));
+    }
+
     let query = request
         .uri()
         .query()
@@ -410,7 +420,7 @@ async fn write(
         Ok(request) => request,
         Err(rejection) => return rejection,
     };
-    if let Err(error) = remote_write::check(&body, origin) {
+    if let Err(error) = remote_write::check(&body, origin, &inventory) {
         return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
     }
 
