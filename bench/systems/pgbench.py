@@ -57,6 +57,8 @@ class Pgbench:
             time.sleep(0.1)  # The CPU time of a backend counts once it is reaped.
 
         committed = int(re.search(r"transactions actually processed: (\d+)", text)[1])
+        if committed == 0:
+            raise RuntimeError(f"pgbench committed nothing in {seconds} s: {text}")
         return timer.sample(float(re.search(r"tps = ([\d.]+) \(without", text)[1]), committed)
 
 
