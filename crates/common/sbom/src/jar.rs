@@ -84,7 +84,7 @@ fn read_nested(
     let nested: Vec<(usize, &String)> = names
         .iter()
         .enumerate()
-        .filter(|(_, name)| is_archive(name))
+        .filter(|(_, name)| is_nested_library(name))
         .collect();
     let is_merged = depth == 0
         && nested.is_empty()
@@ -113,6 +113,16 @@ fn read_nested(
     }
 
     Ok(inventory)
+}
+
+/// Whether an entry is a library. A ZIP file in a directory such as `BOOT-INF/lib` is on the class path, as a JAR is.
+fn is_nested_library(name: &str) -> bool {
+    let is_zip = name
+        .rsplit_once('.')
+        .is_some_and(|(_, extension)| extension.eq_ignore_ascii_case("zip"));
+    let is_in_lib = name.split('/').any(|directory| directory == "lib");
+
+    is_archive(name) || (is_zip && is_in_lib)
 }
 
 /// The text of an entry, which is empty if the archive lacks the entry.
@@ -179,7 +189,7 @@ renamed = pack(zipfile.ZIP_DEFLATED, {
     'META-INF/maven/g/log/pom.properties': 'groupId=g\\nartifactId=log\\nversion=2.14.1',
     'META-INF/maven/g/log/pom.xml': '<project><licenses><license><name>The MIT License</name></license></licenses></project>'})
 plain = pack(zipfile.ZIP_DEFLATED, {'A.class': ''})
-sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.jar': renamed, 'lib/web-mvc-5.3.0.jar': plain, 'lib/b.jar': plain}))
+sys.stdout.buffer.write(b'#!/bin/sh' + pack(zipfile.ZIP_STORED, {'lib/a.zip': renamed, 'lib/web-mvc-5.3.0.jar': plain, 'lib/b.jar': plain}))
 ";
 
     #[test]

@@ -24,7 +24,7 @@ impl LocalUnits {
         let homes =
             local_primaries(&Bank::default(), &self.units, &self.secret, &self.identity).await?;
         if homes.is_empty() {
-            Err("no unit has its home in this data center".into())
+            Err("no open unit has its home in this data center; `dujiang status` shows homes and closed units".into())
         } else {
             Ok(homes)
         }
