@@ -26,9 +26,7 @@ pub(crate) const LOCK_TIMEOUT_MS: u32 = 500;
 /// Each runs in one transaction. All selected units are checked first: a migration that was edited after a unit applied it
 /// stops the run before any change.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Example:\n  dujiang db migrate --all --application bank --dir migrations"
-)]
+#[command(after_help = "Example:\n  dujiang db migrate --all --application bank --dir migrations")]
 pub(super) struct MigrateArgs {
     /// The application
     #[arg(long, value_name = "NAME")]
