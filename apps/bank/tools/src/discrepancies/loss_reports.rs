@@ -13,24 +13,48 @@ use super::calls::connect;
 use super::findings::{self, StoredFinding};
 use crate::losses::COLUMNS;
 
-/// What `dujiang unit losses` prints for a unit.
+/// What `dujiang unit losses` prints for a unit, completed with the unit's `stored` findings. A report that cannot be read
+/// is empty, and has the failure as a reason why it may be incomplete.
 pub(super) async fn read(
     client: &Client,
     environment: &Environment,
     unit: &UnitId,
+    stored: &[StoredFinding],
 ) -> Result<LossReport, Failure> {
-    let status = client
-        .resources::<UnitSpec>()
-        .get(unit.as_str())
-        .await?
-        .status;
-    Box::pin(LossReport::read(
-        client,
-        environment,
-        unit,
-        &status.unverified,
-    ))
-    .await
+    let record = client.resources::<UnitSpec>().get(unit.as_str()).await?;
+    let intervals = record.status.unverified;
+
+    let result = Box::pin(LossReport::read(client, environment, unit, &intervals)).await;
+    let mut report = result.unwrap_or_else(|failure| LossReport {
+        unknown: vec![format!("the loss report cannot be read: {failure}")],
+        ..LossReport::default()
+    });
+
+    keep_acknowledgements(&mut report.lost, stored);
+
+    // A dismissal is permanent. The epoch keeps the dismissal from hiding the same cause after a later loss.
+    if let Some(epoch) = intervals.iter().map(|interval| interval.epoch).max() {
+        for cause in &mut report.unknown {
+            *cause = format!("for losses up to epoch {epoch}, {cause}");
+        }
+    }
+
+    Ok(report)
+}
+
+/// A missing record that was once known to be acknowledged stays `reapply`, even after the gateway's journal has rotated.
+fn keep_acknowledgements(lost: &mut [LostWrite], stored: &[StoredFinding]) {
+    let acknowledged: BTreeSet<&str> = stored
+        .iter()
+        .filter(|finding| finding.kind == FindingKind::Lost)
+        .map(|finding| finding.reference.as_str())
+        .collect();
+
+    for write in lost {
+        if !write.record.present && acknowledged.contains(write.record.id.as_str()) {
+            write.action = Action::Reapply;
+        }
+    }
 }
 
 /// A value of a lost record; empty if the record has none.
@@ -84,14 +108,13 @@ fn findings_of(report: &LossReport) -> Vec<Finding> {
     found
 }
 
-/// Whether the report can show that a stored finding is over. An incomplete report may merely lack the finding's manifest.
+/// Whether the report can show that a stored finding is over. A record that the report no longer lists may still be missing:
+/// its manifest can be on a host that is down or was removed.
 fn was_examined(old: &StoredFinding, is_complete: bool, records: &BTreeSet<&str>) -> bool {
     match old.kind {
         FindingKind::Incomplete => true,
         FindingKind::Unexplained => is_complete,
-        FindingKind::Lost | FindingKind::Unconfirmed => {
-            is_complete || records.contains(old.reference.as_str())
-        }
+        FindingKind::Lost | FindingKind::Unconfirmed => records.contains(old.reference.as_str()),
         FindingKind::Unbooked | FindingKind::Unexported | FindingKind::Violation => false,
     }
 }
@@ -100,16 +123,11 @@ fn was_examined(old: &StoredFinding, is_complete: bool, records: &BTreeSet<&str>
 /// the finding `incomplete`.
 ///
 /// # Errors
-/// If a ledger cannot be read, or the bank rejects the findings. The environment's token needs the scope `gaps:verify`.
+/// If a unit or its ledger cannot be read, or the bank rejects the findings. The environment's token needs the scope `gaps:verify`.
 pub async fn check_loss_reports(client: &Client, environment: &Environment) -> Result<(), Failure> {
     for primary in connect(environment).await? {
-        let report = match read(client, environment, &primary.unit).await {
-            Ok(report) => report,
-            Err(failure) => LossReport {
-                unknown: vec![format!("the loss report cannot be read: {failure}")],
-                ..LossReport::default()
-            },
-        };
+        let stored = findings::stored(&primary).await?;
+        let report = read(client, environment, &primary.unit, &stored).await?;
 
         let is_complete = report.unknown.is_empty();
         let records = report
@@ -135,21 +153,53 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn lists_everything_that_a_report_leaves_open() {
-        let write = |id: &str, action| LostWrite {
+    fn write(id: &str, action: Action) -> LostWrite {
+        LostWrite {
             record: LostRecord {
                 id: id.to_owned(),
                 key: None,
                 values: ["10:00", "transfer", "a", "b", "700", "CNY", ""]
                     .map(str::to_owned)
                     .into(),
-                present: false,
+                present: id == "present",
                 correction: String::new(),
             },
             acknowledged: Acknowledged::Unknown,
             action,
-        };
+        }
+    }
+
+    fn stored(kind: FindingKind, reference: &str) -> StoredFinding {
+        StoredFinding {
+            id: String::new(),
+            kind,
+            reference: reference.to_owned(),
+            is_dismissed: false,
+        }
+    }
+
+    #[test]
+    fn acknowledged_loss_outlasts_the_journal() {
+        let mut lost = [
+            write("rotated", Action::Confirm),
+            write("present", Action::None),
+            write("unanswered", Action::Confirm),
+        ];
+        let findings = [
+            stored(FindingKind::Lost, "rotated"),
+            stored(FindingKind::Lost, "present"),
+            stored(FindingKind::Unconfirmed, "unanswered"),
+        ];
+
+        keep_acknowledgements(&mut lost, &findings);
+        assert_eq!(
+            lost.map(|write| write.action),
+            [Action::Reapply, Action::None, Action::Confirm]
+        );
+    }
+
+    #[test]
+    fn lists_everything_that_a_report_leaves_open() {
         let found = findings_of(&LossReport {
             lost: vec![
                 write("acknowledged", Action::Reapply),
@@ -178,21 +228,16 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_report_closes_only_its_own_records() {
+    fn report_closes_only_its_own_records() {
         let records = BTreeSet::from(["listed"]);
         for (kind, reference, is_complete, expected) in [
             (FindingKind::Lost, "listed", false, true),
             (FindingKind::Lost, "on a silent host", false, false),
-            (FindingKind::Lost, "unlisted", true, true),
+            (FindingKind::Lost, "on a removed host", true, false),
             (FindingKind::Unexplained, "", false, false),
             (FindingKind::Unbooked, "listed", true, false),
         ] {
-            let old = StoredFinding {
-                id: String::new(),
-                kind,
-                reference: reference.to_owned(),
-                is_dismissed: false,
-            };
+            let old = stored(kind, reference);
             assert_eq!(
                 was_examined(&old, is_complete, &records),
                 expected,

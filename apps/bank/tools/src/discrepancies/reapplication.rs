@@ -176,8 +176,8 @@ impl Plan {
         let mut incomplete = Vec::new();
         for primary in &primaries {
             let unit = &primary.unit;
-            let mut report = loss_reports::read(client, environment, unit).await?;
             let stored = findings::stored(primary).await?;
+            let mut report = loss_reports::read(client, environment, unit, &stored).await?;
             let dismissed: BTreeSet<_> = stored
                 .iter()
                 .filter(|finding| finding.is_dismissed)
@@ -256,7 +256,7 @@ impl Plan {
 /// The business journal records `reason`, of at most 140 characters.
 ///
 /// # Errors
-/// If a loss report or a ledger cannot be read. A row that the bank rejects is listed in the result instead.
+/// If a unit or its ledger cannot be read. An unreadable loss report, or a row that the bank rejects, is listed in the result instead.
 pub async fn order_reapplication(
     client: &Client,
     environment: &Environment,

@@ -63,7 +63,7 @@ impl Officers {
 /// Checks the ledger, and dismisses all gaps as two test officers. Returns their number.
 ///
 /// # Errors
-/// In production, with an OIDC provider, or if the ledger violates an invariant.
+/// In production, with an OIDC provider, if the ledger violates an invariant, or if a verification has found differences from exports.
 pub async fn rehearse(environment: &Environment) -> Result<usize, Failure> {
     let units = SuspendedUnit::all(environment).await?;
     if units.is_empty() {

@@ -76,6 +76,25 @@ impl SuspendedUnit {
         Ok(units)
     }
 
+    /// A verification without exports must not close the differences that exports have shown.
+    async fn require_no_export_findings(&self) -> Result<(), Failure> {
+        let stored = findings::stored(&self.primary).await?;
+        let has_differences = stored.iter().any(|finding| {
+            matches!(
+                finding.kind,
+                FindingKind::Unbooked | FindingKind::Unexported
+            )
+        });
+
+        if has_differences {
+            return Err(Failure::failed(format!(
+                "{} differs from its exports; correct the differences, and run `dujiang-bank-tools discrepancies check --records FILE`",
+                self.primary.unit
+            )));
+        }
+        Ok(())
+    }
+
     /// Records the result of a verification with each gap.
     async fn report(
         &self,
@@ -172,6 +191,10 @@ pub(super) async fn verify_units(
     let mut details = Vec::new();
 
     for unit in units {
+        if records.is_none() {
+            unit.require_no_export_findings().await?;
+        }
+
         let mut found = Vec::new();
         let earliest = unit.gaps.iter().map(|gap| gap.restored_to).min();
         if let Some((records, since)) = records.zip(earliest) {
