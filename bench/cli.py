@@ -66,7 +66,7 @@ def run(options):
     comparison = harness.measure(benchmark, size, options.samples)
 
     print(benchmark.measures, comparison.ours.note(), comparison.peer.note(), sep="\n")
-    print("Ratio {ratio} ({spread}), target {target}: {verdict}".format(target=benchmark.target, **comparison.figures()))
+    print("Ratio {ratio} ({spread}), target {target}: {verdict}".format(target=benchmark.target, **comparison.measurements()))
     if RESULT in os.environ:
         pathlib.Path(os.environ[RESULT]).write_text(json.dumps(comparison.report()))
     return 0

@@ -112,8 +112,8 @@ class Comparison:
             return UNDECIDED
         return MET if outcomes[0] else MISSED
 
-    def figures(self):
-        """The texts that pages can publish, by name. See verify/figures.py."""
+    def measurements(self):
+        """The texts that pages can publish, by name. See verify/measurements.py."""
         ratios = self.ratios()
         sides = (self.ours, self.peer)
         return {
@@ -131,7 +131,7 @@ class Comparison:
         """The document for VERIFY_RESULT. Raises ValueError if there are too few samples to publish."""
         if len(self.ratios()) < SAMPLES_MIN:
             raise ValueError(f"a published result needs at least {SAMPLES_MIN} samples of each side")
-        return {"figures": self.figures(), "notes": [self.ours.note(), self.peer.note()]}
+        return {"measurements": self.measurements(), "notes": [self.ours.note(), self.peer.note()]}
 
 
 def alternate(rounds, sample_ours, sample_peer):

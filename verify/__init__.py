@@ -12,7 +12,7 @@ builds      compiles and stores the binaries for a session
 execution   runs one part and judges its outcome
 processes   runs a command, and stops every process that the command has left
 environment prepares the directories of a test run, and recognizes skipped tests
-figures     keeps the published numbers equal to the record
+measurements     keeps the published numbers equal to the record
 pages       writes the reference pages from the record
 """
 

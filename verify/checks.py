@@ -3,7 +3,7 @@
 import re
 import tomllib
 
-from . import figures, invariants
+from . import invariants, measurements
 from .catalog import PATH, matches
 from .execution import PACKAGE_PROOF
 from .inventory import DEFAULT, OTHER_MARKS, TIERS, output_of
@@ -23,7 +23,7 @@ def problems(root, catalog, record, snapshot, inventory):
         *check_list(catalog, "phases", output_of([root / PACKAGE_PROOF, "--list"]).splitlines()),
         *check_list(catalog, "rows", output_of([chaos, "--list"]).splitlines()),
         *check_invariants(catalog, invariants.cited_tests(root, tests)),
-        *check_figures(root, catalog, record),
+        *check_measurements(root, catalog, record),
         *(check_inputs(catalog, snapshot) if snapshot else []),
     ]
 
@@ -99,11 +99,11 @@ def check_invariants(catalog, cited_tests):
         yield f"no invariant depends on {name} alone; remove it from slow_invariant_tests in {PATH}"
 
 
-def check_figures(root, catalog, record):
-    for page, part, figure, text in figures.marks(root):
+def check_measurements(root, catalog, record):
+    for page, part, measurement, text in measurements.marks(root):
         if part not in catalog.parts:
             yield f"{page}: the number {text} names the part {part}, which does not exist"
-        elif figures.recorded(record, part, figure) not in (None, text):
+        elif measurements.recorded(record, part, measurement) not in (None, text):
             yield f"{page}: the number {text} differs from the record of {part}; run `scripts/verify report`"
 
 

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from collections import Counter
 
-from . import Error, checks, environment, figures, invariants, pages, session
+from . import Error, checks, environment, invariants, measurements, pages, session
 from .catalog import Catalog
 from .inventory import BUILD_COMMANDS, DEFAULT, TIERS, Inventory
 from .processes import Interrupted
@@ -89,7 +89,7 @@ def summarize(counts):
 
 def release_status(root, record, parts_status):
     """The exit status for all parts together. A release also needs its published numbers to come from the record."""
-    problems = figures.unverified(root, record)
+    problems = measurements.unverified(root, record)
     for problem in problems:
         print(f"not verified: {problem}")
     return parts_status or (EXIT_NOT_RUN if problems else EXIT_PASSED)

@@ -1,7 +1,7 @@
 """Runs one part and judges its outcome.
 
 A part passes by exit status 0, is not run by exit status 77, and fails by any other. It may write measurements to the file
-that VERIFY_RESULT names, as `{"figures": {"NAME": "TEXT"}, "notes": ["TEXT"]}`.
+that VERIFY_RESULT names, as `{"measurements": {"NAME": "TEXT"}, "notes": ["TEXT"]}`.
 """
 
 import json
@@ -112,7 +112,7 @@ class Executor:
         if (scratch / "result.json").exists():
             try:
                 report = json.loads((scratch / "result.json").read_text())
-                result.figures = {name: str(value) for name, value in report.get("figures", {}).items()}
+                result.measurements = {name: str(value) for name, value in report.get("measurements", {}).items()}
                 result.notes = [str(note) for note in report.get("notes", [])]
             except (ValueError, AttributeError, TypeError) as error:
                 return Result(FAILED, f"the file VERIFY_RESULT is invalid: {error}")
@@ -131,7 +131,7 @@ class Executor:
 
         result = execute(command)
         passed, failed = nextest_summary(self.log(part).read_text(errors="replace"))
-        result.figures["tests"] = str(len(tests))
+        result.measurements["tests"] = str(len(tests))
         if replaced := self._builds.replaced_programs(tests):
             return Result(NOT_RUN, f"{', '.join(replaced)} was compiled again during the session")
         if result.outcome == FAILED and failed:

@@ -3,7 +3,7 @@
 from collections import Counter
 from string import Template
 
-from . import figures
+from . import measurements
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE
 
 MATRIX_TEMPLATE = "verify/fault-matrix.template"
@@ -18,7 +18,7 @@ A `+` after a commit means that the part's sources differed from that commit. A 
 
 
 def write(root, catalog, record, snapshot):
-    figures.publish(root, record)
+    measurements.publish(root, record)
     pages = Pages(root, catalog, record, snapshot)
     (root / "docs/reference/verification.md").write_text(pages.verification())
     (root / "docs/reference/fault-matrix.md").write_text(pages.fault_matrix())
@@ -71,14 +71,14 @@ class Pages:
         _, result = self._shown(name)
         return [remark for remark in [result.reason, *result.notes] if remark] if result else []
 
-    def _figures(self, name):
+    def _measurements(self, name):
         _, result = self._shown(name)
-        return result.figures if result else {}
+        return result.measurements if result else {}
 
     def verification(self):
         counts = Counter(self._outcomes.values())
-        published = figures.by_part(figures.marks(self._root))
-        unverified = figures.unverified(self._root, self._record)
+        published = measurements.by_part(measurements.marks(self._root))
+        unverified = measurements.unverified(self._root, self._record)
         state = "complete" if counts[PASSED] == len(self._outcomes) and not unverified else "incomplete"
         results = [result for _, result in map(self._shown, self._catalog.parts) if result]
         machines = sorted({result.machine for result in results if result.machine})
@@ -116,7 +116,7 @@ class Pages:
         rows = []
         notes = []
         for part in self._catalog.of_kind("rows"):
-            cells = [self._figures(part.name).get(column, "-") for column in MATRIX_COLUMNS]
+            cells = [self._measurements(part.name).get(column, "-") for column in MATRIX_COLUMNS]
             rows.append([part.subject, *cells, self._verdict(part.name), self._origin(part.name)])
             _, result = self._shown(part.name)
             notes += [f"* {part.subject}, {note}" for note in (result.notes if result else [])]
@@ -135,6 +135,6 @@ class Pages:
             return "No part measures this."
 
         lines = [f"Part `{name}`: {self._verdict(name)}. Last run: {self._origin(name)}.", ""]
-        lines += [f"* {figure}: {text}" for figure, text in self._figures(name).items()]
+        lines += [f"* {measurement}: {text}" for measurement, text in self._measurements(name).items()]
         lines += [f"* {remark}" for remark in self._remarks(name)]
         return "\n".join(lines).strip()

@@ -19,7 +19,7 @@ class Result:
     # Why the part failed or did not run.
     reason: str = ""
     # Measurements by name, as text, and remarks. The part writes both to the file that VERIFY_RESULT names.
-    figures: dict = field(default_factory=dict)
+    measurements: dict = field(default_factory=dict)
     notes: list = field(default_factory=list)
     seconds: int = 0
     date: str = ""

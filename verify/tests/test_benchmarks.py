@@ -8,7 +8,7 @@ import unittest
 from bench import ROOT, harness
 from bench.benchmarks import BENCHMARKS
 from bench.comparison import MET, MISSED, UNDECIDED, Comparison, Sample, Series, alternate, at_least, at_most, duration, number
-from verify import figures
+from verify import measurements
 from verify.catalog import Catalog
 
 
@@ -43,7 +43,7 @@ class Statistics(unittest.TestCase):
 
     def test_ratios_pair_the_samples_of_one_round(self):
         # The machine's speed varies by a factor of five. The ratio of the medians would be 1.5.
-        result = compare([20, 30, 60, 100, 110], [10, 15, 40, 50, 44]).report()["figures"]
+        result = compare([20, 30, 60, 100, 110], [10, 15, 40, 50, 44]).report()["measurements"]
         self.assertEqual([result[name] for name in ("ours", "peer", "ratio", "spread")], ["60.0", "40.0", "2.00", "1.50–2.50"])
         self.assertEqual((result["verdict"], result["verdict_zh"]), (MET, "达成"))
 
@@ -61,8 +61,8 @@ class Statistics(unittest.TestCase):
         ours = Series("ours", "our data", [slow, slow, slow, slow, fast])
         report = Comparison(ours, series([1] * 5), at_least(1)).report()
 
-        self.assertEqual(report["figures"]["cpu"], "1,620 µs; 1.00 s")
-        self.assertEqual(report["figures"]["data"], "our data; 10 accounts in 1 MB")
+        self.assertEqual(report["measurements"]["cpu"], "1,620 µs; 1.00 s")
+        self.assertEqual(report["measurements"]["data"], "our data; 10 accounts in 1 MB")
         for text in ["1.00 / 1.00 / 1.00 / 1.00 / 4.00", "Failed requests: 8", "client 500 µs", "WAL per operation: 625 bytes"]:
             self.assertIn(text, report["notes"][0])
 
@@ -95,17 +95,17 @@ class Publication(unittest.TestCase):
         self.assertEqual({part.name: part.subject for part in parts}, {f"bench/{name}": f"bench/run {name}" for name in BENCHMARKS})
         self.assertTrue(all(part.is_optimized for part in parts))
 
-    def test_pages_name_only_figures_that_exist(self):
-        names = compare([1] * 5, [1] * 5).figures()
-        for page, part, figure, _ in figures.marks(ROOT):
+    def test_pages_name_only_measurements_that_exist(self):
+        names = compare([1] * 5, [1] * 5).measurements()
+        for page, part, measurement, _ in measurements.marks(ROOT):
             if part.startswith("bench/"):
-                self.assertIn(figure, names, page)
+                self.assertIn(measurement, names, page)
 
     def test_each_row_has_one_part_and_shows_its_target(self):
-        for page in figures.PAGES:
+        for page in measurements.PAGES:
             published = set()
             for line in (ROOT / page).read_text().splitlines():
-                parts = {part for _, part, *_ in figures.MARK.findall(line) if part.startswith("bench/")}
+                parts = {part for _, part, *_ in measurements.MARK.findall(line) if part.startswith("bench/")}
                 if parts and line.startswith("|"):
                     [part] = parts
                     self.assertIn(f"| {BENCHMARKS[part.removeprefix('bench/')].target} |", line, page)

@@ -68,12 +68,12 @@ class Outcomes(RepositoryTest):
         self.verify(2, "run", "z")
 
     def test_published_number_comes_from_the_record(self):
-        report = """echo '{"figures": {"gap_s": "2.5"}}' > "$VERIFY_RESULT" """
+        report = """echo '{"measurements": {"gap_s": "2.5"}}' > "$VERIFY_RESULT" """
         self.declare(command_part("bench/gap", report))
         self.write("README.md", README.format("9"))
         self.assertIn('"Gap" names no part', self.verify(3, "run"))
 
-        self.write("README.md", README.format("<!-- figure bench/gap gap_s -->9<!-- end -->"))
+        self.write("README.md", README.format("<!-- measurement bench/gap gap_s -->9<!-- end -->"))
         self.verify(3, "status")
         self.verify(0, "run")
         self.assertIn("gap_s -->2.5<!-- end --> s |", self.read("README.md"))

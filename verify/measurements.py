@@ -1,8 +1,8 @@
 """Keeps the published numbers equal to the record.
 
-A page marks a number with its part and the name of the part's figure:
+A page marks a number with its part and the name of the part's measurement:
 
-    <!-- figure bench/failover ours -->3.0<!-- end --> s
+    <!-- measurement bench/failover ours -->3.0<!-- end --> s
 
 The unit stays outside the marks, so that the Chinese edition has the same marks.
 """
@@ -12,29 +12,29 @@ import re
 from .record import PASSED
 
 PAGES = ["README.md", "README.zh.md", "bench/README.md"]
-MARK = re.compile(r"(<!-- figure (\S+) (\S+) -->)(.*?)(<!-- end -->)")
+MARK = re.compile(r"(<!-- measurement (\S+) (\S+) -->)(.*?)(<!-- end -->)")
 
 
 def marks(root):
-    """Yields the page, part, figure name and published text of each mark."""
+    """Yields the page, part, measurement name and published text of each mark."""
     for page in PAGES:
         if (root / page).exists():
-            for _, part, figure, text, _ in MARK.findall((root / page).read_text()):
-                yield page, part, figure, text
+            for _, part, measurement, text, _ in MARK.findall((root / page).read_text()):
+                yield page, part, measurement, text
 
 
 def by_part(found):
-    """Maps each pair of a page and a part to the names of its figures. `found` has the items of `marks`."""
+    """Maps each pair of a page and a part to the names of its measurements. `found` has the items of `marks`."""
     groups = {}
-    for page, part, figure, _ in found:
-        groups.setdefault((page, part), []).append(figure)
+    for page, part, measurement, _ in found:
+        groups.setdefault((page, part), []).append(measurement)
     return groups
 
 
-def recorded(record, part, figure):
-    """The figure from the part's latest pass on a release build, or None. A debug build's numbers are never published."""
+def recorded(record, part, measurement):
+    """The measurement from the part's latest pass on a release build, or None. A debug build's numbers are never published."""
     result = record.latest(part)
-    return result.figures.get(figure) if result and result.outcome == PASSED else None
+    return result.measurements.get(measurement) if result and result.outcome == PASSED else None
 
 
 def publish(root, record):
@@ -47,7 +47,7 @@ def publish(root, record):
 
 def unverified(root, record):
     """Describes each published number that does not come from the record. A release must have none."""
-    unrecorded = [(page, part, figure, text) for page, part, figure, text in marks(root) if recorded(record, part, figure) != text]
+    unrecorded = [(page, part, measurement, text) for page, part, measurement, text in marks(root) if recorded(record, part, measurement) != text]
     problems = [f"{page}: {part} has not recorded the published {', '.join(names)}" for (page, part), names in by_part(unrecorded).items()]
 
     section = (root / PAGES[0]).read_text().partition("\n## Benchmarks\n")[2].partition("\n## ")[0]
