@@ -23,6 +23,11 @@ def marks(root):
                 yield page, part, measurement, text
 
 
+def without_values(text):
+    """The text of a page with empty marks. `publish` never changes the result."""
+    return MARK.sub(r"\1\5", text)
+
+
 def by_part(found):
     """Maps each pair of a page and a part to the names of its measurements. `found` has the items of `marks`."""
     groups = {}

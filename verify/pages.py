@@ -6,6 +6,8 @@ from string import Template
 from . import measurements
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE
 
+VERIFICATION = "docs/reference/verification.md"
+MATRIX = "docs/reference/fault-matrix.md"
 MATRIX_TEMPLATE = "verify/fault-matrix.template"
 MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
@@ -20,8 +22,8 @@ A `+` after a commit means that the part's sources differed from that commit. A 
 def write(root, catalog, record, snapshot):
     measurements.publish(root, record)
     pages = Pages(root, catalog, record, snapshot)
-    (root / "docs/reference/verification.md").write_text(pages.verification())
-    (root / "docs/reference/fault-matrix.md").write_text(pages.fault_matrix())
+    (root / VERIFICATION).write_text(pages.verification())
+    (root / MATRIX).write_text(pages.fault_matrix())
 
 
 def table(header, rows):

@@ -6,7 +6,7 @@ import os
 import platform
 import time
 
-from . import Error, invariants, pages
+from . import Error, invariants, measurements, pages
 from .builds import Builds
 from .execution import Executor
 from .inventory import target_dir
@@ -138,6 +138,8 @@ class Session:
         self.outcomes[part.name] = result.outcome
         self._record.add(part.name, self._profile, result)
         self._record.save(self._catalog)
+        # A later part of this session may check that the published numbers equal the record.
+        measurements.publish(self._root, self._record)
 
 
 @contextlib.contextmanager

@@ -13,10 +13,12 @@ import subprocess
 import tomllib
 from fnmatch import fnmatchcase, filter as matching
 
-from . import Error
+from . import Error, measurements, pages, record
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
 NOT_PROSE = re.compile(rb"^ *```.*?^ *```|^\|[^\n]*|<!--.*?-->", re.M | re.S)
+# Every run rewrites these files. They are inputs of no part, because the run would otherwise invalidate its own results.
+GENERATED = {record.PATH, pages.VERIFICATION, pages.MATRIX}
 
 
 def git(root, *arguments):
@@ -33,18 +35,20 @@ def digest(value):
 def file_digest(path):
     content = os.readlink(path).encode() if path.is_symlink() else path.read_bytes()
     if path.suffix == ".md":
-        content = b"\n".join(NOT_PROSE.findall(content))
+        # Every run may rewrite the published numbers.
+        text = measurements.without_values(content.decode(errors="replace"))
+        content = b"\n".join(NOT_PROSE.findall(text.encode()))
     mode = b"x" if path.lstat().st_mode & 0o100 else b"-"
     return hashlib.sha256(mode + content).hexdigest()
 
 
 class Snapshot:
-    """The work tree at one moment: every file that Git does not ignore, whether or not the file is committed."""
+    """The work tree at one moment: every file that Git does not ignore and that a run does not generate, committed or not."""
 
     def __init__(self, root, catalog):
         self._catalog = catalog
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-        self._files = {name: file_digest(root / name) for name in names if (root / name).is_file()}
+        self._files = {name: file_digest(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
         self._packages = self._read_packages(root)
 
         outside = self._matching(catalog.outside_build)
@@ -53,7 +57,7 @@ class Snapshot:
 
         self._commit = git(root, "rev-parse", "--short=8", "HEAD").strip()
         changes = git(root, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all").split("\0")
-        self._uncommitted = {change[3:] for change in changes if change}
+        self._uncommitted = {change[3:] for change in changes if change} - GENERATED
 
     def _matching(self, patterns):
         return {name for pattern in patterns for name in matching(self._files, pattern)}

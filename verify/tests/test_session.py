@@ -133,6 +133,25 @@ class Builds(RepositoryTest):
         self.assertEqual(self.take_ran(), ["a", "b"])
         self.assertRegex(self.result("a")["commit"], r"^[0-9a-f]{8}\+$")
 
+    def test_text_that_a_run_generates_invalidates_no_part(self):
+        report = """cp target/result.json "$VERIFY_RESULT" """
+        # This part passes only if the number was published before the end of the session.
+        site = command_part("site", "grep -q '>2.5<' README.md", inputs=["*.md", "verify/*"])
+        self.declare(command_part("bench/gap", report, inputs=["README.md"]), site)
+        self.write("README.md", README.format("<!-- measurement bench/gap gap_s -->–<!-- end -->"))
+        self.write("target/result.json", '{"measurements": {"gap_s": "2.5"}}')
+        self.verify(0, "run")
+        self.assertIn("is **complete**", self.read("docs/reference/verification.md"))
+
+        self.write("target/result.json", '{"measurements": {"gap_s": "3.5"}}')
+        self.verify(0, "run", "--force", "bench")
+        self.assertIn("gap_s -->3.5<!-- end --> s |", self.read("README.md"))
+        self.verify(0, "status")
+
+        # The rest of the row is still an input.
+        self.write("README.md", self.read("README.md").replace("| Gap |", "| Pause |"))
+        self.assertIn("0 passed, 0 failed, 2 not run", self.verify(3, "status"))
+
     def test_after_a_fix_failed_and_new_parts_precede_earlier_passes(self):
         self.declare(command_part("passed", "true"), command_part("new", "true"), command_part("failed", "grep fix src/main.rs"))
         self.verify(1, "run", "passed", "failed")
