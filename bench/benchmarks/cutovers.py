@@ -68,8 +68,10 @@ def _move_sides(bank, our_load, patroni, peer_load):
     def sample_ours():
         bank.wait_healthy()
         target = "chengdu-2" if bank.home(UNIT) == "chengdu-1" else "chengdu-1"
+        move = ("move", UNIT, "--to", target)
         with our_load():
-            return sample_write_gap(bank.writer(account), lambda: bank.run("move", UNIT, "--to", target), bank.data)
+            bank.wait_until_accepted(*move)
+            return sample_write_gap(bank.writer(account), lambda: bank.run(*move), bank.data)
 
     def sample_peer():
         patroni.wait_healthy()
@@ -89,7 +91,7 @@ def major_upgrade(size):
     with Bank(size.accounts, environment) as bank, BareServer(bank, "original") as original:
         account = bank.account(UNIT)
         bank.run("db", "backup", UNIT)
-        original.restore(original.backups_of(UNIT))
+        original.restore(original.backups_of(UNIT), NEW_PGBACKREST)
         original.run(postgres_bin() / "pg_ctl", "stop", "-D", "data")
         (original.directory / "data/pg_hba.conf").write_text("local all all trust\n")
 
@@ -99,6 +101,7 @@ def major_upgrade(size):
         def sample_ours():
             with bank.background_load(UPGRADE_LOAD):
                 sample = sample_write_gap(bank.writer(account), upgrade, bank.data)
+            bank.wait_healthy()
             bank.run("db", "upgrade", "rollback", UNIT)
             bank.wait_healthy()
             return sample

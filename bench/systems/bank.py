@@ -48,7 +48,9 @@ class Bank(Dujiang):
         super()._start()
         units = self.units()
         self._homes = {name: view["unit"]["status"]["home"] for name, view in units.items()}
+        started_at = time.monotonic()
         self._open_accounts(units)
+        print(f"seeded {self._accounts:,} accounts in {time.monotonic() - started_at:.0f} s", flush=True)
 
         # Finishes the vacuuming and archiving that the seed has left.
         self._query("VACUUM ANALYZE")
@@ -130,12 +132,13 @@ class Bank(Dujiang):
         bytes_before = self._written_bytes()
 
         with CpuTimer(self.data) as timer, self._saturate(workload, seconds) as client:
-            start = time.time()
             text, _ = client.communicate()
             end = time.time()
         if client.returncode != 0:
             raise RuntimeError("the load generator failed")
         responses = json.loads(text)
+        # Like pgbench's rate, this rate omits the time that the clients take to start and to connect.
+        start = end - responses["seconds"]
 
         self._wait_for_deliveries()
         credits = self._query(CREDITS, start=start, end=end)

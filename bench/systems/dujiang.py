@@ -15,7 +15,7 @@ import uuid
 import zlib
 
 from .. import ROOT
-from . import READY_S
+from . import READY_S, wait_until
 from .probe import BankWriter
 
 PROGRAMS = pathlib.Path(os.environ.get("DUJIANG_BUILT") or ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release").resolve()
@@ -97,6 +97,19 @@ class Dujiang:
                 raise TimeoutError(f"not healthy after {READY_S} s: {missing}")
             time.sleep(0.2)
 
+    def wait_until_accepted(self, *request):
+        """Waits until the control plane would accept the command. For example, it rejects a move while the target lags."""
+
+        def is_accepted():
+            try:
+                self.run(*request, "--dry-run")
+            except RuntimeError as rejection:
+                print(rejection, flush=True)
+                return False
+            return True
+
+        wait_until(f"dujiang {' '.join(request)} is accepted", is_accepted)
+
     def kill(self, dc):
         """Powers a data center off: the supervisor kills its processes and does not restart them."""
         marker = self._marker(dc)
@@ -159,7 +172,7 @@ class Dujiang:
 
 def _is_healthy(view):
     spec, status = view["unit"]["spec"], view["unit"]["status"]
-    report = view["replicas"][status["home"]]["report"] or {}
+    report = view["replicas"].get(status["home"], {}).get("report") or {}
     state = report.get("state", {})
     if status["phase"]["name"] != "serving" or state.get("name") != "primary" or not state.get("open"):
         return False

@@ -52,9 +52,12 @@ class BareServer:
         }
         return {f"PGBACKREST_{name}": str(value) for name, value in options.items()}
 
-    def restore(self, backups):
-        """Restores `backups_of` a unit into the subdirectory `data`, to the end of the archive. Returns when the server accepts writes."""
-        self.run("pgbackrest", "--no-config", "restore", environment=backups)
+    def restore(self, backups, program="pgbackrest"):
+        """Restores `backups_of` a unit into the subdirectory `data`, to the end of the archive. Returns when the server accepts writes.
+
+        `program` is the pgBackRest that has written the backups.
+        """
+        self.run(program, "--no-config", "restore", environment=backups)
         options = f"{self.options} -c hot_standby=off -c shared_buffers=512MB"
         self.run(postgres_bin() / "pg_ctl", "start", "-D", "data", "-l", "log", "-o", options, environment=backups)
 
