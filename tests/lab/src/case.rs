@@ -2,7 +2,7 @@
 //! cured it, heals it, and verifies the result.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
 use dujiang_bank_tools::end_of_day::CutOff;
@@ -14,12 +14,10 @@ use crate::clients::Loads;
 use crate::fault::ActiveFault;
 use crate::history::History;
 use crate::observer::now;
-use crate::testbed::{BANK_UNITS, CaseError, CaseResult, Testbed, unit};
+use crate::testbed::{BANK_UNITS, CaseError, CaseResult, RECOVERY_TIMEOUT, Testbed, unit};
 use crate::victims::Target;
 use crate::{misreports, sustained_writes};
 
-/// How long the load runs before the fault, so that every unit has requests in flight when the fault is injected.
-const WARM_UP: Duration = Duration::from_millis(1_500);
 /// How long the latency is measured before the hostile tenant arrives.
 const QUIET_DURATION: Duration = Duration::from_secs(25);
 /// The target for the p99 latency while the hostile tenant runs, as a multiple of the p99 latency before the tenant
@@ -37,6 +35,7 @@ impl Testbed {
     /// Runs one cell. An error means that the lab could not finish the cell.
     pub async fn run(&mut self, row: Row, phase: Activity) -> Result<CaseResult, CaseError> {
         let target = self.prepare_target(row.fault).await?;
+        self.reset_flap_protection().await?;
         let load = match phase {
             Activity::Idle => None,
             _ => Some(self.load().await?),
@@ -44,7 +43,11 @@ impl Testbed {
         let mut result = CaseResult::default();
         let before = self.status().await?;
 
-        let mut cut_off = self.lead_in(row.fault, &target).await?;
+        let mut cut_off = self.lead_in(row.fault, phase, &target).await?;
+        if let Some(load) = &load {
+            warm_up(load).await?;
+        }
+
         let started_at = now();
         let mut faulty = started_at..started_at;
         if self.enter_phase(phase, &target).await? {
@@ -93,21 +96,44 @@ impl Testbed {
         Ok(result)
     }
 
-    /// Prepares for a fault: warms up the load, and for most faults cuts off the business day. Returns the business
-    /// days whose end-of-day processing will overlap the fault.
-    async fn lead_in(&self, fault: Fault, target: &Target) -> Result<CutOff, CaseError> {
+    /// Resets the flap protection of the units that failed over in earlier cells.
+    ///
+    /// After two failovers within ten minutes, the platform no longer moves a unit to cure a fault. Without the reset,
+    /// the third cell on a shared platform would therefore wait for a cure that never comes.
+    async fn reset_flap_protection(&self) -> Result<(), CaseError> {
+        let status = self.status().await?;
+        for (name, view) in &status.units {
+            if view.unit.status.last_failover.is_some() {
+                let command = ["unit", "allow-failover", name.as_str()];
+                self.cluster().dujiang(&command).await?;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Prepares for a fault, and for most faults cuts off the business day. Returns the business days whose end-of-day
+    /// processing will overlap the fault.
+    async fn lead_in(
+        &self,
+        fault: Fault,
+        phase: Activity,
+        target: &Target,
+    ) -> Result<CutOff, CaseError> {
         match fault {
             Fault::HostileTenant => {
-                // End-of-day processing and a new platform's first backups would add to the latency, for which the tenant
-                // is not to blame.
-                self.cluster().dujiang(&["db", "backup", "--all"]).await?;
-                sleep(QUIET_DURATION).await;
+                // Only the cell under load judges the latency. End-of-day processing and a new platform's first backups
+                // would add to the latency, for which the tenant is not to blame.
+                if phase == Activity::Load {
+                    self.cluster().dujiang(&["db", "backup", "--all"]).await?;
+                    sleep(QUIET_DURATION).await;
+                }
                 return Ok(CutOff::default());
             }
             Fault::PowerCutAfterWrites => {
                 sustained_writes::start(self.cluster(), &target.dc, &target.units[0]).await?;
             }
-            _ => sleep(WARM_UP).await,
+            _ => {}
         }
 
         self.cut_off().await
@@ -170,6 +196,17 @@ impl Testbed {
 
             sleep(CURE_POLL_INTERVAL).await;
         }
+    }
+}
+
+/// Waits until every unit has committed a write of `load`, so that the fault hits units with active clients.
+async fn warm_up(load: &Loads) -> Result<(), CaseError> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    let silent = load.wait_for_commits(Duration::ZERO, deadline).await?;
+
+    match silent.first() {
+        Some(unit) => Err(format!("{unit} committed nothing before the fault").into()),
+        None => Ok(()),
     }
 }
 

@@ -4,19 +4,22 @@
 use std::error::Error;
 use std::io;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use dujiang_bank_tools::load::{Load, RetryPolicy};
 use dujiang_bank_tools::request::Request;
 use dujiang_hooks::environment::Gateway;
 use dujiang_hooks::summary::Summary;
 use dujiang_platform::lists;
-use dujiang_types::Failure;
+use dujiang_types::{Failure, UnitId};
 use tokio_util::sync::CancellationToken;
 
 use crate::history::History;
 use crate::observer::Observer;
 use crate::topology::{Lab, LabError};
 use crate::visits::Visit;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Additional clients of a load, one thread per data center.
 #[derive(Debug)]
@@ -82,6 +85,23 @@ impl Loads {
     /// What the clients have seen so far, and what the platform has shown. Fails if a journal cannot be read.
     pub fn history(&self) -> io::Result<History> {
         self.observer.history()
+    }
+
+    /// Waits until every unit has committed a write after `since`, a time on the history's clock. Returns the units that
+    /// still have no such commit at the `deadline`.
+    pub(crate) async fn wait_for_commits(
+        &self,
+        since: Duration,
+        deadline: Instant,
+    ) -> io::Result<Vec<UnitId>> {
+        loop {
+            let history = self.history()?;
+            let silent = history.units_without_commit(since);
+            if silent.is_empty() || Instant::now() > deadline {
+                return Ok(silent.into_iter().cloned().collect());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Payments acknowledged so far.

@@ -26,7 +26,7 @@ pub enum Verdict {
 pub struct Findings {
     file: Option<PathBuf>,
     /// A short text for each case, by the name of the case.
-    figures: BTreeMap<String, String>,
+    measurements: BTreeMap<String, String>,
     notes: Vec<String>,
     results: Vec<CaseResult>,
 }
@@ -36,15 +36,15 @@ impl Findings {
     pub fn new(file: Option<PathBuf>) -> Self {
         Self {
             file,
-            figures: BTreeMap::new(),
+            measurements: BTreeMap::new(),
             notes: Vec::new(),
             results: Vec::new(),
         }
     }
 
     /// Adds the result of a case. Rewrites the file at once, so that a run that times out keeps its earlier cases.
-    pub fn add(&mut self, case: &str, figure: String, result: &CaseResult) -> io::Result<()> {
-        self.figures.insert(case.to_owned(), figure);
+    pub fn add(&mut self, case: &str, measurement: String, result: &CaseResult) -> io::Result<()> {
+        self.measurements.insert(case.to_owned(), measurement);
         self.notes
             .extend(result.notes().map(|note| format!("{case}: {note}")));
         self.results.push(result.clone());
@@ -52,7 +52,7 @@ impl Findings {
         let Some(file) = &self.file else {
             return Ok(());
         };
-        let report = json!({"figures": self.figures, "notes": self.notes});
+        let report = json!({"measurements": self.measurements, "notes": self.notes});
         fs::write(file, report.to_string())
     }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_figures_and_notes() {
+    fn writes_measurements_and_notes() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut findings = Findings::new(Some(file.path().to_owned()));
         findings.add("idle", brief(&failure()), &failure()).unwrap();
@@ -162,7 +162,7 @@ mod tests {
         let written: serde_json::Value = serde_json::from_reader(file.reopen().unwrap()).unwrap();
         assert_eq!(
             written,
-            json!({"figures": {"idle": "**failed** 3.2 s"}, "notes": ["idle: two primaries"]})
+            json!({"measurements": {"idle": "**failed** 3.2 s"}, "notes": ["idle: two primaries"]})
         );
     }
 }

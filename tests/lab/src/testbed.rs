@@ -27,7 +27,6 @@ use crate::{tenant, tunnels, visits};
 /// a busy host.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the faulty disk in MiB, which is enough for the test databases and their WAL.
 const DISK_MB: u32 = 900;
 /// The size in MiB of the disk that is shared with the hostile tenant. The disk also has room for everything that the
@@ -304,17 +303,11 @@ impl Testbed {
 
         result.recovery_s = Some(healed_at.elapsed().as_secs_f64());
         let Some(load) = load else { return Ok(()) };
-        let recovered_at = observer::now();
-        loop {
-            let history = load.history()?;
-            let silent = history.units_without_commit(recovered_at);
-            if silent.is_empty() || healed_at.elapsed() > RECOVERY_TIMEOUT {
-                let describe = |unit| format!("{unit} committed nothing after it had recovered");
-                result.failures.extend(silent.into_iter().map(describe));
-                return Ok(());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let deadline = healed_at + RECOVERY_TIMEOUT;
+        let silent = load.wait_for_commits(observer::now(), deadline).await?;
+        let describe = |unit| format!("{unit} committed nothing after it had recovered");
+        result.failures.extend(silent.into_iter().map(describe));
+        Ok(())
     }
 
     /// Cuts off every unit's business day, so that end-of-day processing overlaps the next fault.

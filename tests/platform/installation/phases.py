@@ -238,9 +238,15 @@ def region():
     gaps.write_officer_tokens()
     runbooks.follow("RegionLoss", "Dismiss the rest")
     wait_for("an empty list", lambda: not any("await a correction" in str(query("get", "unit", unit)["status"]) for unit in UNITS))
-    runbooks.follow("RegionLoss", "Acknowledge the loss")
+    wait_for("the acknowledgment", acknowledge_loss)
     payments.verify()
     wait_for_doctor()
+
+
+def acknowledge_loss():
+    """The platform refuses until the primary has reported on the unit's latest revision, so the caller must retry."""
+    runbooks.follow("RegionLoss", "Acknowledge the loss")
+    return True
 
 
 def resume_payments():

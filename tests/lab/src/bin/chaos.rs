@@ -191,8 +191,8 @@ async fn sequences(
             Timestamp::now(),
             summarize(&result)
         );
-        let figure = format!("{}; {effect}; {}", brief(&result), throughput(&result));
-        findings.add(&format!("seed {seed}"), figure, &result)?;
+        let measurement = format!("{}; {effect}; {}", brief(&result), throughput(&result));
+        findings.add(&format!("seed {seed}"), measurement, &result)?;
 
         // A damaged platform would fail the following sequences too.
         if result.has_failed() {
@@ -222,9 +222,9 @@ async fn drills(
 
     for series in results {
         let result = series.result();
-        let figure = format!("{}: {}", series.outages(), brief(&result));
-        println!("{}: {figure} {:?}", series.name, result.failures);
-        findings.add(series.name, figure, &result)?;
+        let measurement = format!("{}: {}", series.outages(), brief(&result));
+        println!("{}: {measurement} {:?}", series.name, result.failures);
+        findings.add(series.name, measurement, &result)?;
     }
 
     Ok(())
@@ -275,8 +275,8 @@ async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(
     let failed = history.failed_attempts(&units, started_at);
     println!("{}; {failed} failed requests", summarize(&result));
 
-    let figure = format!("{}; {}", brief(&result), throughput(&result));
-    Ok(findings.add(&format!("{minutes} minutes"), figure, &result)?)
+    let measurement = format!("{}; {}", brief(&result), throughput(&result));
+    Ok(findings.add(&format!("{minutes} minutes"), measurement, &result)?)
 }
 
 fn throughput(result: &CaseResult) -> String {
