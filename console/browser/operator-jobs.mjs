@@ -68,7 +68,7 @@ await runSteps({
     await checkPage('operator-alerts');
 
     await link('处置手册').first().click();
-    await shows('其备份可能不可用');
+    await shows('无法确定该单元的备份能否恢复');
     await checkText('runbook');
   },
 

@@ -325,7 +325,7 @@ const steps = {
     await silence.getByRole('button', { name: 'Expire' }).click();
     await silence.waitFor({ state: 'detached' });
     await page.getByRole('link', { name: 'Runbook' }).first().click();
-    await page.getByRole('article').getByRole('heading').waitFor();
+    await page.getByRole('article').getByRole('heading', { level: 1 }).waitFor();
     await checkPage('runbook');
   },
 

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 use super::runbook::Operators;
 use super::support::{
-    RATE, dc, drill, fast_cluster, measured, set_region_power, superuser, unit, until_acknowledged,
+    RATE, dc, drill, fast_cluster, json_of, measured, set_region_power, superuser, unit,
+    until_acknowledged,
 };
 
 const RUNBOOK: &str = "runbooks/RegionLoss";
@@ -236,6 +237,7 @@ async fn correct_losses(cluster: &Cluster, lost: u64) {
     };
     let control = cluster.control().unwrap();
     control.wait_for(TIMEOUT, reconciled).await.unwrap();
+    until_primary_reports_current_revision(cluster, &unit(1)).await;
 
     let warning = "unit-1 may have lost data";
     assert!(
@@ -253,6 +255,24 @@ async fn correct_losses(cluster: &Cluster, lost: u64) {
             .unwrap()
             .contains(warning)
     );
+}
+
+/// Waits until the primary's report is as new as the unit's record. The platform acknowledges a loss only with such a
+/// report, and the removal of the condition `Reconciled` gives the record a new revision.
+async fn until_primary_reports_current_revision(cluster: &Cluster, unit: &UnitId) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let databases = json_of(cluster, "db list").await;
+        let status = cluster.control().unwrap().status().await.unwrap();
+        let record = &status.units[unit].unit;
+        let report = &databases[unit.as_str()]["replicas"][record.status.home.as_str()];
+        if report["revision"].as_u64() >= Some(record.metadata.revision.0) {
+            return;
+        }
+
+        assert!(Instant::now() < deadline, "outdated report: {report}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// The records of the load's acknowledged transfers and deposits.
