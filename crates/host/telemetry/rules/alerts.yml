@@ -25,6 +25,23 @@ groups:
         annotations:
           summary: "Region {{ $labels.target_region }} is unreachable from all other regions"
           runbook_url: docs/runbooks/RegionLoss.md
+      # Against forged probes, each data center is judged by its own probes alone: it reaches no data center of the region, and the
+      # samples of these data centers do not arrive either. Another collector thus cannot claim to belong to the lost region.
+      - alert: RegionLoss
+        expr: |
+          group by (target_region) (
+            max by (dc, target_region) (max_over_time(up{job="datacenters", cross_region="true"}[20s])) == 0
+              and count by (dc, target_region) (
+                count by (dc, target_region, target_dc) (up{job="datacenters", cross_region="true"} offset 20s)) > 1
+              unless on (dc, target_region) (
+                count_over_time(up{job="datacenters", cross_region="true"}[20s]) and on (target_dc) label_replace(
+                  group by (dc) (count_over_time(up{job="telemetry"}[25s])), "target_dc", "$1", "dc", "(.+)")))
+            and max by (target_region) (max_over_time(up{job="datacenters", cross_region="true"}[20s])) != 0
+        for: 15s
+        labels: { severity: critical, disputed: "true" }
+        annotations:
+          summary: "Region {{ $labels.target_region }} fails a data center's probes and sends no metrics, although another data center reports that it responds"
+          runbook_url: docs/runbooks/RegionLoss.md
       - alert: DataCenterUnreachable
         expr: |
           max by (target_dc, target_region) (max_over_time(up{job="datacenters"}[25s])) == 0
@@ -88,11 +105,27 @@ groups:
         annotations:
           summary: "The control store member in {{ $labels.target_dc }} is down; another failure may lose the quorum"
           runbook_url: docs/runbooks/StoreMemberDown.md
+      # A forged success of the member hides the rule above, and so does a forged failure of a witness's whole data center. Here
+      # one data center's failed probes count, unless that same data center cannot reach the member's data center at all, or the
+      # rule above fires. `for` lets all probes notice a member that fails or returns, and lets their samples arrive.
+      - alert: StoreMemberDown
+        expr: |
+          group by (target_dc) (
+            max by (dc, target_dc) (max_over_time(up{job="etcd"}[40s])) == 0
+              unless max by (dc, target_dc) (max_over_time(up{job="datacenters"}[40s])) == 0)
+            unless (
+              max by (target_dc) (max_over_time(up{job="etcd"}[40s])) == 0
+                unless max by (target_dc) (max_over_time(up{job="datacenters"}[25s])) == 0)
+        for: 30s
+        labels: { severity: critical, disputed: "true" }
+        annotations:
+          summary: "The control store member in {{ $labels.target_dc }} fails a data center's probes, although another data center reports otherwise"
+          runbook_url: docs/runbooks/StoreMemberDown.md
 
       # The time of the leader's latest sample, if that is recent. After a failover the newest sample decides.
       - record: platform:leader:timestamp_seconds
         expr: topk(1, timestamp(dujiang_control_is_leader) > time() - 25 and dujiang_control_is_leader == 1)
-      # The data centers whose samples arrive, and have done so for long enough to include every target.
+      # The data centers whose samples arrive, and have done so for long enough to include the control servers.
       - record: platform:data_center:scraped
         expr: group by (dc) (timestamp(up{job="telemetry"}) > time() - 25 and up{job="telemetry"} offset 10s)
       # The data centers that respond, but whose samples do not arrive.

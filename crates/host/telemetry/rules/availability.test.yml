@@ -139,6 +139,89 @@ tests:
               summary: "Host c3 in c does not respond, although another data center reports that it does"
               runbook_url: docs/runbooks/HostDown.md
 
+  - name: the collector of d forges probes of a lost region
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",target_dc="a",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="c",target_dc="b",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="telemetry",dc="a"}', values: "1x12" }
+      - { series: 'up{job="telemetry",dc="b"}', values: "1x12" }
+      - { series: 'up{job="datacenters",dc="d",target_dc="a",target_region="x",cross_region="true"}', values: "1x42" }
+      # d also claims to be a data center of the lost region, whose samples still arrive.
+      - { series: 'up{job="datacenters",dc="d",target_dc="d",target_region="x",cross_region="true"}', values: "1x42" }
+      - { series: 'up{job="telemetry",dc="d"}', values: "1x42" }
+    alert_rule_test:
+      - { eval_time: 80s, alertname: RegionLoss }
+      - eval_time: 105s
+        alertname: RegionLoss
+        exp_alerts: &disputed_region
+          - exp_labels: { severity: critical, target_region: x, disputed: "true" }
+            exp_annotations:
+              summary: "Region x fails a data center's probes and sends no metrics, although another data center reports that it responds"
+              runbook_url: docs/runbooks/RegionLoss.md
+      - { eval_time: 200s, alertname: RegionLoss, exp_alerts: *disputed_region }
+
+  - name: failed probes that are no loss of a region
+    interval: 5s
+    input_series:
+      # Only d cannot reach region x, whose samples still arrive.
+      - { series: 'up{job="datacenters",dc="d",target_dc="a",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="d",target_dc="b",target_region="x",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="c",target_dc="a",target_region="x",cross_region="true"}', values: "1x42" }
+      - { series: 'up{job="telemetry",dc="a"}', values: "1x42" }
+      # Region z has one data center.
+      - { series: 'up{job="datacenters",dc="c",target_dc="e",target_region="z",cross_region="true"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="d",target_dc="e",target_region="z",cross_region="true"}', values: "1x42" }
+    alert_rule_test:
+      - { eval_time: 150s, alertname: RegionLoss }
+
+  - name: the collector of b forges probes of lost store members
+    interval: 5s
+    input_series:
+      - { series: 'up{job="etcd",dc="a",target_dc="w"}', values: "1x12 0x30" }
+      - { series: 'up{job="etcd",dc="b",target_dc="w"}', values: "1x42" }
+      # b vouches for the member in its own data center.
+      - { series: 'up{job="etcd",dc="a",target_dc="b"}', values: "1x12 0x30" }
+      - { series: 'up{job="etcd",dc="b",target_dc="b"}', values: "1x42" }
+      - { series: 'up{job="datacenters",dc="a",target_dc="b",target_region="x",cross_region="true"}', values: "1x42" }
+      # b claims that the witness v is a data center that is lost as a whole.
+      - { series: 'up{job="etcd",dc="a",target_dc="v"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="b",target_dc="v",target_region="forged",cross_region="true"}', values: "0x42" }
+    alert_rule_test:
+      - { eval_time: 100s, alertname: StoreMemberDown }
+      - eval_time: 135s
+        alertname: StoreMemberDown
+        exp_alerts:
+          - exp_labels: { severity: critical, target_dc: b, disputed: "true" }
+            exp_annotations:
+              summary: "The control store member in b fails a data center's probes, although another data center reports otherwise"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+          - exp_labels: { severity: critical, target_dc: v, disputed: "true" }
+            exp_annotations:
+              summary: "The control store member in v fails a data center's probes, although another data center reports otherwise"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+          - exp_labels: { severity: critical, target_dc: w, disputed: "true" }
+            exp_annotations:
+              summary: "The control store member in w fails a data center's probes, although another data center reports otherwise"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+
+  - name: probes that notice a store member's failure and return at different times
+    interval: 5s
+    input_series:
+      - { series: 'up{job="etcd",dc="a",target_dc="w"}', values: "1x12 0x19 1x20" }
+      - { series: 'up{job="etcd",dc="b",target_dc="w"}', values: "1x14 0x21 1x16" }
+    alert_rule_test:
+      - { eval_time: 110s, alertname: StoreMemberDown }
+      - eval_time: 150s
+        alertname: StoreMemberDown
+        exp_alerts:
+          - exp_labels: { severity: critical, target_dc: w }
+            exp_annotations:
+              summary: "The control store member in w is down; another failure may lose the quorum"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+      - { eval_time: 165s, alertname: StoreMemberDown }
+      - { eval_time: 180s, alertname: StoreMemberDown }
+
   - name: a collector that starts before its peers
     interval: 5s
     input_series:
@@ -250,7 +333,8 @@ tests:
     input_series:
       - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="w"}', values: "1x6 0x60" }
       - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="w"}', values: "1x6 0x60" }
-      # The member in b is unreachable from a but healthy locally.
+      # The link from a to b is broken, but the member in b is healthy.
+      - { series: 'up{job="datacenters",dc="a",host="b1",target_dc="b",target_region="x",cross_region="false"}', values: "0x66" }
       - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="b"}', values: "0x66" }
       - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="b"}', values: "1x66" }
       - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="c"}', values: "0x66" }

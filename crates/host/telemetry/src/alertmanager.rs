@@ -27,17 +27,30 @@ const GROUP_BY: [&str; 6] = [
     "unit",
 ];
 
-/// Alertmanager's inhibition rules, by which one alert suppresses others. Each entry has a pattern for the names of the
+/// Alertmanager's inhibition rules, by which one alert suppresses others. Each entry has the matchers for the
 /// causing alerts, a pattern for the alerts that they make redundant or misleading, and the labels on which both must
 /// agree.
-const INHIBITIONS: [(&str, &str, &[&str]); 4] = [
-    // The runbook of a single data center says that its units fail over by themselves.
-    ("RegionLoss", "DataCenterUnreachable", &["target_region"]),
-    ("DataCenterUnreachable", "HostDown|TargetDown", &["dc"]),
-    ("HostDown", "TargetDown", &["host"]),
+const INHIBITIONS: [(&[&str], &str, &[&str]); 4] = [
+    // The runbook of a single data center says that its units fail over by themselves. A disputed loss of a region
+    // rests on the probes of one collector, which must not be able to hide the real loss of a data center.
+    (
+        &[r#"alertname="RegionLoss""#, r#"disputed="""#],
+        "DataCenterUnreachable",
+        &["target_region"],
+    ),
+    (
+        &[r#"alertname="DataCenterUnreachable""#],
+        "HostDown|TargetDown",
+        &["dc"],
+    ),
+    (&[r#"alertname="HostDown""#], "TargetDown", &["host"]),
     // The surviving gateways count the errors, and the runbook of `ErrorRateHigh` would have the operator drain those
     // gateways.
-    ("RegionLoss|DataCenterUnreachable", "ErrorRateHigh", &[]),
+    (
+        &[r#"alertname=~"RegionLoss|DataCenterUnreachable""#],
+        "ErrorRateHigh",
+        &[],
+    ),
 ];
 
 /// What Alertmanager needs from its own host.
@@ -74,7 +87,7 @@ pub(crate) fn config(telemetry: &TelemetrySpec, local: Local<'_>) -> Value {
     }
 
     let inhibit_rules = INHIBITIONS.map(|(source, target, equal)| {
-        json!({"source_matchers": [format!("alertname=~{source:?}")], "target_matchers": [format!("alertname=~{target:?}")],
+        json!({"source_matchers": source, "target_matchers": [format!("alertname=~{target:?}")],
             "equal": equal})
     });
 
@@ -159,6 +172,10 @@ mod tests {
                 {"matchers": ["severity=\"warning\""], "receiver": "warning"},
                 {"matchers": ["severity=\"heartbeat\""], "receiver": "heartbeat", "group_wait": "0s",
                     "repeat_interval": "50s"}])
+        );
+        assert_eq!(
+            config["inhibit_rules"][0]["source_matchers"],
+            json!(["alertname=\"RegionLoss\"", "disputed=\"\""])
         );
         for (pointer, expected) in [
             ("/1/webhook_configs/0/url", json!("https://pager/x")),

@@ -16,8 +16,9 @@ use crate::ownership;
 
 const SCRAPE_INTERVAL: &str = "10s";
 /// The scrape interval for Prometheus' and Alertmanager's own metrics. It is longer than usual, because they expose
-/// hundreds of series of which few are kept.
-const ENGINE_SCRAPE_INTERVAL: &str = "30s";
+/// hundreds of series of which few are kept. No job may have a longer interval, because the module `coverage` waits only
+/// this long for the targets of a data center that returns.
+pub(crate) const ENGINE_SCRAPE_INTERVAL: &str = "30s";
 const SCRAPE_TIMEOUT: &str = "5s";
 /// How often the other data centers' collectors are probed. The time windows of the rules in the group `availability`
 /// assume this interval.

@@ -6,6 +6,8 @@
 //!    responses warn about chengdu-1. The alert `MetricsMissing` follows more than a minute later.
 //! 2. An operator frees the disk. Prometheus is ready within seconds, but has neither recent samples nor pending alerts.
 //!    Its collector marks its responses as incomplete, and the control server prefers another collector.
+//! 3. The first samples reach the other collectors, but some targets are scraped only every 30 seconds. The responses of
+//!    the other collectors keep a warning about chengdu-1 until every target has had its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +27,13 @@ use crate::engine::Backend;
 /// A PromQL query for the data centers from which a sample has arrived within the last 25 seconds. The age is the same
 /// as in the rule `platform:data_center:scraped`.
 const FRESH: &str = r#"group by (dc) (timestamp(up{job="telemetry"}) > time() - 25)"#;
+/// A PromQL query for the data centers whose samples have arrived without a gap for long enough to include every target.
+///
+/// The subquery looks back in nine steps of 5 seconds, and each step must find a sample of the preceding 25 seconds. A data
+/// center that returns therefore counts after 35 to 45 seconds: the longest scrape interval (30 seconds), and the time
+/// for which remote write batches samples. A gap that the steps miss is too short for a series to disappear from queries.
+const STEADY: &str =
+    r#"count_over_time((group by (dc) (count_over_time(up{job="telemetry"}[25s])))[45s:5s]) >= 9"#;
 /// How long after its start Prometheus may lack recent samples, and the alerts about lost hosts and units.
 const WARM_UP: SignedDuration = SignedDuration::from_secs(90);
 /// How long after its start another Prometheus may know more alerts. A restart resets the timer of every rule whose `for`
@@ -49,6 +58,8 @@ pub(crate) struct Observation {
     uptime: SignedDuration,
     /// The data centers with recent samples.
     fresh: BTreeSet<String>,
+    /// The data centers whose samples have arrived for long enough to include every target.
+    steady: BTreeSet<String>,
 }
 
 impl Observation {
@@ -61,21 +72,26 @@ impl Observation {
             let request = prometheus.client.get(url).timeout(CHECK_TIMEOUT);
             request.send().await.ok()?.json().await.ok()
         };
-        let (runtime, fresh) = tokio::join!(
+        let (runtime, fresh, steady) = tokio::join!(
             get("status/runtimeinfo", &[]),
-            get("query", &[("query", FRESH)])
+            get("query", &[("query", FRESH)]),
+            get("query", &[("query", STEADY)])
         );
 
         let started_at: Timestamp = runtime?["data"]["startTime"].as_str()?.parse().ok()?;
-        let fresh = fresh?;
-        let series = fresh["data"]["result"].as_array()?.iter();
         Some(Self {
             uptime: Timestamp::now().duration_since(started_at),
-            fresh: series
-                .filter_map(|series| Some(series["metric"]["dc"].as_str()?.to_owned()))
-                .collect(),
+            fresh: data_centers(&fresh?)?,
+            steady: data_centers(&steady?)?,
         })
     }
+}
+
+/// The values of the label `dc` in Prometheus' response to an instant query. `None` if the query has failed.
+fn data_centers(response: &Value) -> Option<BTreeSet<String>> {
+    let series = response["data"]["result"].as_array()?.iter();
+    let names = series.filter_map(|series| series["metric"]["dc"].as_str());
+    Some(names.map(str::to_owned).collect())
 }
 
 /// The ways in which a response about metrics or alerts may be incomplete, as warnings for the client: for example,
@@ -83,7 +99,7 @@ impl Observation {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Coverage {
     warnings: Vec<String>,
-    /// Whether this collector itself lacks data, because its Prometheus has just started, does not respond, or has no
+    /// Whether this collector itself lacks data, because its Prometheus has just started, does not respond, or lacks
     /// recent samples of its own data center. Another collector may then know more.
     pub(crate) is_incomplete: bool,
 }
@@ -98,7 +114,12 @@ impl Coverage {
         others: &[&str],
         subject: Subject,
     ) -> Self {
-        let Some(Observation { uptime, fresh }) = observation else {
+        let Some(Observation {
+            uptime,
+            fresh,
+            steady,
+        }) = observation
+        else {
             let warning = format!(
                 "the collector in {own} cannot check whether its metrics are current, so results and alerts may be missing; see `dujiang logs telemetry`"
             );
@@ -120,11 +141,17 @@ impl Coverage {
             ));
         }
 
-        let expected = others.iter().copied().chain([own]);
-        for dc in expected.filter(|dc| !fresh.contains(*dc)) {
-            warnings.push(format!(
-                "no current metrics have arrived from {dc}, so its results and alerts are missing or stale; see `dujiang status` and the runbook MetricsMissing"
-            ));
+        for dc in others.iter().copied().chain([own]) {
+            if !fresh.contains(dc) {
+                warnings.push(format!(
+                    "no current metrics have arrived from {dc}, so its results and alerts are missing or stale; see `dujiang status` and the runbook MetricsMissing"
+                ));
+            } else if !steady.contains(dc) && *uptime >= WARM_UP {
+                // During the warm-up, the warning about the start of Prometheus already says this for every data center.
+                warnings.push(format!(
+                    "metrics from {dc} have only just begun to arrive, so some of its results and alerts may be missing; try again in a minute"
+                ));
+            }
         }
 
         let warm_up = match subject {
@@ -133,7 +160,7 @@ impl Coverage {
         };
         Self {
             warnings,
-            is_incomplete: *uptime < warm_up || !fresh.contains(own),
+            is_incomplete: *uptime < warm_up || !fresh.contains(own) || !steady.contains(own),
         }
     }
 
@@ -186,14 +213,22 @@ fn with_warnings(json: &[u8], warnings: &[String]) -> serde_json::Result<Vec<u8>
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use serde_json::json;
 
     use super::*;
+    use crate::config::ENGINE_SCRAPE_INTERVAL;
+
+    fn names(data_centers: &[&str]) -> BTreeSet<String> {
+        data_centers.iter().map(|dc| (*dc).to_owned()).collect()
+    }
 
     fn coverage(uptime_s: i64, fresh: &[&str], subject: Subject) -> Coverage {
         let observation = Observation {
             uptime: SignedDuration::from_secs(uptime_s),
-            fresh: fresh.iter().map(|dc| (*dc).to_owned()).collect(),
+            fresh: names(fresh),
+            steady: names(fresh),
         };
         Coverage::of(Some(&observation), "a", &["b"], subject)
     }
@@ -222,6 +257,78 @@ mod tests {
 
         let unknown = Coverage::of(None, "a", &[], Metrics);
         assert_eq!((unknown.is_incomplete, unknown.warnings.len()), (true, 1));
+    }
+
+    #[test]
+    fn warns_of_a_data_center_that_has_just_returned() {
+        for (uptime_s, steady, expected, is_incomplete) in [
+            (3_600, "a", "from b have only just begun", false),
+            (3_600, "b", "from a have only just begun", true),
+            (30, "a", "has just started", true),
+        ] {
+            let observation = Observation {
+                uptime: SignedDuration::from_secs(uptime_s),
+                fresh: names(&["a", "b"]),
+                steady: names(&[steady]),
+            };
+            let found = Coverage::of(Some(&observation), "a", &["b"], Subject::Metrics);
+
+            assert_eq!(found.is_incomplete, is_incomplete, "{found:?}");
+            assert_eq!(found.warnings.len(), 1, "{found:?}");
+            assert!(found.warnings[0].contains(expected), "{found:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "engines: needs promtool"]
+    fn a_data_center_is_covered_only_when_every_target_has_been_scraped() {
+        let longest_interval: SignedDuration = ENGINE_SCRAPE_INTERVAL.parse().unwrap();
+        let longest_interval_s = longest_interval.as_secs();
+        let covered = format!("({FRESH}) and ({STEADY})");
+        let expect = |time_s: i64, is_covered: bool| {
+            let mut samples = Vec::new();
+            if is_covered {
+                samples.push(json!({"labels": r#"{dc="a"}"#, "value": 1}));
+            }
+            json!({"expr": covered, "eval_time": format!("{time_s}s"), "exp_samples": samples})
+        };
+
+        // Each case has one value per 10 s, and the time of the first sample after the gap.
+        let cases = [
+            // A normal start, which must be covered before the warm-up ends.
+            ("_ _ 1x30", 20),
+            // After a long gap, no earlier sample is left.
+            ("1x10 _x20 1x30", 310),
+            // After a short gap, the earlier samples must not count as the beginning of the new ones.
+            ("1x10 _x3 1x30", 140),
+        ];
+        let mut tests = Vec::new();
+        for (values, returned_s) in cases {
+            let waiting = (0..=longest_interval_s).map(|wait_s| expect(returned_s + wait_s, false));
+            let settled = (45..=75).map(|wait_s| expect(returned_s + wait_s, true));
+            tests.push((values, waiting.chain(settled).collect::<Vec<_>>()));
+        }
+
+        // One skipped scrape is no gap.
+        let always = (60..=200).map(|time_s| expect(time_s, true));
+        tests.push(("1x10 _ 1x30", always.collect()));
+
+        let test = |(values, checks): (&str, Vec<Value>)| {
+            json!({"name": values, "interval": "10s", "promql_expr_test": checks,
+                "input_series": [{"series": r#"up{job="telemetry",dc="a"}"#, "values": values}]})
+        };
+        let tests: Vec<Value> = tests.into_iter().map(test).collect();
+
+        // promtool loads samples only up to its last evaluation, which by default is at a whole minute.
+        let suite = json!({"evaluation_interval": "5s", "tests": tests});
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, suite.to_string()).unwrap();
+
+        let mut promtool = Command::new("promtool");
+        let out = promtool.args(["test", "rules"]).arg(file.path()).output();
+        let out = out.expect("promtool is missing; run scripts/install-deps test");
+        let output = [out.stdout, out.stderr].concat();
+        assert!(out.status.success(), "{}", String::from_utf8_lossy(&output));
     }
 
     #[tokio::test]
