@@ -280,7 +280,8 @@ pub fn main() -> ExitCode {
         let _ = writeln!(stderr, "{} {message}", paint.red("error:"));
     }
     if let Some(hint) = &failure.hint {
-        let _ = writeln!(stderr, "{} {}", paint.cyan("hint:"), terminal::escape(hint));
+        let hint = terminal::escape(&names::replace_ids(hint));
+        let _ = writeln!(stderr, "{} {hint}", paint.cyan("hint:"));
     }
 
     ExitCode::from(failure.exit_code)

@@ -14,6 +14,34 @@ use dujiang_types::scope::ID_SEPARATOR;
 /// text after `--` is not taken for an id, and causes no request.
 const TAG_LEN: usize = 12;
 
+/// The beginnings of the operation names that contain a unit's id, such as `failover-web--buvoex4bgxyx-2`. Such a name
+/// looks like the name of a process, but commands find the operation only under its full name.
+const OPERATION_PREFIXES: [&str; 2] = ["failover-", "remedy-"];
+
+/// The commands that messages suggest, and whose next word names a resource in the scope that `--scope` selects. `KIND`
+/// stands for any one word.
+const COMMANDS_WITH_A_NAME: [&str; 19] = [
+    "app restore",
+    "db import finalize",
+    "db psql",
+    "db rebuild",
+    "db reindex",
+    "db request-write",
+    "db sessions",
+    "db upgrade",
+    "db upgrade finalize",
+    "delete KIND",
+    "describe KIND",
+    "get KIND",
+    "logs --unit",
+    "machine stop",
+    "move",
+    "rollout promote",
+    "undelete KIND",
+    "unit allow-failover",
+    "unit force-promote",
+];
+
 /// Scopes by their tags, for turning ids back into names. A tag is the hash of a scope that follows `--` in the id of a
 /// resource.
 type Scopes = BTreeMap<String, Scope>;
@@ -29,8 +57,11 @@ pub fn look_up_scopes_with(list: impl Fn() -> Vec<Scope> + Send + Sync + 'static
 /// Makes `text` readable by replacing each internal id, such as `web--buvoex4bgxyx`, by `SCOPE/NAME`. The first id
 /// makes the CLI list the scopes from the API.
 ///
-/// An id stays if its scope is unknown, or if the user may have to copy it: in a `dujiang` command, a file path, a host
-/// name, or a quoted value such as a label of a metric.
+/// A suggested command must still run when it is copied, so `dujiang db reindex web--buvoex4bgxyx` becomes
+/// `dujiang db reindex web --scope emei/loans/dev`.
+///
+/// An id stays if its scope is unknown, or if a name would not work in its place: in a file path, a host name, a quoted
+/// value such as a label of a metric, or any other position in a `dujiang` command.
 pub fn replace_ids(text: &str) -> String {
     replace_with(text, &|tag| SCOPES.get_or_init(look_up).get(tag).cloned())
 }
@@ -60,21 +91,25 @@ fn by_tag(scopes: &[Scope]) -> Scopes {
 
 fn replace_with(text: &str, scope_of: &dyn Fn(&str) -> Option<Scope>) -> String {
     let mut result = String::with_capacity(text.len());
-    let mut is_in_command = false;
+    // Inside a `dujiang` command, the offset in `result` at which the command's words begin.
+    let mut command_start = None;
     let mut rest = text;
 
     while let Some((token, after)) = split_token(rest) {
         match token {
-            "dujiang" if after.starts_with(' ') => is_in_command = true,
-            "`" | "\n" => is_in_command = false,
+            "dujiang" if after.starts_with(' ') => command_start = Some(result.len() + token.len()),
+            "`" | "\n" => command_start = None,
             _ => {}
         }
 
         let is_quoted = result.ends_with('"') && after.starts_with('"');
-        let name = if is_in_command || is_quoted {
-            None
-        } else {
-            name_for(token, scope_of)
+        let name = match command_start {
+            _ if is_quoted => None,
+            Some(start) => {
+                let before = result.get(start..).unwrap_or_default();
+                arguments_for(token, before, after, scope_of)
+            }
+            None => name_for(token, scope_of),
         };
         result.push_str(name.as_deref().unwrap_or(token));
         rest = after;
@@ -99,6 +134,38 @@ fn split_token(text: &str) -> Option<(&str, &str)> {
     Some(text.split_at(length))
 }
 
+/// Converts an id in a `dujiang` command to the arguments `NAME --scope SCOPE`. `before` is the command between
+/// `dujiang` and `word`, and `after` is the text that follows `word`.
+///
+/// Returns `None` if `word` is no id, if its scope is unknown, or if the arguments might not mean the same resource.
+fn arguments_for(
+    word: &str,
+    before: &str,
+    after: &str,
+    scope_of: &dyn Fn(&str) -> Option<Scope>,
+) -> Option<String> {
+    let (name, tag) = word.split_once(ID_SEPARATOR)?;
+    if tag.len() != TAG_LEN || name.is_empty() || name.contains(['/', '.', ':', '@', '_']) {
+        return None;
+    }
+
+    let words: Vec<&str> = before.split_whitespace().collect();
+    let takes_name = COMMANDS_WITH_A_NAME.iter().any(|command| {
+        let expected: Vec<&str> = command.split(' ').collect();
+        let mut pairs = expected.iter().zip(&words);
+        expected.len() == words.len()
+            && pairs.all(|(expected, actual)| *expected == "KIND" || expected == actual)
+    });
+    let rest_of_command = after.split(['`', '\n']).next().unwrap_or_default();
+    if !takes_name || !before.ends_with(' ') || rest_of_command.contains("--scope") {
+        return None;
+    }
+
+    // `shorten_within` gives the platform scope for a bare name. In a command, a bare name may mean another resource.
+    let scope = scope_of(tag).filter(|scope| !scope.is_platform())?;
+    Some(format!("{name} --scope {scope}"))
+}
+
 /// Makes one word readable by replacing the internal id in it by `SCOPE/NAME`. The word may be `ID`, `PLURAL/ID`, or
 /// the name of a process, such as `ID-0`, `ID-0@HOST` or `ID-cache`. Returns `None` for any other word, or if the scope
 /// is unknown.
@@ -115,6 +182,11 @@ fn name_for(word: &str, scope_of: &dyn Fn(&str) -> Option<Scope>) -> Option<Stri
     let is_whole_id = parts.next() == Some("") && parts.all(is_process_part);
     // PostgreSQL logs `ROLE@DATABASE`, where both are ids. Those are the engine's own names.
     if !is_name || !is_whole_id || suffix.contains(ID_SEPARATOR) || plural.starts_with(['/', '.']) {
+        return None;
+    }
+
+    let has_prefix = |prefix: &&str| name.starts_with(*prefix);
+    if !process.is_empty() && OPERATION_PREFIXES.iter().any(has_prefix) {
         return None;
     }
 
@@ -164,6 +236,33 @@ mod tests {
     }
 
     #[test]
+    fn gives_a_suggested_command_the_name_and_the_scope() {
+        for (template, expected) in [
+            (
+                "run `dujiang db rebuild DEV --dc a` for UAT",
+                "run `dujiang db rebuild web --scope emei/loans/dev --dc a` for emei/loans/uat/web",
+            ),
+            (
+                "stop it first: dujiang machine stop UAT",
+                "stop it first: dujiang machine stop web --scope emei/loans/uat",
+            ),
+            (
+                "`dujiang describe pipeline PROJECT`, `dujiang status --scope emei`",
+                "`dujiang describe pipeline web --scope emei/loans`, `dujiang status --scope emei`",
+            ),
+        ] {
+            assert_eq!(replace(template).1, expected);
+        }
+    }
+
+    #[test]
+    fn never_leaves_a_bare_name_in_a_command() {
+        let dev: Scope = "emei/loans/dev".parse().unwrap();
+        let text = format!("run `dujiang delete unit {}`", dev.id_of("web"));
+        assert_eq!(shorten_within(&dev, &text), text);
+    }
+
+    #[test]
     fn shortens_only_the_ids_of_the_own_scope() {
         let dev: Scope = "emei/loans/dev".parse().unwrap();
         let other = "emei/loans/uat".parse::<Scope>().unwrap().id_of("web");
@@ -174,12 +273,16 @@ mod tests {
     #[test]
     fn keeps_what_the_user_may_copy() {
         for template in [
-            "run `dujiang db rebuild DEV --dc a`",
             "next: dujiang db finalize DEV",
+            "run `dujiang db rebuild DEV --scope emei/loans/uat`",
+            "run `dujiang app restore shop --unit DEV`",
+            "run `dujiang operation watch failover-DEV-2`",
+            "run `dujiang db psql web--aaaaaaaaaaaa`",
             "/var/lib/units/DEV and log/DEV-0.log",
             "https://DEV.example.com/ or DEV:8080",
             "up{application=\"DEV\"}",
             "backup-DEV-0190f3 --asynchronous",
+            "failover-DEV-2 and operations/remedy-DEV-412",
             "web--aaaaaaaaaaaa",
         ] {
             let (text, replaced) = replace(template);
