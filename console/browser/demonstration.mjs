@@ -29,8 +29,8 @@ const TEXTS = {
     topology: 'Topology',
     unreachable: 'Unreachable',
     heldNow: /\d+ requests? held/,
-    acknowledged: 'Writes acknowledged',
-    lost: 'Writes lost',
+    acknowledged: 'Payments acknowledged',
+    lost: 'Payments lost',
     held: 'Requests held, then served',
     pause: 'Longest pause',
     promoted: /New primaries: .*unit-1 in /,
@@ -58,8 +58,8 @@ const TEXTS = {
     topology: '拓扑',
     unreachable: '不可达',
     heldNow: /已暂存 \d+ 个请求/,
-    acknowledged: '已确认的写入',
-    lost: '丢失的写入',
+    acknowledged: '已确认的支付交易',
+    lost: '丢失的支付交易',
     held: '暂存后得到处理的请求',
     pause: '最长中断',
     promoted: /新主库：.*unit-1 在 /,
@@ -173,7 +173,7 @@ await runSteps({
     await still(5_000);
   },
 
-  async 'counts the writes, and keeps the result across a reload'() {
+  async 'counts the payments, and keeps the result across a reload'() {
     await page.reload();
     await panel.getByText(text.verified).waitFor();
     await panel.getByText(text.succeeded, { exact: true }).waitFor();

@@ -1,7 +1,7 @@
 /** Tests when the overview offers a drill, and that it never shows an unverified drill as a success. */
 import { expect, test } from 'vitest';
 import type { Application, Operation, OperationState, Report } from '../src/api/generated';
-import { type DrillConditions, drillObstacle, drillResult, drillStages, isInNetwork, poweredOffBy } from '../src/model/drill';
+import { type DrillConditions, countsPayments, drillObstacle, drillResult, drillStages, isInNetwork, poweredOffBy } from '../src/model/drill';
 import { DATA_CENTERS, testResource, testStatus, testUnit } from './fixtures';
 
 function drill(state: OperationState, ...names: string[]): Operation {
@@ -32,6 +32,16 @@ test.each<[string | null, Partial<DrillConditions>]>([
   ['unhealthy', { status: { ...healthy, agents: { ...healthy.agents, 'guiyang-1': { reporting: false, instances: {} } } } }],
 ])('names the obstacle %s', (expected, change) => {
   expect(drillObstacle({ ...ready, ...change })).toBe(expected);
+});
+
+test.each<[string, boolean, string[], boolean]>([
+  ['the bank of a demonstration', true, ['bank'], true],
+  ['a bank without the demonstration', false, ['bank'], false],
+  ['another application', true, ['shop'], false],
+  ['the bank and another application', true, ['bank', 'shop'], false],
+])('decides whether a drill counts payments for %s', (_, demonstration, ids, expected) => {
+  const withWorkload = Object.fromEntries(ids.map((id) => [id, application({ workload: ['load'] })]));
+  expect(countsPayments({ ...healthy, demonstration }, { ...withWorkload, mobile: application({}) })).toBe(expected);
 });
 
 test.each([

@@ -29,6 +29,15 @@ export function drillObstacle({ status, datacenters, applications, operations, i
   return isEveryDataCenterServing && summarize(status).tone === 'ok' ? null : 'unhealthy';
 }
 
+/**
+ * Whether a drill's writes are the payments of the demonstration's bank, whose checker counts only requests that move money.
+ * If another application has a workload, the drill may have counted that application's writes.
+ */
+export function countsPayments(status: Status | null | undefined, applications: Record<string, Application>): boolean {
+  const withWorkload = Object.entries(applications).filter(([, { spec }]) => spec.hooks?.workload?.length);
+  return !!status?.demonstration && withWorkload.length === 1 && withWorkload[0]?.[0] === 'bank';
+}
+
 /** Whether `host` is an IPv4 address in a network such as `127.0.11.0/24`. */
 export function isInNetwork(host: string, network: string): boolean {
   if (!/^\d+(\.\d+){3}$/.test(host)) return false;

@@ -6,7 +6,7 @@
   import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
   import { operationTitle, serverText, t } from '../../i18n/index.svelte';
-  import { drillResult, drillStages } from '../../model/drill';
+  import { countsPayments, drillResult, drillStages } from '../../model/drill';
   import { type SignatureCheck, checkSignature, readReport } from '../../model/evidence';
   import { displayState, elapsedMs, isFinished, stateTone } from '../../model/operation';
   import { pathTo } from '../../model/routes';
@@ -24,6 +24,7 @@
   const evidence = new Query<{ envelope: Envelope; signature: SignatureCheck } | null>();
 
   const text = $derived(t().outage);
+  const countText = $derived(countsPayments(live.status, live.applications) ? text.payments : text.writes);
   const id = $derived(operation.metadata.name);
   const dc = $derived(String(operation.spec.params['object']));
   const phase = $derived(displayState(operation));
@@ -73,8 +74,8 @@
 
   {#if result}
     <div class="measurements">
-      {@render figure(text.acknowledged, result.acknowledged)}
-      {@render figure(text.lost, result.lost, result.lost !== 0)}
+      {@render figure(countText.acknowledged, result.acknowledged)}
+      {@render figure(countText.lost, result.lost, result.lost !== 0)}
       {@render figure(text.held, result.held)}
       {@render figure(text.longestGap, result.outage && formatPause(result.outage.ms), result.outage?.exceededLimitMs != null)}
     </div>
@@ -92,7 +93,7 @@
   <p role="status">
     {#if result?.isClean}
       {#if primaries.length > 0}{withNames(text.promoted(primaries))}{/if}
-      {text.clean}
+      {countText.clean}
       {#if result.outage?.exceededLimitMs != null}<StatusLabel tone="warning">{text.overLimit(result.outage.exceededLimitMs)}</StatusLabel>{/if}
     {:else if phase === 'running' && current}
       {text.captions[current.name](dc)}
