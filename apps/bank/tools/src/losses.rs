@@ -6,6 +6,7 @@ use dujiang_bank_domain::AccountNumber;
 use dujiang_hooks::protocol::{DecodeRequest, DecodedLosses, LostRecord};
 use dujiang_types::loss::{LossManifest, Row};
 use dujiang_types::{Failure, SlotRange, UnitId};
+use tokio_postgres::types::Json;
 
 use crate::verify::source::{UnitSource, primaries};
 
@@ -18,6 +19,16 @@ const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE pos
     UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
     UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
     UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
+
+/// SQL that maps each time in `$1` to the slot ranges that later splits have moved out of this unit. A row of `splits`
+/// with `inherited_through` describes the creation of a unit, so its `lost` slots never belonged to that unit.
+const MOVED_SLOTS: &str = "
+    SELECT coalesce(jsonb_object_agg(created_at, slots), '{}') FROM (
+        SELECT created_at, jsonb_agg(concat(lower(moved), '-', upper(moved) - 1)) AS slots
+        FROM (SELECT DISTINCT unnest($1::text[])) AS records (created_at), splits, unnest(lost) AS moved
+        WHERE inherited_through IS NULL AND at > created_at::timestamptz
+        GROUP BY created_at
+    ) AS by_time";
 
 /// The names of the values that the loss report shows for each lost record, in order.
 pub(crate) const COLUMNS: [&str; 7] = [
@@ -151,32 +162,95 @@ fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
     records
 }
 
-/// Whether the unit `unit` with `slots` can have a record that `origin` has lost: `origin` itself, and the unit to which a
-/// split has moved the record's account. In any other unit, the same idempotency key would belong to another request.
-fn may_have(unit: &UnitId, slots: &[SlotRange], origin: &UnitId, record: &LostRecord) -> bool {
+/// Returns the value of the column `name` in a lost record, or an empty string if the record has no such value.
+pub(crate) fn record_value<'a>(record: &'a LostRecord, name: &str) -> &'a str {
     let mut values = COLUMNS.iter().zip(&record.values);
-    let account = values
-        .find(|(column, _)| **column == "account")
-        .and_then(|(_, value)| value.parse::<AccountNumber>().ok());
+    values
+        .find(|(column, _)| **column == name)
+        .map_or("", |(_, value)| value)
+}
 
-    unit == origin
-        || account.is_some_and(|account| slots.iter().any(|range| range.contains(account.slot())))
+/// The unit that has lost records, with the slots that splits have moved out of that unit since the loss.
+struct Origin {
+    unit: UnitId,
+    /// Maps a record's `created_at` to the slots that the unit has given up after that time.
+    moved_slots: BTreeMap<String, Vec<SlotRange>>,
+}
+
+impl Origin {
+    /// Reads the splits of `unit` from its primary, for the times of those `records` that name no account.
+    async fn read(
+        sources: &[UnitSource],
+        unit: &UnitId,
+        records: &[LostRecord],
+    ) -> Result<Self, Failure> {
+        let times: Vec<&str> = records
+            .iter()
+            .filter(|record| account_of(record).is_none())
+            .map(|record| record_value(record, "created_at"))
+            .filter(|time| !time.is_empty())
+            .collect();
+
+        let mut own_sources = sources.to_vec();
+        own_sources.retain(|source| source.unit == *unit && !times.is_empty());
+
+        let mut moved_slots = BTreeMap::new();
+        for primary in primaries(&own_sources).await?.0 {
+            Json(moved_slots) = primary.value("the splits", MOVED_SLOTS, &[&times]).await?;
+        }
+
+        Ok(Self {
+            unit: unit.clone(),
+            moved_slots,
+        })
+    }
+
+    /// Whether the unit `unit` with `slots` can have a lost record, for example because the client has repeated the request.
+    ///
+    /// Besides the origin itself, that is the unit that owns the record's account now. A record without an account does
+    /// not show its slot, so the record can be in any unit that owns a slot that the origin had at the record's time. In
+    /// all other units, the same idempotency key would belong to another request.
+    fn may_have(&self, unit: &UnitId, slots: &[SlotRange], record: &LostRecord) -> bool {
+        if *unit == self.unit {
+            return true;
+        }
+        if let Some(account) = account_of(record) {
+            return slots.iter().any(|range| range.contains(account.slot()));
+        }
+
+        let moved_slots = self.moved_slots.get(record_value(record, "created_at"));
+        moved_slots.into_iter().flatten().any(|moved| {
+            slots
+                .iter()
+                .any(|owned| owned.first <= moved.last && moved.first <= owned.last)
+        })
+    }
+}
+
+/// The customer's account that a lost record names. `None` for a voucher, and for a request that has left only its
+/// stored response, such as the registration of a customer.
+fn account_of(record: &LostRecord) -> Option<AccountNumber> {
+    record_value(record, "account").parse().ok()
 }
 
 /// Implements the loss decoder hook: turns a unit's loss manifests into lost records. Marks a record as present if a
 /// current primary has its ID or idempotency key, for example because the client repeated the request.
-pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
+///
+/// # Errors
+/// If a unit that can have one of the records cannot be read.
+pub async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
     let mut records: Vec<_> = request.manifests.iter().flat_map(records).collect();
     let mut sources = UnitSource::all(&request.environment);
+    let origin = Box::pin(Origin::read(&sources, &request.unit, &records)).await?;
     sources.retain(|source| {
         let mut records = records.iter();
-        records.any(|record| may_have(&source.unit, &source.slots, &request.unit, record))
+        records.any(|record| origin.may_have(&source.unit, &source.slots, record))
     });
 
     for primary in primaries(&sources).await?.0 {
         let candidates: Vec<_> = records
             .iter_mut()
-            .filter(|record| may_have(&primary.unit, &primary.slots, &request.unit, record))
+            .filter(|record| origin.may_have(&primary.unit, &primary.slots, record))
             .collect();
         let keys: Vec<_> = candidates
             .iter()
@@ -264,7 +338,10 @@ mod tests {
         let account = AccountNumber::new(dujiang_types::Slot::new(150).unwrap(), 1).unwrap();
         let row: Row = serde_json::from_value(json!({"account": account.to_string()})).unwrap();
         let record = record_of(&row, "hold", "h".to_owned(), None, String::new());
-        let origin = UnitId::new("unit-1").unwrap();
+        let origin = Origin {
+            unit: UnitId::new("unit-1").unwrap(),
+            moved_slots: BTreeMap::new(),
+        };
 
         for (unit, slots, expected) in [
             ("unit-1", "0-99", true),
@@ -273,11 +350,7 @@ mod tests {
         ] {
             let unit = UnitId::new(unit).unwrap();
             let slots = [slots.parse().unwrap()];
-            assert_eq!(
-                may_have(&unit, &slots, &origin, &record),
-                expected,
-                "{unit}"
-            );
+            assert_eq!(origin.may_have(&unit, &slots, &record), expected, "{unit}");
         }
     }
 }

@@ -11,7 +11,7 @@ use dujiang_types::{Failure, UnitId};
 
 use super::calls::connect;
 use super::findings::{self, StoredFinding};
-use crate::losses::COLUMNS;
+use crate::losses::record_value;
 
 /// Reads a unit's loss report, as `dujiang unit losses` prints it. Records that the `stored` findings show to have been
 /// acknowledged keep that status.
@@ -63,10 +63,7 @@ fn keep_acknowledgements(lost: &mut [LostWrite], stored: &[StoredFinding]) {
 
 /// Returns the value of the column `name` in a lost record, or an empty string if the record has no such value.
 pub(super) fn column<'a>(lost: &'a LostWrite, name: &str) -> &'a str {
-    let mut values = COLUMNS.iter().zip(&lost.record.values);
-    values
-        .find(|(column, _)| **column == name)
-        .map_or("", |(_, value)| value)
+    record_value(&lost.record, name)
 }
 
 /// Builds a finding of the kind `incomplete`, which tells officers that a loss report may not list every lost

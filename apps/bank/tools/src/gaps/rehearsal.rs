@@ -1,7 +1,6 @@
 //! Closes gaps in test data by acting as both officers. The officers' tokens come from the platform, which issues no
 //! such tokens in production.
 
-use dujiang_bank_domain::UNREAD_LOSS_REPORT;
 use dujiang_hooks::environment::Environment;
 use dujiang_local::data_dir::{is_local_platform, key_dir};
 use dujiang_pki::KeyStore;
@@ -12,7 +11,6 @@ use tokio::process::Command;
 
 use super::steps::{self, SuspendedUnit};
 use crate::discrepancies::calls::{Call, connect};
-use crate::discrepancies::findings;
 
 const MAKER: &str = "rehearsal-maker";
 const CHECKER: &str = "rehearsal-checker";
@@ -66,6 +64,9 @@ impl Officers {
 /// Reopens suspended units on a test platform: checks the ledger's invariants, and dismisses all gaps as two test
 /// officers, without any exports of payouts. Returns the number of dismissed gaps.
 ///
+/// A rehearsal reads no loss report. After a promotion without proof, the finding about the unread loss report therefore
+/// stays open until [`check_loss_reports`](crate::discrepancies::check_loss_reports) lists the lost writes.
+///
 /// # Errors
 /// In production, with an OIDC provider, if the ledger violates an invariant, or if a verification has found
 /// differences from exports.
@@ -80,14 +81,6 @@ pub async fn rehearse(environment: &Environment) -> Result<usize, Failure> {
     let officers = Box::pin(Officers::register(environment)).await?;
 
     steps::verify_units(environment, &units, None, REASON).await?;
-
-    // A rehearsal corrects no losses, so it does not ask for a check of the loss reports either.
-    for primary in connect(environment).await? {
-        findings::record(environment, &primary, &[], |old| {
-            old.reference.starts_with(UNREAD_LOSS_REPORT)
-        })
-        .await?;
-    }
 
     steps::dismiss(environment, &officers.maker, REASON).await?;
     steps::approve(environment, &officers.checker, REASON).await

@@ -6,9 +6,11 @@ use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::{Receipt, Request};
 use dujiang_bank_tools::verify::{Options, Report, Server, UnitSource, verify};
+use dujiang_hooks::environment::Environment;
 use dujiang_hooks::journal::{Ended, Line, Outcome, Sent};
 use dujiang_types::{DcId, Slot, UnitId};
 use jiff::Timestamp;
+use serde_json::{Map, json};
 use tokio_postgres::Client;
 
 use crate::postgres::TestPostgres;
@@ -19,7 +21,7 @@ const TABLES: &str = "
     CREATE TABLE dujiang.fence (unit text, epoch bigint);
     INSERT INTO dujiang.fence VALUES ('u', 1);
     CREATE TABLE journal_id (family text);
-    CREATE TABLE splits ();
+    CREATE TABLE splits (at timestamptz, lost int4multirange, inherited_through bigint);
     CREATE TABLE discrepancies (kind text, amount_minor bigint, currency text, resolution text, correction uuid);
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,
@@ -67,6 +69,39 @@ pub(crate) fn server(postgres: &TestPostgres, dc: &str, database: &str) -> Serve
         config: postgres.config(database),
         identity: postgres.identity(),
     }
+}
+
+/// Creates one database for each unit, given as its slots and the SQL that runs after [`TABLES`]. Returns an environment
+/// without gateways, in which the units are named `unit-1`, `unit-2` and so on.
+pub(crate) async fn environment(postgres: &TestPostgres, units: &[(&str, &str)]) -> Environment {
+    let operator = postgres.connect("postgres").await;
+    let identity = postgres.identity();
+
+    let mut endpoints = Map::new();
+    for (number, (slots, sql)) in (1..).zip(units) {
+        let database = format!("unit{number}");
+        let create = format!("CREATE DATABASE {database}");
+        operator.batch_execute(&create).await.unwrap();
+
+        let client = postgres.connect(&database).await;
+        client
+            .batch_execute(&format!("{TABLES}{sql}"))
+            .await
+            .unwrap();
+
+        let port = postgres.config(&database).get_ports()[0];
+        let replica = json!({"host": "127.0.0.1", "port": port, "database": database, "user": "dujiang",
+            "password": "", "certificate": identity});
+        endpoints.insert(
+            unit(number).to_string(),
+            json!({"slots": [slots], "replicas": {"dc": replica}}),
+        );
+    }
+
+    let dir = identity.parent().unwrap();
+    let environment = json!({"application": "bank", "command": "", "cli": dir.join("dujiang"), "data": dir,
+        "credentials": {"ca_file": identity, "token": "token"}, "gateways": [], "units": endpoints});
+    serde_json::from_value(environment).unwrap()
 }
 
 /// Two units with every kind of posting, and the matching journal.

@@ -1,7 +1,9 @@
-//! Tests of the ledger checker against a real PostgreSQL server.
+//! Tests of the ledger checker, the loss decoder and rehearsals against a real PostgreSQL server.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod fixture;
+mod losses;
 mod postgres;
+mod rehearsal;
 mod verify;
