@@ -118,13 +118,13 @@ tests:
       - { series: 'up{job="telemetry",dc="a",host="a2"}', values: "1x42" }
       - { series: 'up{job="telemetry",dc="c",host="c1"}', values: "1x42" }
       - { series: 'up{job="telemetry",dc="c",host="c3"}', values: "1x12 0x30" }
-      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x"}', values: "1x12 0x30" }
-      - { series: 'up{job="datacenters",dc="c",host="a2",target_dc="a",target_region="x"}', values: "1x42" }
-      - { series: 'up{job="datacenters",dc="a",host="c1",target_dc="c",target_region="y"}', values: "1x42" }
-      - { series: 'up{job="datacenters",dc="b",host="a1",target_dc="a",target_region="x"}', values: "1x42" }
-      - { series: 'up{job="datacenters",dc="b",host="c3",target_dc="c",target_region="y"}', values: "1x42" }
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="false"}', values: "1x12 0x30" }
+      - { series: 'up{job="datacenters",dc="c",host="a2",target_dc="a",target_region="x",cross_region="false"}', values: "1x42" }
+      - { series: 'up{job="datacenters",dc="a",host="c1",target_dc="c",target_region="y",cross_region="false"}', values: "1x42" }
+      - { series: 'up{job="datacenters",dc="b",host="a1",target_dc="a",target_region="x",cross_region="false"}', values: "1x42" }
+      - { series: 'up{job="datacenters",dc="b",host="c3",target_dc="c",target_region="y",cross_region="false"}', values: "1x42" }
       # A forged DataCenterUnreachable would inhibit HostDown.
-      - { series: 'up{job="datacenters",dc="b",host="c1",target_dc="c",target_region="forged"}', values: "0x42" }
+      - { series: 'up{job="datacenters",dc="b",host="c1",target_dc="c",target_region="forged",cross_region="false"}', values: "0x42" }
     alert_rule_test:
       - { eval_time: 115s, alertname: DataCenterUnreachable }
       - eval_time: 115s
