@@ -41,6 +41,19 @@
     margin-top: var(--s5);
   }
 
+  /* Without a fixed layout, a long command in a cell makes the page wider than a phone. */
+  article :global(table) {
+    width: 100%;
+    table-layout: fixed;
+  }
+
+  article :global(th),
+  article :global(td),
+  article :global(:not(pre) > code) {
+    white-space: normal;
+    overflow-wrap: anywhere;
+  }
+
   article :global(pre) {
     margin-top: var(--s3);
     padding: var(--s3);
