@@ -54,12 +54,32 @@ impl<'b> Rates<'b> {
             }
         };
 
-        let is_floored = self.floor_from.is_some_and(|from| day >= from);
-        if is_floored && text.0.starts_with('-') && parse_rate(text)?.is_negative() {
+        if self.is_floored(day) && text.0.starts_with('-') && parse_rate(text)?.is_negative() {
             return Some(("0%", "0%"));
         }
 
         Some(text)
+    }
+
+    /// Whether negative rates count as zero on `day`.
+    fn is_floored(&self, day: Date) -> bool {
+        self.floor_from.is_some_and(|from| day >= from)
+    }
+
+    /// Whether the rate with its spread has ever been below zero, before any floor. Version 0.1 charged such a rate for
+    /// as long as that version ran, which can be after [`AuditInput::rate_floor_from`].
+    fn was_below_zero(&self, rate: &RateRef) -> bool {
+        match rate {
+            RateRef::Fixed(text) => text.starts_with('-'),
+            RateRef::Posted(name, spread) => {
+                let history = self.named.get(name.as_str()).into_iter().flatten();
+                history
+                    .filter_map(|(_, base)| {
+                        Some(Fraction::percent(base)?.plus(&Fraction::percent(spread)?))
+                    })
+                    .any(|sum| sum.is_negative())
+            }
+        }
     }
 
     /// Whether version 0.1 can have charged interest at one of `rates`, because a spread took a posted rate of 0% or more
@@ -295,7 +315,13 @@ impl<'b> DepositAudit<'_, 'b> {
 
         let mut accrued = (0, 0);
         if closing.is_none_or(|closed| closed > self.through) {
-            let interest = period.value(self.account.opened, self.through, terms, rates)?;
+            let interest = period.value(
+                self.account.opened,
+                self.through,
+                next_day(self.through),
+                terms,
+                rates,
+            )?;
             accrued = (
                 interest.plus(&carry.0).rounded(),
                 period.overdraft(terms)?.plus(&carry.1).rounded(),
@@ -319,7 +345,7 @@ impl<'b> DepositAudit<'_, 'b> {
     ) -> Option<Settlement> {
         let terms = &self.deposit.terms;
         let exact = period
-            .value(self.account.opened, rate_of, terms, rates)?
+            .value(self.account.opened, rate_of, paid_on, terms, rates)?
             .plus(&carry.0);
         let owed = period.overdraft(terms)?.plus(&carry.1);
         let interest_minor = exact.rounded();
@@ -410,7 +436,8 @@ impl<'b> DepositAudit<'_, 'b> {
         );
 
         // After a recomputation, a later payment corrects an earlier payment, so only the totals can agree.
-        if !backdated && !self.was_set_aside && !has_spread_below_zero {
+        let was_below_zero = tiers.iter().any(|tier| rates.was_below_zero(&tier.rate));
+        if !backdated && !self.was_set_aside && !was_below_zero {
             // Closure on the day after a settlement produces two payments with the same date.
             let mut due: BTreeMap<Date, i128> = BTreeMap::new();
             for settlement in settled {
@@ -496,22 +523,35 @@ impl<'b> Period<'b> {
 
     /// Returns the interest that the customer has earned in the settlement period, in unrounded minor units. Rates that
     /// are fixed at settlement are taken as of `on`. Returns `None` if a rate is missing or invalid.
+    ///
+    /// `paid_on` is the first day on which the interest can be paid. From [`AuditInput::rate_floor_from`] on, a negative
+    /// rate counts as zero on all days of the period.
     fn value(
         &self,
         opened: Date,
         on: Date,
+        paid_on: Date,
         terms: &'b DepositTerms,
         rates: &Rates<'b>,
     ) -> Option<Fraction> {
         let year = year(terms.days);
+        let effective = |text: RateText<'_>| {
+            let rate = parse_rate(text)?;
+            Some(if rates.is_floored(paid_on) {
+                rate.floor_at_zero()
+            } else {
+                rate
+            })
+        };
+
         let mut sum = Fraction::zero();
         for (rate, minor_days) in &self.by_rate {
-            sum = sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year));
+            sum = sum.plus(&effective(*rate)?.scaled(*minor_days, year));
         }
 
         for (tier, minor_days) in &self.by_tier {
             let rate = rates.on(on.max(opened), &terms.tiers[*tier].rate)?;
-            sum = sum.plus(&parse_rate(rate)?.scaled(*minor_days, year));
+            sum = sum.plus(&effective(rate)?.scaled(*minor_days, year));
         }
 
         Some(sum)

@@ -251,7 +251,12 @@ impl DepositRow<'_> {
     }
 
     fn accrue_day(&self, day: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
-        let resolved = self.terms.resolve_rates(posted, self.opening, day, day)?;
+        let mut resolved = self.terms.resolve_rates(posted, self.opening, day, day)?;
+        // This day's interest is paid tomorrow at the earliest.
+        if resolved.has_negative_interest() && posted.is_floored(tomorrow(day)?) {
+            resolved = resolved.without_negative_interest()?;
+        }
+
         if let Some(history) = &self.history {
             let (accrual, settled) = self.recompute(tomorrow(day)?, history, posted)?;
             return self.outcome(day, accrual, settled, &resolved);

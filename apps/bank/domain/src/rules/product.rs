@@ -239,8 +239,7 @@ impl ProductKind {
         let mut sources = self.sources();
         if let Some(terms) = self.interest() {
             // `sources` fails only for tiers by term, which validation does not allow with daily accrual.
-            sources.extend(terms.rate.sources(None).unwrap_or_default());
-            sources.extend(&terms.overdraft);
+            sources.extend(terms.sources(None).unwrap_or_default());
         }
 
         sources

@@ -252,7 +252,7 @@ impl<T> TryFrom<Vec<DatedValue<T>>> for Timeline<T> {
 pub struct PostedRates {
     histories: BTreeMap<String, Timeline<Rate>>,
     /// The day from which every negative rate, fixed or posted, counts as zero. Only version 0.1 accepted negative rates.
-    /// They keep their effect on earlier days, so that past interest does not change.
+    /// They keep their effect on interest that was paid before this day, so that past interest does not change.
     #[serde(skip)]
     pub floor_from: Option<Date>,
 }

@@ -39,6 +39,9 @@ pub struct ReplayResult {
 /// Recomputes a deposit's interest settlements, unsettled accrual and balance from its opening up to `until`
 /// (exclusive), for example after a backdated entry. `movements` are the account's credits and debits other than
 /// settled interest, in any order.
+///
+/// A negative interest rate counts as zero in the whole of every period that is paid on or after
+/// [`PostedRates::floor_from`], and in the unsettled period once `until` has reached that day.
 pub fn replay(
     movements: &[Movement],
     opening: Opening,
@@ -65,10 +68,15 @@ pub fn replay(
             balance = balance.checked_add(Money::new(minor, currency))?;
         }
 
-        let quotes_now = resolved.at(day).ok_or_else(|| RuleError::NoValue {
-            name: "terms".into(),
-            on: day,
-        })?;
+        let mut quotes_now = rates_at(&resolved, day)?;
+        let floored;
+        if quotes_now.has_negative_interest()
+            && posted.is_floored(period_end(&resolved, day, until)?)
+        {
+            floored = quotes_now.without_negative_interest()?;
+            quotes_now = &floored;
+        }
+
         let settlement = quotes_now.terms().settlement.next(day)?;
         let next = [
             due.keys().next().copied(),
@@ -96,6 +104,37 @@ pub fn replay(
         accrual,
         balance,
     })
+}
+
+/// Returns the terms and rates that apply on `day`.
+fn rates_at<'rates, 'terms>(
+    resolved: &'rates Timeline<ResolvedRates<'terms>>,
+    day: Date,
+) -> Result<&'rates ResolvedRates<'terms>, RuleError> {
+    resolved.at(day).ok_or_else(|| RuleError::NoValue {
+        name: "terms".into(),
+        on: day,
+    })
+}
+
+/// Returns the exclusive end of the interest period that contains `day`, or `until` if that is earlier. New terms within
+/// the period can move its settlement day.
+fn period_end(
+    resolved: &Timeline<ResolvedRates<'_>>,
+    day: Date,
+    until: Date,
+) -> Result<Date, RuleError> {
+    let mut from = day;
+    for to in resolved.changes(day, until).chain([until]) {
+        let settlement = rates_at(resolved, from)?.terms().settlement.next(from)?;
+        if let Some(settlement) = settlement.filter(|settlement| *settlement < to) {
+            return tomorrow(settlement);
+        }
+
+        from = to;
+    }
+
+    Ok(until)
 }
 
 /// Looks up the published rates for each version of an account's interest terms, over the days between the opening and

@@ -45,6 +45,20 @@ impl RateSource {
         })
     }
 
+    /// True if the rate with its spread, before any floor, is below zero on the day `from` or on a later day.
+    fn goes_below_zero(&self, from: Date, posted: &PostedRates) -> bool {
+        match self {
+            Self::Fixed(rate) => rate.is_negative(),
+            Self::Posted { name, spread } => posted.named(name).is_some_and(|history| {
+                let later = history.iter().filter(|change| change.from > from);
+                later
+                    .map(|change| &change.value)
+                    .chain(history.at(from))
+                    .any(|base| base.plus(*spread).is_ok_and(Rate::is_negative))
+            }),
+        }
+    }
+
     fn posted_name(&self) -> Option<&str> {
         match self {
             Self::Fixed(_) => None,
@@ -175,15 +189,25 @@ pub struct ResolvedRates<'terms> {
 }
 
 impl InterestTerms {
-    /// True if the interest rate of any tier, or the overdraft rate, is a posted rate less a spread.
-    pub fn has_negative_spread(&self) -> bool {
-        // `sources` fails only for tiers by term, which validation does not allow with daily accrual.
-        let mut sources = self.rate.sources(None).unwrap_or_default();
+    /// Returns the interest rate of each tier, followed by the overdraft rate if there is one. Fails if the rate depends
+    /// on the term, and no tier applies to a term of `months`.
+    pub(crate) fn sources(&self, months: Option<u16>) -> Result<Vec<&RateSource>, RuleError> {
+        let mut sources = self.rate.sources(months)?;
         sources.extend(&self.overdraft);
+        Ok(sources)
+    }
 
-        sources.iter().any(
-            |source| matches!(source, RateSource::Posted { spread, .. } if spread.is_negative()),
-        )
+    /// True if an interest rate or the overdraft rate, with its spread, is below zero on any day from the account's
+    /// `opening` on. Version 0.1 applied such a rate without a floor. Fails if no tier applies to the account's term.
+    pub fn goes_below_zero(
+        &self,
+        opening: Opening,
+        posted: &PostedRates,
+    ) -> Result<bool, RuleError> {
+        let sources = self.sources(opening.months)?;
+        Ok(sources
+            .iter()
+            .any(|source| source.goes_below_zero(opening.on, posted)))
     }
 
     /// Looks up the actual interest, overdraft and tax rates of these terms for the days `from` through `to`. The
@@ -196,8 +220,7 @@ impl InterestTerms {
         from: Date,
         to: Date,
     ) -> Result<ResolvedRates<'_>, RuleError> {
-        let mut sources = self.rate.sources(opening.months)?;
-        sources.extend(&self.overdraft);
+        let sources = self.sources(opening.months)?;
 
         let rates = if self.fixing == Fixing::OpeningDay {
             let value = rates_on(&sources, opening.on, posted)?;
@@ -385,6 +408,31 @@ impl<'terms> ResolvedRates<'terms> {
             .ok_or(RuleError::TiersChanged)?;
 
         Ok((tiers, overdraft.first().copied().unwrap_or(Rate::ZERO)))
+    }
+
+    /// True if the interest rate of any balance tier is negative on any day. The overdraft rate does not count.
+    pub(crate) fn has_negative_interest(&self) -> bool {
+        let tiers = self.terms.rate.rates_len();
+        self.rates
+            .iter()
+            .flat_map(|rates| rates.value.iter().take(tiers))
+            .any(|rate| rate.is_negative())
+    }
+
+    /// Returns these rates with every negative interest rate raised to zero. The overdraft rate and the tax stay.
+    pub(crate) fn without_negative_interest(&self) -> Result<Self, RuleError> {
+        let tiers = self.terms.rate.rates_len();
+        let mut changes: Vec<_> = self.rates.iter().cloned().collect();
+        for change in &mut changes {
+            for rate in change.value.iter_mut().take(tiers) {
+                *rate = (*rate).max(Rate::ZERO);
+            }
+        }
+
+        Ok(Self {
+            rates: Timeline::new(changes)?,
+            ..self.clone()
+        })
     }
 
     /// Checks that rates were looked up far enough to accrue interest up to `to` (exclusive).

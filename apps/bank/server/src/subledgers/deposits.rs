@@ -12,7 +12,7 @@ use dujiang_bank_domain::end_of_day::posting::AccountRef;
 use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
 use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_bank_domain::rules::replay::Movement;
-use dujiang_bank_domain::rules::{InterestTerms, Opening};
+use dujiang_bank_domain::rules::{InterestTerms, Opening, Timeline};
 use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 use tokio_postgres::Row;
@@ -65,7 +65,7 @@ const ROWS: &str = "
     SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on, imported_interest_minor,
         (balance_minor - coalesce(later.minor, 0))::bigint AS balance_minor, backdated.account IS NOT NULL AS backdated,
         until, period, exact_minor, exact_atoms, balance_days::text[] AS balance_days,
-        settled_interest_minor, settled_tax_minor, booked_minor, paid_to,
+        settled_interest_minor, settled_tax_minor, booked_minor, paid_to, floored_until,
         overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor
     FROM slice LEFT JOIN later USING (account) LEFT JOIN backdated USING (account) LEFT JOIN accrual USING (account)
         LEFT JOIN paid_elsewhere USING (account)
@@ -99,8 +99,10 @@ const MOVEMENTS: &str = "
 ///
 /// The statement also records the day of the last customer activity. An entry without an explicit general ledger key is
 /// always customer activity, so only the other entries need a lookup of their posting.
+///
+/// Both this statement and [`INSERT`] set `floored_until` to `until`; see [`has_unfloored_interest`].
 const UPDATE: &str = "
-    UPDATE deposit_state SET until = $1::date, period = new.period, exact_minor = new.exact_minor,
+    UPDATE deposit_state SET until = $1::date, floored_until = $1::date, period = new.period, exact_minor = new.exact_minor,
         exact_atoms = new.exact_atoms, balance_days = new.balance_days::numeric[],
         settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
         overdraft_minor = owed, overdraft_atoms = owed_atoms, settled_overdraft_minor = charged, booked_overdraft_minor = owed_booked,
@@ -115,10 +117,10 @@ const UPDATE: &str = "
     WHERE deposit_state.account = new.account AND deposit_state.until <= $14::date
     RETURNING 1";
 const INSERT: &str = "
-    INSERT INTO deposit_state (account, until, period, exact_minor, exact_atoms, balance_days,
+    INSERT INTO deposit_state (account, until, floored_until, period, exact_minor, exact_atoms, balance_days,
         settled_interest_minor, settled_tax_minor, booked_minor, last_activity_on,
         overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor)
-    SELECT account, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1,
+    SELECT account, $1::date, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1,
         owed, owed_atoms, charged, owed_booked
     FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
         $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
@@ -235,7 +237,7 @@ pub(crate) async fn accrue_day(
 }
 
 /// Turns stored accounts into the input of the interest calculation, by adding their interest terms, their payout
-/// accounts and, after a back-valued entry, their history. Omits accounts that are not current accounts.
+/// accounts and, if their interest must be recomputed, their history. Omits accounts that are not current accounts.
 pub(crate) async fn rows<'c>(
     tx: &Transaction,
     day: Date,
@@ -255,7 +257,7 @@ pub(crate) async fn rows<'c>(
         let Some(on_day) = terms.of(&account)? else {
             continue;
         };
-        if account.backdated || may_have_negative_accrual(&account, on_day, day, catalog)? {
+        if account.backdated || has_unfloored_interest(&account, day, catalog)? {
             corrected.push((rows.len(), account.agreement()));
         }
 
@@ -288,37 +290,27 @@ pub(crate) async fn rows<'c>(
     Ok(rows)
 }
 
-/// The days after the migration from version 0.1 in which its wrong accruals are looked for. They include a yearly
-/// settlement day.
-const UPGRADE_DAYS_MAX: i32 = 400;
-
-/// Whether the account's interest must be recomputed on `day`, because version 0.1 may have let a spread take the
-/// account's rate below zero. The recomputation drops such an accrual, and refunds what was already charged.
+/// Whether the account's stored interest can include days at a rate below zero that now count as 0 %. Such interest is
+/// recomputed from the opening day, which drops the negative accrual and refunds what was wrongly charged.
 ///
-/// Version 0.1 can keep running after the migration, so the new version's first day is unknown. Within
-/// [`UPGRADE_DAYS_MAX`] of the migration, interest is therefore recomputed on the first two days, on each settlement day,
-/// and while the stored accrual is negative.
-fn may_have_negative_accrual(
+/// Version 0.1 advances `until` but never writes `floored_until`. The two dates therefore differ exactly if version 0.1
+/// was the last to accrue the account: after an upgrade, a rollback or a restore, however late. Storing the next accrual
+/// makes the dates equal, so the account is recomputed once.
+fn has_unfloored_interest(
     account: &DepositAccount,
-    terms: &InterestTerms,
     day: Date,
     catalog: &Catalog,
 ) -> Result<bool, Failure> {
-    let Some(floor_from) = catalog.rates.floor_from else {
+    let Some(state) = &account.state else {
         return Ok(false);
     };
-    let days = (day - floor_from).get_days();
-    if !(-1..=UPGRADE_DAYS_MAX).contains(&days) {
-        return Ok(false);
-    }
 
-    let settles = terms
-        .settlement
-        .next(day)
-        .is_ok_and(|next| next == Some(day));
-    let state = account.state.as_ref();
-    let is_negative = state.is_some_and(|state| state.booked_minor < state.settled.interest_minor);
-    if days > 0 && !settles && !is_negative {
+    // If the upgrade interrupts an end of day, this version finishes that day before negative rates have ended. The
+    // accrual that reaches their end is therefore recomputed, whichever version stored the one before it.
+    let rates = &catalog.rates;
+    let until = state.accrual.until();
+    let reaches_floor = until.tomorrow().ok() == rates.floor_from;
+    if account.floored_until == Some(until) && !reaches_floor {
         return Ok(false);
     }
 
@@ -328,11 +320,14 @@ fn may_have_negative_accrual(
         .interest(&agreement, day)
         .map_err(|error| internal_error(&error))?;
 
-    Ok(history.is_some_and(|history| {
-        history
-            .iter()
-            .any(|terms| terms.value.has_negative_spread())
-    }))
+    for terms in history.iter().flat_map(Timeline::iter) {
+        let goes_below_zero = terms.value.goes_below_zero(account.opening(), rates);
+        if goes_below_zero.map_err(|error| internal_error(&error))? {
+            return Ok(true);
+        }
+    }
+
+    Ok(false)
 }
 
 /// Writes the result of an interest calculation, whether for a daily accrual or an account closure: the postings, and
@@ -368,6 +363,8 @@ pub(crate) struct DepositAccount {
     backdated: bool,
     paid_to: Option<String>,
     state: Option<DepositState>,
+    /// The end of the last accrual that a version later than 0.1 has stored; `None` if there was no such accrual.
+    floored_until: Option<Date>,
 }
 
 impl DepositAccount {
@@ -393,6 +390,7 @@ impl DepositAccount {
             backdated: row.try_get("backdated")?,
             paid_to: row.try_get("paid_to")?,
             state: state(row, currency)?,
+            floored_until: row.try_get("floored_until")?,
         })
     }
 
@@ -406,15 +404,19 @@ impl DepositAccount {
         (self.product.clone(), agreement)
     }
 
+    fn opening(&self) -> Opening {
+        Opening {
+            on: self.opened,
+            months: None,
+            carried_minor: self.carried_minor,
+        }
+    }
+
     fn row(self, terms: &InterestTerms) -> DepositRow<'_> {
         DepositRow {
+            opening: self.opening(),
             account_ref: self.end,
             currency: self.currency,
-            opening: Opening {
-                on: self.opened,
-                months: None,
-                carried_minor: self.carried_minor,
-            },
             terms,
             balance_minor: self.balance_minor,
             paid_to: None,
@@ -470,8 +472,8 @@ impl<'c> TermsCache<'c> {
     }
 }
 
-/// Reads the amounts and value dates of all entries up to `day`, for the accounts whose interest is recomputed after a
-/// back-valued entry. Returns one list per account, in the order of `corrected`.
+/// Reads the amounts and value dates of all entries up to `day`, for the accounts whose interest is recomputed.
+/// Returns one list per account, in the order of `corrected`.
 async fn movements(
     tx: &Transaction,
     day: Date,

@@ -14,14 +14,14 @@ use super::{audit_input, until_open};
 use crate::support::{World, amount, fresh_key, wait_for};
 
 /// Makes every write of the account's row in the table fail.
-async fn damage(admin: &Client, table: &str, account: &str) {
+pub(super) async fn damage(admin: &Client, table: &str, account: &str) {
     let sql = format!(
         "ALTER TABLE {table} ADD CONSTRAINT damaged CHECK (account <> '{account}') NOT VALID"
     );
     admin.batch_execute(&sql).await.unwrap();
 }
 
-async fn repair(world: &World, admin: &Client, tables: &[&str], account: &str) {
+pub(super) async fn repair(world: &World, admin: &Client, tables: &[&str], account: &str) {
     for table in tables {
         admin
             .batch_execute(&format!("ALTER TABLE {table} DROP CONSTRAINT damaged"))
@@ -33,7 +33,7 @@ async fn repair(world: &World, admin: &Client, tables: &[&str], account: &str) {
     await_gauge(world, 0).await;
 }
 
-async fn await_gauge(world: &World, accounts: usize) {
+pub(super) async fn await_gauge(world: &World, accounts: usize) {
     let sample = format!("dujiang_app_records_set_aside{{unit=\"unit-1\"}} {accounts}\n");
     wait_for(&sample, || async {
         world.metrics().await.contains(&sample).then_some(())
