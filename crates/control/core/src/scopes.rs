@@ -122,9 +122,11 @@ fn uri_of(path: &str, query: &str) -> ApiResult<Uri> {
         .map_err(|error| ApiError::invalid(error.to_string()))
 }
 
-/// Returns a placeholder for a resource that does not exist, in the scope from which its id was derived. If no such
-/// scope exists, the placeholder belongs to the platform. `requested` is only a hint that can save the search for the
-/// scope.
+/// Returns a placeholder for a resource that does not exist. Authorization treats the placeholder like a real
+/// resource, so that a denial does not reveal whether the resource exists.
+///
+/// The placeholder is in the scope from which `id` was derived, or in the platform scope if no such scope exists.
+/// `requested` is only a hint that can save the search for the scope.
 pub fn placeholder(
     cluster: &Cluster,
     kind: &DynKind,

@@ -16,7 +16,9 @@ use crate::procfile::{self, CommandLine, ProcessDefinition};
 
 /// The name of the file in which a project describes its application and its build steps.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
-/// The steps that every run has besides the project's own.
+/// The names of the steps that the platform adds to a pipeline's run. A project cannot give these names to its own
+/// steps. `pip` and `npm` run only if the project has such dependencies. [`BUILD_STEP`] is not listed, because that
+/// name is reserved only in a project with a `build` command.
 pub const BUILT_IN_STEPS: [&str; 5] = ["checkout", "pip", "npm", "standards", "package"];
 /// The virtual environment into which a run installs `requirements.txt`.
 pub const PYTHON_DIR: &str = ".venv";

@@ -38,7 +38,8 @@ const START_POLL_MAX: Duration = Duration::from_millis(50);
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a standby's fast shutdown before a restart.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much of PostgreSQL's log is searched for the reason of a failed start.
+/// How many bytes of PostgreSQL's log are searched for the reason of a failed start, counted from the first byte
+/// that this start has logged.
 const LOG_BYTES_MAX: u64 = 64 << 10;
 
 /// The pause before the next check of a condition, such as PostgreSQL's readiness, that gateways may be holding

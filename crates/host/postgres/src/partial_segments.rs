@@ -26,7 +26,8 @@ use crate::wal;
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes the WAL segment in which a PostgreSQL timeline begins, and the earlier timelines that also have WAL in
-/// that segment.
+/// that segment. Used to find a partially received file in a replica's `pg_wal` that would hide a more complete file
+/// of an earlier timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TimelineStart {
     pub(crate) timeline: u32,

@@ -25,8 +25,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a test connection is opened to the postmaster. Connections are rarer than samples of the process state,
 /// because each connection costs a fork.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the server's processes are scanned for stopped connections. A connection's process is terminated if two
-/// scans in a row find it stopped.
+/// How often to look for backends, WAL senders and WAL receivers that a signal such as SIGSTOP has suspended. A process
+/// is terminated if two scans in a row find the process suspended.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -185,7 +185,10 @@ struct Comparison<'a> {
     stored_sums: FieldSums,
     /// The sum and the number of breaks for each of [`Reconciliation::differences`].
     differences: BTreeMap<String, (Decimal, u64)>,
-    /// By type, grouping and group: the source's and the target's sum of each amount.
+    /// The totals for the report, such as the sum of the account balances of one branch in one currency.
+    ///
+    /// The key is the index of the record type, the index into that type's `groupings`, and the encoded values of that
+    /// grouping's fields. The value has one pair `[source sum, target sum]` for each of the type's `amounts`.
     sums: BTreeMap<(usize, usize, String), Vec<[Decimal; 2]>>,
 }
 

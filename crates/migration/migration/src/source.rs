@@ -82,7 +82,7 @@ pub(crate) struct Chunk {
     /// The chunk's record type, as an index into the list of the application's record types.
     pub(crate) kind: usize,
     pub(crate) dataset: String,
-    /// The mapped records, each with its record number in the dataset.
+    /// The application's records, each with the number of the dataset's record that it was made from, counted from 1.
     pub(crate) records: Vec<(u64, Fields)>,
     pub(crate) rejections: Vec<RejectedRecord>,
 }
@@ -296,7 +296,9 @@ impl Extract {
         receiver
     }
 
-    /// The parsed rules, in the application's order of types.
+    /// Parses the mapping's [`RecordRule`]s, each of which turns the matching records of a legacy dataset into records of
+    /// one application type. The result is in the order of `types`, and a type can have several rules. Fails if a rule
+    /// is invalid, for example if it names an unknown type or omits a field of the type's key.
     fn rules(&self, types: &[RecordType]) -> Result<Vec<Rule<'_>>, MappingError> {
         let mut rules = Vec::new();
         for RecordRule {

@@ -90,7 +90,8 @@ pub enum SliceExtent {
     End,
 }
 
-/// Phase of the end-of-day run.
+/// How far a unit has got in closing its previous business day: no day is closing, a [`Step`] is due or running, or
+/// only the trial balance remains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// No day is being closed.

@@ -164,7 +164,9 @@ pub(super) async fn take_cut_off(
         .await?)
 }
 
-/// Delays the closing of the business day for up to a minute. Payments continue. Reserved for the centre.
+/// Delays the closing of the unit's business day for up to 60 seconds, so that a drill can inject a fault while the day
+/// is closing. The cut-off is not delayed, and payments continue. A new hold replaces the previous hold, and 0 seconds
+/// lifts the hold. Only the centre may call this endpoint.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/business-day/closing-hold", tag = "business day", request_body = ClosingHold,
     params(("account" = String, Path, description = "Any account number of the unit")),

@@ -20,8 +20,9 @@ use super::record::decimal;
 use crate::catalog::products::Catalog;
 use crate::common::errors::internal_error;
 
-/// The names of two fields in a looked-up record: the field of a difference, and the field of that difference's
-/// tolerance.
+/// The names of two fields that the bank adds to an imported loan or time deposit when the reconciliation reads the
+/// record back. The first field holds the difference between the bank's interest and the legacy system's interest. The
+/// second field holds the largest difference that is tolerated.
 type Names = (&'static str, &'static str);
 
 /// The field names for the accrual difference: the bank's accrued interest minus the legacy system's, positive for a
