@@ -10,6 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::engine::Backend;
 use crate::engines::Engines;
+use crate::gossip;
 use crate::inventory::{Inventory, RESOURCE_CACHE};
 use crate::logs::LogPipeline;
 use crate::options::{Options, TelemetryError, external_client};
@@ -37,10 +38,12 @@ pub async fn run(
     };
 
     let serving = server::listen(&options, &options.data, servers).await?;
+    let relaying = gossip::relay(&options, engines.connector())?;
     let cache = options.data.join(RESOURCE_CACHE);
     tokio::select! {
         () = reconcile(&options, &cache, &mut engines, &mut pipeline, takeover, &external, &collecting) => {}
         () = serving => {}
+        () = relaying => {}
         () = shutdown => {}
     }
     engines.stop().await;

@@ -181,11 +181,14 @@ pub(crate) fn long_term(interval: Duration, metrics: SocketAddr, private: &Path)
     })
 }
 
-/// TLS configuration for Alertmanager gossip between data centers.
-pub(crate) fn peers(identity: &Path, client_ca: &Path) -> Value {
-    let mut server = web(identity, client_ca);
-    server["tls_client_config"] = tls(identity);
-    server
+/// TLS configuration for Alertmanager gossip. Incoming connections come from the collector's relay, and need a
+/// certificate from the private CA `authority`. Outgoing connections present the platform certificate `identity`, and
+/// verify the peer with the trust anchors in `peers_ca`.
+pub(crate) fn peers(private: &Path, authority: &Path, identity: &Path, peers_ca: &Path) -> Value {
+    let mut config = web(private, authority);
+    config["tls_client_config"] = tls(identity);
+    config["tls_client_config"]["ca_file"] = json!(peers_ca);
+    config
 }
 
 /// The TLS client configuration for an identity file, which contains the certificate, the CA and the key. Prometheus

@@ -1,15 +1,16 @@
 //! The collector's child processes: a scraping Prometheus, a long-term Prometheus and an Alertmanager.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_pki::{Bundle, anchor_without_applications};
+use dujiang_pki::{Bundle, Connector};
 
 use crate::alertmanager::{self, Local};
 use crate::config::{self, Files};
 use crate::engine::{Backend, Engine, Program};
+use crate::gossip;
 use crate::inventory::Inventory;
 use crate::options::{Addresses, Options, TelemetryError};
 use crate::private_ca::{PrivateCa, write};
@@ -38,6 +39,7 @@ const QUERIES_MAX: u32 = 8;
 const SAMPLES_MAX: u32 = 10_000_000;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const PEERS_CA_FILE: &str = "peers-ca.pem";
+const PEERS_CONFIG_DIR: &str = "peers";
 
 const METRICS: Program = Program {
     name: "prometheus",
@@ -63,9 +65,11 @@ pub(crate) struct Engines {
     long_term: Engine,
     alerts: Engine,
     ca: PrivateCa,
-    /// The stamp (a digest of the versions) of the CAs that Alertmanager trusts for its peers. When the stamp changes,
-    /// Alertmanager is restarted to load the new CAs.
-    peers_stamp: String,
+    /// What Alertmanager trusts when it connects to a peer: the stamp (a digest of the versions) of the CAs, and the
+    /// collectors' addresses. When either changes, Alertmanager is restarted to load new trust anchors.
+    peers_trust: Option<(String, BTreeSet<IpAddr>)>,
+    /// The path of the TLS configuration of the Alertmanager cluster.
+    peers_config: PathBuf,
     dir: PathBuf,
     addresses: Addresses,
 }
@@ -92,11 +96,22 @@ impl Engines {
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
         write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
 
-        let peers_ca = dir.join(PEERS_CA_FILE);
-        write(
-            &dir.join("peers.yml"),
-            &config::peers(&options.identity_file, &peers_ca).to_string(),
-        )?;
+        // Alertmanager reads the private CA for its cluster only at startup. The CA's stamp in the file name changes
+        // Alertmanager's arguments, so the process of a crashed collector is replaced instead of adopted.
+        let peers_dir = dir.join(PEERS_CONFIG_DIR);
+        std::fs::remove_dir_all(&peers_dir).ok();
+        std::fs::create_dir_all(&peers_dir).map_err(|source| TelemetryError::File {
+            path: peers_dir.clone(),
+            source,
+        })?;
+        let peers_config = peers_dir.join(format!("{}.yml", ca.stamp));
+        let peers = config::peers(
+            &ca.identity(),
+            &ca.authority(),
+            &options.identity_file,
+            &dir.join(PEERS_CA_FILE),
+        );
+        write(&peers_config, &peers.to_string())?;
 
         let addresses = Addresses::after(options.listen);
         let engine = |program, address| Engine::new(program, &ca, address, dc_dir);
@@ -105,7 +120,8 @@ impl Engines {
             long_term: engine(LONG_TERM, addresses.long_term),
             alerts: engine(ALERTS, addresses.alerts),
             ca,
-            peers_stamp: String::new(),
+            peers_trust: None,
+            peers_config,
             dir,
             addresses,
         })
@@ -117,6 +133,11 @@ impl Engines {
             long_term: self.long_term.backend(),
             alerts: self.alerts.backend(),
         }
+    }
+
+    /// The TLS connector whose certificate Alertmanager accepts on its cluster address.
+    pub(crate) fn connector(&self) -> Connector {
+        self.ca.connector.clone()
     }
 
     /// Whether the scraping Prometheus is ready.
@@ -167,7 +188,7 @@ impl Engines {
             .apply_prometheus(args, &metrics, &storage)
             .await;
 
-        if let Err(error) = self.update_peers_ca(options).await {
+        if let Err(error) = self.update_peers_ca(options, inventory).await {
             tracing::warn!(%error, "cannot update the CAs of the Alertmanager cluster");
         }
 
@@ -200,21 +221,29 @@ impl Engines {
             .await;
     }
 
-    /// Rewrites the file of CAs that Alertmanager trusts for its peers, if the CAs have changed. Alertmanager reads the
-    /// file only at startup, so it is stopped here, and `apply` starts it again.
-    async fn update_peers_ca(&mut self, options: &Options) -> Result<(), TelemetryError> {
+    /// Rewrites the trust anchors for Alertmanager's peers, if the CAs or the collectors have changed. Alertmanager reads
+    /// the file only at startup, so it is stopped here, and `apply` starts it again.
+    async fn update_peers_ca(
+        &mut self,
+        options: &Options,
+        inventory: &Inventory,
+    ) -> Result<(), TelemetryError> {
         let bundle = Bundle::read(&options.identity_file)?;
-        if bundle.stamp() == self.peers_stamp {
+        let mut collectors = inventory.collector_addresses();
+        // An empty list would permit every address.
+        collectors.insert(options.listen.ip());
+
+        let trust = (bundle.stamp(), collectors);
+        if self.peers_trust.as_ref() == Some(&trust) {
             return Ok(());
         }
 
-        // Exclude applications' certificates, because a peer can read and write the silences of all tenants.
         write(
             &self.dir.join(PEERS_CA_FILE),
-            &anchor_without_applications(&bundle)?,
+            &gossip::anchors(&bundle, &trust.1)?,
         )?;
         self.alerts.stop().await;
-        self.peers_stamp = bundle.stamp();
+        self.peers_trust = Some(trust);
         Ok(())
     }
 
@@ -244,7 +273,11 @@ impl Engines {
     fn alertmanager_args<'a>(&self, others: impl Iterator<Item = &'a SocketAddr>) -> Vec<String> {
         let mut args = vec![
             format!("--storage.path={}", self.dir.join("alerts").display()),
-            format!("--cluster.listen-address={}", self.addresses.alerts_peers),
+            format!("--cluster.listen-address={}", self.addresses.alerts_relayed),
+            format!(
+                "--cluster.advertise-address={}",
+                self.addresses.alerts_peers
+            ),
             // Each Alertmanager waits this long for every peer that precedes it, even a lost peer. With the default of
             // 15 s, the third data center would report the loss of the other two 30 s late.
             "--cluster.peer-timeout=3s".to_owned(),
@@ -253,10 +286,7 @@ impl Engines {
             "--cluster.probe-interval=5s".to_owned(),
             // Settling would otherwise take 50 gossip intervals.
             "--cluster.settle-timeout=10s".to_owned(),
-            format!(
-                "--cluster.tls-config={}",
-                self.dir.join("peers.yml").display()
-            ),
+            format!("--cluster.tls-config={}", self.peers_config.display()),
         ];
         args.extend(
             others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)),

@@ -11,6 +11,7 @@ use dujiang_api::host::{self, Host};
 use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::ScrapeJob;
+use dujiang_pki::{Role, SpiffeId};
 use dujiang_service::files;
 use dujiang_types::{DcId, HostId};
 use serde::Deserialize;
@@ -79,6 +80,25 @@ impl Inventory {
         self.collectors(dc)
             .iter()
             .any(|collector| collector.name() == host.as_str())
+    }
+
+    /// Whether `name` is the telemetry identity of a host that is a primary or standby collector.
+    pub(crate) fn names_collector(&self, name: &SpiffeId) -> bool {
+        name.role() == Role::Telemetry
+            && name.dc().is_some_and(|dc| {
+                let host = name.host().cloned().unwrap_or_else(|| dc.into());
+                self.is_collector(dc, &host)
+            })
+    }
+
+    /// The addresses of all data centers' primary and standby collectors.
+    pub(crate) fn collector_addresses(&self) -> BTreeSet<IpAddr> {
+        let data_centers: BTreeSet<&DcId> = self.hosts.iter().map(|host| &host.spec.dc).collect();
+        data_centers
+            .into_iter()
+            .flat_map(|dc| self.collectors(dc))
+            .map(|host| host.spec.address)
+            .collect()
     }
 
     /// The data centers other than `dc` that have a known host.

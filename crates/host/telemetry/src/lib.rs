@@ -9,6 +9,7 @@ mod config;
 mod coverage;
 mod engine;
 mod engines;
+mod gossip;
 mod host;
 mod inventory;
 mod logs;

@@ -1,7 +1,7 @@
 //! The collector's options, listen addresses and startup errors.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -76,8 +76,10 @@ pub(crate) struct Addresses {
     pub(crate) metrics: SocketAddr,
     pub(crate) long_term: SocketAddr,
     pub(crate) alerts: SocketAddr,
-    /// The address on which Alertmanager listens for its cluster peers in other data centers.
+    /// The address on which the collector accepts Alertmanager's cluster peers.
     pub(crate) alerts_peers: SocketAddr,
+    /// The loopback address on which Alertmanager accepts the cluster connections that the collector relays.
+    pub(crate) alerts_relayed: SocketAddr,
 }
 
 impl Addresses {
@@ -88,8 +90,25 @@ impl Addresses {
             long_term: offset(2),
             alerts: offset(3),
             alerts_peers: offset(4),
+            alerts_relayed: SocketAddr::new(private_loopback(collector.ip()), offset(4).port()),
         }
     }
+}
+
+/// A loopback address that differs from `host`, and from the result for the other hosts on the same machine. For
+/// example, 127.0.1.1 becomes 127.128.1.1. Alertmanager can thus listen there without a further reserved port.
+fn private_loopback(host: IpAddr) -> IpAddr {
+    let [second, third, fourth] = match host {
+        IpAddr::V4(address) => {
+            let [_, rest @ ..] = address.octets();
+            rest
+        }
+        IpAddr::V6(address) => {
+            let [.., second, third, fourth] = address.octets();
+            [second, third, fourth]
+        }
+    };
+    Ipv4Addr::new(127, second ^ 0x80, third, fourth).into()
 }
 
 /// Failure to start the collector.

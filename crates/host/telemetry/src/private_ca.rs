@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_pki::{
-    AllowedPeers, CertificateAuthority, Identity, IssuancePolicy, Role, SpiffeId, http_client,
+    AllowedPeers, CertificateAuthority, Connector, Identity, IssuancePolicy, Role, SpiffeId,
+    http_client,
 };
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_types::DcId;
@@ -22,6 +23,10 @@ const LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 pub(crate) struct PrivateCa {
     dir: PathBuf,
     pub(crate) client: reqwest::Client,
+    /// Presents the same certificate as `client`, for connections that do not carry HTTP.
+    pub(crate) connector: Connector,
+    /// A short digest of the CA's certificate, which differs at every start.
+    pub(crate) stamp: String,
 }
 
 impl PrivateCa {
@@ -40,16 +45,19 @@ impl PrivateCa {
         let bundle =
             authority.issue(&SpiffeId::in_dc(platform, dc, Role::Telemetry), &[address])?;
         let expected_peer = AllowedPeers::roles(&[Role::Telemetry]).within(dc);
-        let client = http_client(&Identity::from_bundle(&bundle)?, expected_peer)?
-            .connect_timeout(CONNECT_TIMEOUT);
+        let private = Identity::from_bundle(&bundle)?;
+        let connector = Connector::new(&private, expected_peer.clone())?;
+        let client = http_client(&private, expected_peer)?.connect_timeout(CONNECT_TIMEOUT);
 
         let ca = Self {
             dir: dir.to_owned(),
             client: client.build().map_err(TelemetryError::Client)?,
+            connector,
+            stamp: bundle.stamp(),
         };
         bundle.write(&ca.identity())?;
 
-        let authority = dir.join("private.authority");
+        let authority = ca.authority();
         write(&authority, bundle.ca_certificate())?;
         write(
             &ca.web(),
@@ -62,6 +70,11 @@ impl PrivateCa {
     /// Alertmanager.
     pub(crate) fn identity(&self) -> PathBuf {
         self.dir.join("private.pem")
+    }
+
+    /// The path of the PEM file with only the CA's certificate.
+    pub(crate) fn authority(&self) -> PathBuf {
+        self.dir.join("private.authority")
     }
 
     /// The path of the web configuration file that makes Prometheus and Alertmanager require a client certificate from

@@ -445,10 +445,10 @@ async fn write(
     let Ok(inventory) = Inventory::read(&app.cache) else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    let origin = peer.name.dc().filter(|dc| {
-        let host = peer.name.host().cloned().unwrap_or_else(|| (*dc).into());
-        peer.name.role() == Role::Telemetry && **dc != app.dc && inventory.is_collector(dc, &host)
-    });
+    let origin = peer
+        .name
+        .dc()
+        .filter(|dc| **dc != app.dc && inventory.names_collector(&peer.name));
     let Some(origin) = origin else {
         return problem_response(&Problem::new(
             Code::Forbidden,

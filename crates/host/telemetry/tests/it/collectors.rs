@@ -2,8 +2,11 @@
 
 use std::time::SystemTime;
 
+use dujiang_pki::Connector;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::fixture::Fixture;
 
@@ -441,22 +444,94 @@ async fn replicates_silences() {
         .await;
 
     let application = fixture.client("dc/a/application/shop");
-    let collector = fixture.address(0);
-    let gossip = format!("https://{}:{}", collector.ip(), collector.port() + 4);
-    let is_refused = async || {
-        let response = application
-            .get(&gossip)
-            .timeout(std::time::Duration::from_secs(5))
-            .send()
-            .await;
-        format!("{response:?}")
-            .contains("BadCertificate")
-            .then_some(())
-    };
-    fixture
-        .wait_for("the refusal of an application", is_refused)
-        .await;
     assert!(application.get(silences(0)).send().await.is_err());
+
+    tokio::join!(a.stop(), b.stop());
+}
+
+/// Connects to the cluster port of the first collector, and returns a connection on which nothing was sent.
+async fn join_cluster(
+    fixture: &Fixture,
+    subject: &str,
+) -> Option<impl AsyncRead + AsyncWrite + Unpin + use<>> {
+    let host = fixture.address(0).ip();
+    let stream = TcpStream::connect((host, 7304)).await.ok()?;
+    fixture.connector(subject).connect(host, stream).await.ok()
+}
+
+/// Whether Alertmanager itself answers a client with the identity `subject`.
+async fn reaches_alertmanager(fixture: &Fixture, subject: &str) -> bool {
+    // A little-endian length, and the protobuf message that opens a stream.
+    const OPEN_STREAM: &[u8] = b"\x08\0\0\0\x0a\x06v0.1.0";
+    // The type of memberlist's ping, and the MessagePack map `{"SeqNo": 1}`.
+    const PING: &[u8] = b"\x00\x81\xa5SeqNo\x01";
+
+    let Some(mut stream) = join_cluster(fixture, subject).await else {
+        return false;
+    };
+    for message in [OPEN_STREAM, PING] {
+        if stream.write_all(message).await.is_err() || stream.flush().await.is_err() {
+            return false;
+        }
+    }
+    stream.read_u8().await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts Alertmanager"]
+async fn limits_alertmanager_cluster_to_current_collectors() {
+    let fixture = Fixture::new().await;
+    let a = fixture.start(0);
+    let b = fixture.start(1);
+    let admits = async |subject: &str| reaches_alertmanager(&fixture, subject).await.then_some(());
+    fixture
+        .wait_for("a collector's ping", async || {
+            admits("dc/b/telemetry").await
+        })
+        .await;
+
+    // The last identity has the right role, but its host is not a collector.
+    for subject in [
+        "dc/b/agent",
+        "operator/li",
+        "dc/a/application/shop",
+        "dc/c/telemetry",
+    ] {
+        assert!(!reaches_alertmanager(&fixture, subject).await, "{subject}");
+    }
+
+    // Whether the trust anchors for the first Alertmanager's outgoing connections accept the second collector.
+    let trusts_b = async || {
+        let anchors = std::fs::read_to_string(fixture.dir(0).join("telemetry/peers-ca.pem"));
+        let connector = Connector::anonymous(&anchors.unwrap()).unwrap();
+        let stream = TcpStream::connect(fixture.address(1)).await.unwrap();
+        connector
+            .connect(fixture.address(1).ip(), stream)
+            .await
+            .is_ok()
+    };
+    assert!(trusts_b().await);
+
+    // A removed collector loses its open connection, and both directions refuse new connections.
+    let mut open = join_cluster(&fixture, "dc/b/telemetry").await.unwrap();
+    fixture.remove_host(0, "b");
+    assert!(open.read_u8().await.is_err());
+    fixture
+        .wait_for("new trust anchors", async || {
+            (!trusts_b().await).then_some(())
+        })
+        .await;
+    fixture
+        .wait_for("the restart", async || admits("dc/a/telemetry").await)
+        .await;
+    assert!(!reaches_alertmanager(&fixture, "dc/b/telemetry").await);
+
+    // After a crash, the relay has a new private CA, which Alertmanager must load.
+    a.crash().await;
+    let a = fixture.start(0);
+    fixture
+        .wait_for("the replacement", async || admits("dc/a/telemetry").await)
+        .await;
 
     tokio::join!(a.stop(), b.stop());
 }

@@ -9,7 +9,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use dujiang_api::host::HostSpec;
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
+use dujiang_pki::{AllowedPeers, Connector, Identity, Role, http_client};
 use dujiang_telemetry::{Options, TelemetryError, run};
 use dujiang_types::DcId;
 use serde_json::{Value, json};
@@ -193,6 +193,22 @@ impl Fixture {
 
         // Replace atomically, because the collector polls the file.
         dujiang_service::files::write_json(&path, &cache).unwrap();
+    }
+
+    /// Removes the host named `host` from the inventory of the collector `index`.
+    pub(crate) fn remove_host(&self, index: usize, host: &str) {
+        let path = self.dir(index).join("resource-cache.json");
+        let mut cache: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        let hosts = cache["hosts"].as_array_mut().unwrap();
+        hosts.retain(|record| record["metadata"]["name"] != host);
+
+        dujiang_service::files::write_json(&path, &cache).unwrap();
+    }
+
+    /// A TLS connector with an identity of the platform.
+    pub(crate) fn connector(&self, subject: &str) -> Connector {
+        let expected_peer = AllowedPeers::roles(&[Role::Telemetry]);
+        Connector::new(&self.authority.identity(subject), expected_peer).unwrap()
     }
 
     /// A collector's listen address.

@@ -61,7 +61,7 @@ impl Server {
             (Kind::Gateway, 7200) => Some(Self::Mesh),
             (Kind::Gateway, 7201) => Some(Self::Admin),
             (Kind::Gateway, 5300) => Some(Self::Dns),
-            (Kind::Collector, 7300) => Some(Self::Collector),
+            (Kind::Collector, 7300 | 7304) => Some(Self::Collector),
             (Kind::Prometheus, 7301..=7304) => Some(Self::Prometheus),
             (Kind::Application, _) => Some(Self::Bank),
             // A newly forked backend briefly holds the postmaster's listener.
@@ -74,6 +74,7 @@ impl Server {
     fn count(self) -> usize {
         match self {
             Self::Control | Self::Console => 1,
+            Self::Collector => 6,
             Self::Database => 9,
             Self::Prometheus => 12,
             _ => 3,
