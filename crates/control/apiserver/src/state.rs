@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::audit::{AuditLog, Audited};
+use crate::authn::deleted_users::DeletedUsers;
 use crate::authn::limits::Limits;
 use crate::authn::oidc::OidcClient;
 use crate::authn::passwords::Hasher;
@@ -120,7 +121,9 @@ impl ServerState {
 
         let closing = watch::Sender::new(false);
         let hasher = Hasher::default();
+        let deleted_users = Arc::new(DeletedUsers::default());
         extensions.insert(Arc::clone(&audit_log));
+        extensions.insert(Arc::clone(&deleted_users));
         extensions.insert(hasher.clone());
         extensions.insert(Streams::new(closing.clone()));
         extensions.insert(LocalServer {
@@ -131,6 +134,8 @@ impl ServerState {
 
         let cluster =
             Cluster::load(store, election_store, &audited, name, kinds, extensions).await?;
+        deleted_users.refresh(&cluster).await?;
+
         // Compile the policies now, so that the first request does not wait for them.
         policies::current(&cluster);
 

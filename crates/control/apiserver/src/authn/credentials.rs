@@ -21,6 +21,7 @@ use dujiang_service::http::ClientAddr;
 use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 
+use super::deleted_users::DeletedUsers;
 use super::limits::Limits;
 use super::sessions::{self, ActiveSession};
 
@@ -282,6 +283,7 @@ impl Validity {
         name: &str,
     ) -> ApiResult<Result<BTreeSet<Grant>, AccessEnded>> {
         let person = persons::cached(&cluster.unguarded_snapshot(), name)?;
+        let person = cluster.extension::<Arc<DeletedUsers>>().complete(person)?;
         Ok(person.certificate_roles(self.issued_at, self.lifetime))
     }
 }

@@ -1,6 +1,7 @@
 //! Credentials of users: passwords, second factors, sessions, API tokens and OIDC.
 
 pub(crate) mod credentials;
+pub(crate) mod deleted_users;
 pub(crate) mod devices;
 pub(crate) mod factors;
 mod id_token;
