@@ -480,7 +480,12 @@ async fn busy_and_slow_connections_displace_only_their_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bounds_memory_with_slow_clients() {
     let instance = Instance::ok().await;
-    let fixture = Fixture::start(table(1, &[instance.address])).await;
+    // The first clients must not time out while a busy machine is still connecting the last ones.
+    let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
+        options.limits.header_read_max = Duration::from_secs(600);
+        options.limits.body_read_max = Duration::from_secs(600);
+    })
+    .await;
     let before = resident_bytes();
     let mut slow = Vec::new();
     let padding = "x".repeat(15 << 10);
