@@ -4,6 +4,7 @@
 mod accounts;
 pub mod argument_error;
 pub mod changes;
+mod collectors;
 pub mod commands;
 mod config_file;
 pub mod context;

@@ -257,6 +257,18 @@ pub async fn wait(
     }
 
     progress.clear();
+
+    // A step that has waited logs nothing when it finishes, so the last line would say that the operation still waits.
+    let status = &operation.status;
+    let last = status.events.last();
+    let ends_with_waiting = last.is_some_and(|event| event.name == "waiting");
+    if options.output == Format::Table
+        && status.state == OperationState::Succeeded
+        && ends_with_waiting
+    {
+        output::line(format_args!("{name} succeeded"))?;
+    }
+
     Ok(operation)
 }
 

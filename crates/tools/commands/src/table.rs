@@ -260,7 +260,7 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     }
 
     let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
+    for word in unbreakable_words(text) {
         match lines.last_mut() {
             Some(line) if display_width(line) + 1 + display_width(word) <= width => {
                 line.push(' ');
@@ -271,6 +271,27 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     }
 
     lines
+}
+
+/// Splits `text` at whitespace, except in a quoted value of a command between backticks. A line break in such a value
+/// would change the copied command, as in `` `SELECT * FROM "Odd Table"` ``.
+fn unbreakable_words(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_command = false;
+    let mut open_quote = None;
+    let separates = move |character: char| {
+        match character {
+            '`' => {
+                is_in_command = !is_in_command;
+                open_quote = None;
+            }
+            '"' | '\'' if is_in_command && open_quote.is_none() => open_quote = Some(character),
+            _ if open_quote == Some(character) => open_quote = None,
+            _ => {}
+        }
+        character.is_whitespace() && open_quote.is_none()
+    };
+
+    text.split(separates).filter(|word| !word.is_empty())
 }
 
 /// The number of terminal columns that `text` takes. A Chinese character takes two.
@@ -312,6 +333,23 @@ mod tests {
         let expected =
             "NAME    AGE\nunit-1  3 s\n  REASON: the disk of\n  chengdu-1 is full\nunit-2  5 s\n";
         assert_eq!(table.render_within(24, Paint::none()), expected);
+    }
+
+    #[test]
+    fn keeps_the_quoted_values_of_a_command() {
+        let text = r#"the unit's keys: `WHERE "Na me" <> 'a  "b'` it's all"#;
+        let expected = [
+            "the",
+            "unit's",
+            "keys:",
+            "`WHERE",
+            r#""Na me""#,
+            "<>",
+            r#"'a  "b'`"#,
+            "it's",
+            "all",
+        ];
+        assert_eq!(wrap(text, 1), expected);
     }
 
     #[test]

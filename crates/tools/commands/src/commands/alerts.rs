@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::collectors;
 use crate::context::Context;
 use crate::format::{age, parse_duration, parse_pair};
 use crate::output::{self, Format, Paint};
@@ -98,7 +99,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::List { output: format } => {
             // The client prints the warnings, which name the data centers whose alerts may be missing.
             let (response, has_warnings) = context.block_on(async {
-                let response = client.request(Method::GET, "/api/v2/alerts").send().await?;
+                let request = collectors::read(&client, "/api/v2/alerts").await?;
+                let response = request.send().await?;
                 let has_warnings = response.headers().contains_key("warning");
                 let alerts = response.json::<Value>().await;
                 let alerts =

@@ -1,11 +1,12 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
-use dujiang_client::{Client, Method, Request};
+use dujiang_client::Request;
 use dujiang_logs::{Line, Page};
 use dujiang_types::{Failure, Scope};
 use jiff::Timestamp;
 
 use crate::argument_error::ArgumentError;
+use crate::collectors;
 use crate::context::Context;
 use crate::output::{self, Format};
 use crate::{names, scopes};
@@ -87,7 +88,8 @@ pub(super) fn run(
     context.block_on(async {
         // Subscribe before searching, so that no line falls between the two.
         let tail = if follow {
-            Some(request(&client, "/v1/logs/tail", filters).events().await?)
+            let request = collectors::read(&client, "/v1/logs/tail").await?;
+            Some(with_filters(request, filters).events().await?)
         } else {
             None
         };
@@ -102,7 +104,8 @@ pub(super) fn run(
                 ),
                 ("before", before),
             ];
-            let page: Page = request(&client, "/v1/logs", &[filters, &paging].concat())
+            let request = collectors::read(&client, "/v1/logs").await?;
+            let page: Page = with_filters(request, &[filters, &paging].concat())
                 .json()
                 .await?;
             lines.extend(page.lines);
@@ -126,14 +129,11 @@ pub(super) fn run(
     })
 }
 
-fn request(client: &Client, path: &str, filters: &[Filter]) -> Request {
+fn with_filters(request: Request, filters: &[Filter]) -> Request {
     let parameters = filters
         .iter()
         .filter_map(|(name, value)| Some((name, value.as_ref()?)));
-    parameters.fold(
-        client.request(Method::GET, path),
-        |request, (name, value)| request.query(name, value),
-    )
+    parameters.fold(request, |request, (name, value)| request.query(name, value))
 }
 
 fn show(line: &Line, format: Format) -> Result<(), Failure> {

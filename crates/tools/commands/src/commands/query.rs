@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_client::{Client, Method};
+use dujiang_client::Client;
 use dujiang_types::Failure;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::collectors;
 use crate::context::Context;
 use crate::format::parse_duration;
 use crate::output::{self, Format, Paint};
@@ -84,8 +85,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         "/api/v1/query"
     };
-    let mut request = client
-        .request(Method::GET, path)
+    let mut request = context
+        .call(collectors::read(&client, path))?
         .query("query", &args.expression);
 
     for (name, seconds) in args
@@ -130,8 +131,8 @@ pub(super) async fn instant(
     client: &Client,
     expression: &str,
 ) -> Result<Vec<(Labels, f64)>, Failure> {
-    let response: QueryResponse = client
-        .request(Method::GET, "/api/v1/query")
+    let response: QueryResponse = collectors::read(client, "/api/v1/query")
+        .await?
         .query("query", expression)
         .json()
         .await?;

@@ -1,11 +1,11 @@
 //! `dujiang trace`: prints a distributed trace as a waterfall, or lists the slowest traces.
 
-use dujiang_client::Method;
 use dujiang_logs::{Line, Page, Span};
 use dujiang_types::Failure;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::argument_error::ArgumentError;
+use crate::collectors;
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
 use crate::table::Table;
@@ -70,9 +70,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn lines(context: &Context, filters: &[(&'static str, &str)]) -> Result<Vec<Line>, Failure> {
+    let client = context.client()?;
     let request = context
-        .client()?
-        .request(Method::GET, "/v1/logs")
+        .call(collectors::read(&client, "/v1/logs"))?
         .query("limit", LINES.to_string());
     let request = filters
         .iter()
