@@ -1,11 +1,12 @@
 //! The command tree: registration, grouped help and dispatch.
 
+use std::error::Error as _;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use dujiang_commands::commands::{
     alerts, api, api_resources, app, app_token, approve, audit, billing, config, context,
@@ -18,7 +19,8 @@ use dujiang_commands::commands::{
 use dujiang_commands::context::{Context, Globals};
 use dujiang_commands::output::{self, Paint};
 use dujiang_commands::{names, scopes, terminal};
-use dujiang_types::Failure;
+use dujiang_types::ids::NameError;
+use dujiang_types::{Failure, Scope};
 
 use crate::commands::{
     agent, apply, control, db, diff, doctor, down, gateway, guard, init, join, mainframe, manifest,
@@ -249,8 +251,31 @@ pub fn parse(cli: &mut clap::Command, args: &[OsString]) -> Result<clap::ArgMatc
         Err(error) if is_help_all && error.kind() == ErrorKind::InvalidSubcommand => {
             command_with_full_help().try_get_matches_from(["dujiang", "-h"])
         }
-        result => result,
+        // clap shows the help only if there is no argument, and counts a variable such as DUJIANG_DATA as an argument.
+        Err(error) if error.kind() == ErrorKind::MissingSubcommand => command()
+            .mut_args(|argument| argument.env(None))
+            .try_get_matches_from(args)
+            .and(Err(error)),
+        result => result.map_err(suggest_scope),
     }
+}
+
+/// Adds the working form to the error for a name that was given as `SCOPE/NAME`, the form in which the CLI shows names.
+fn suggest_scope(mut error: clap::Error) -> clap::Error {
+    let tip = error
+        .source()
+        .and_then(|source| source.downcast_ref::<NameError>())
+        .and_then(|invalid| invalid.value.rsplit_once('/'))
+        .filter(|(scope, name)| !name.is_empty() && scope.parse::<Scope>().is_ok())
+        .map(|(scope, name)| format!("give the scope separately: `{name} --scope {scope}`"));
+    if let Some(tip) = tip {
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
+    }
+
+    error
 }
 
 /// Parses the arguments, runs the command and prints any failure.

@@ -81,6 +81,20 @@ impl Selection {
             None => resources.list(self.selector.as_deref()).await,
         }
     }
+
+    /// Converts an error of [`Self::fetch`] to a failure. If a name was not found, the hint points to the other scopes.
+    pub(crate) fn explain(&self, kind: &KindInfo, error: dujiang_client::Error) -> Failure {
+        let is_missing = self.name.is_some() && error.status() == Some(404);
+        let failure = Failure::from(error);
+        if !is_missing || failure.hint.is_some() {
+            return failure;
+        }
+
+        failure.hint(format!(
+            "`dujiang get {} -A` lists all scopes; select another scope with `--scope SCOPE`",
+            kind.plural
+        ))
+    }
 }
 
 /// Fetches the API server's discovery document, which describes the resource kinds that the server supports.

@@ -88,6 +88,20 @@ fn first_page_fits_a_screen() {
 }
 
 #[test]
+fn first_page_is_shown_although_a_variable_sets_an_option() {
+    // PATH stands for DUJIANG_DATA, because a test cannot safely set a variable.
+    let mut command = cli::command().mut_arg("data", |data| data.env("PATH"));
+    let error = cli::parse(&mut command, &["dujiang".into()]).unwrap_err();
+    assert_eq!(error.to_string(), page(&["-h"]));
+}
+
+#[test]
+fn error_for_a_name_with_a_scope_gives_the_working_form() {
+    let error = page(&["move", "emei/loans/dev/web", "--to", "chengdu-2"]);
+    assert!(error.contains("`web --scope emei/loans/dev`"), "{error}");
+}
+
+#[test]
 fn full_page_groups_commands_and_hides_internal_ones() {
     let help = page(&["help", "all"]);
     let cli = cli::command();

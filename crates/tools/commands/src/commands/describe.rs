@@ -30,9 +30,9 @@ pub struct Args {
 pub fn run(Args { selection }: &Args, context: &Context) -> Result<(), Failure> {
     let client = selection.client(context)?;
     let items = context.block_on(async {
-        Ok(selection
-            .fetch(&client, &selection.kind(&client).await?)
-            .await?)
+        let kind = selection.kind(&client).await?;
+        let fetched = selection.fetch(&client, &kind).await;
+        fetched.map_err(|error| selection.explain(&kind, error))
     })?;
     if items.is_empty() {
         eprintln!("no resources found");

@@ -55,7 +55,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
         let items = match &args.period {
             Some(period) => search(args, &client, &kind, period).await?,
-            None => args.selection.fetch(&client, &kind).await?,
+            None => args
+                .selection
+                .fetch(&client, &kind)
+                .await
+                .map_err(|error| args.selection.explain(&kind, error))?,
         };
         let value = if args.selection.name.is_some() {
             json!(items[0])

@@ -5,6 +5,7 @@
 
 mod authn;
 mod control_host;
+mod directory;
 mod etcd;
 mod records;
 pub mod recovery;
@@ -12,5 +13,6 @@ mod restore;
 
 pub use authn::authenticate;
 pub use control_host::ControlHost;
+pub use directory::make_private_dir;
 pub use records::Replacement;
 pub use restore::{RestoreOptions, reinstall, restore};

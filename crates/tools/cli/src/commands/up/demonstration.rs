@@ -5,6 +5,7 @@
 //! up after the demonstration is turned off.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,13 +16,15 @@ use dujiang_local::DataDir;
 use dujiang_types::{AppId, Failure};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::report::{Output, Summary, Welcome};
 
 /// The name of the file in the data directory whose [`Record`] says that a demonstration has run there.
 const RECORD_FILE: &str = "demonstration.json";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two checks that the demonstration's program still runs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The record that a demonstration, a program that fills the platform with made-up data, has run in this data
 /// directory. It is kept until a start without the demonstration has had the program delete its resources.
@@ -46,7 +49,12 @@ struct Preparation {
 }
 
 /// The running program of a demonstration. Dropping it kills the program.
-pub(super) struct Demonstration(Hook);
+pub(super) struct Demonstration {
+    hook: Hook,
+    program: PathBuf,
+    /// The request `start`, which a restarted program receives again; `None` until the program has started once.
+    start_request: Option<Value>,
+}
 
 impl Demonstration {
     /// Starts `program` before the platform, and marks the platform as a demonstration. Returns `None` if there is no
@@ -108,11 +116,14 @@ impl Demonstration {
             return Ok(None);
         }
 
-        supervisor
-            .data
-            .write(RECORD_FILE, &Record { program, may_seed })?;
+        let record = Record { program, may_seed };
+        supervisor.data.write(RECORD_FILE, &record)?;
         supervisor.mark_demonstration(&preparation.arguments);
-        Ok(Some(Self(hook)))
+        Ok(Some(Self {
+            hook,
+            program: record.program,
+            start_request: None,
+        }))
     }
 
     /// Tells the demonstration's program that the platform serves, and where its gateways are. The program works in the
@@ -125,7 +136,46 @@ impl Demonstration {
             "gateways": summary.gateways,
             "dmz_gateways": summary.dmz_gateways,
         });
-        self.0.call(&request).await
+        let welcome = self.hook.call(&request).await?;
+        self.start_request = Some(request);
+        Ok(welcome)
+    }
+
+    /// Restarts the demonstration's program if it has ended or does not respond, and returns whether it was restarted.
+    async fn restart_if_dead(&mut self) -> Result<bool, Failure> {
+        let Some(start_request) = &self.start_request else {
+            return Ok(false);
+        };
+        let ping = json!({"request": "ping"});
+        let Err(failure) = self.hook.call::<IgnoredAny>(&ping).await else {
+            return Ok(false);
+        };
+
+        tracing::warn!(%failure, "the demonstration has stopped");
+        self.hook = launch(&self.program)?;
+        self.hook.call::<IgnoredAny>(start_request).await?;
+        Ok(true)
+    }
+}
+
+/// Restarts the demonstration's program, if any, whenever it stops, and reports each restart.
+pub(super) async fn keep_running(
+    demonstration: Option<Demonstration>,
+    output: &Output,
+) -> Infallible {
+    let Some(mut demonstration) = demonstration else {
+        return std::future::pending().await;
+    };
+
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let note = match demonstration.restart_if_dead().await {
+            Ok(false) => continue,
+            Ok(true) => "the demonstration had stopped, and was restarted".to_owned(),
+            Err(failure) => format!("cannot restart the demonstration: {failure}"),
+        };
+        tracing::warn!("{note}");
+        output.note(&note);
     }
 }
 
@@ -149,4 +199,22 @@ fn launch(program: &Path) -> Result<Hook, Failure> {
 
 fn cli() -> Result<PathBuf, Failure> {
     std::env::current_exe().map_err(|error| Failure::because("cannot locate dujiang", &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_dead_program_is_restarted() {
+        // `true` ends at once, and `cat` answers every request with the request itself.
+        let mut demonstration = Demonstration {
+            hook: launch(Path::new("true")).unwrap(),
+            program: "cat".into(),
+            start_request: Some(json!({"request": "start"})),
+        };
+
+        assert!(demonstration.restart_if_dead().await.unwrap());
+        assert!(!demonstration.restart_if_dead().await.unwrap());
+    }
 }

@@ -169,17 +169,26 @@ async fn serve(
                     output.note(&format!("cannot remove the demonstration: {failure}"));
                 }
 
+                summary.ready_ms = elapsed_ms(started);
                 Message::Ready(Box::new(summary))
             }
             Err(reason) => Message::NotReady(reason),
         });
-        output.report_unit_changes(&platform.client).await
+
+        tokio::select! {
+            never = output.report_unit_changes(&platform.client) => never,
+            never = demonstration::keep_running(demonstration, output) => never,
+        }
     };
 
     tokio::select! {
         never = report => Ok(never),
         never = dujiang_drill::run_requested(&platform.client, supervisor.data.path()) => Ok(never),
     }
+}
+
+fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Deploys the projects of `--deploy`, and returns the name of each one's directory with its URLs. A failure becomes a
@@ -216,8 +225,7 @@ async fn summarize(
     started: Instant,
     output: &Output,
 ) -> Summary {
-    let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let serving_ms = elapsed_ms();
+    let serving_ms = elapsed_ms(started);
     tracing::info!(serving_ms, "the platform is ready");
 
     let mut serving = manifest.applications.clone();
@@ -247,7 +255,7 @@ async fn summarize(
     let smoke_test = dujiang_hooks::smoke_test(&serving, data.path()).await;
     let smoke_test =
         smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
-    let smoke_test_ms = elapsed_ms();
+    let smoke_test_ms = elapsed_ms(started);
     let first_user = first_user::create(client, manifest.settings.production).await;
     let first_user =
         first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
@@ -270,6 +278,7 @@ async fn summarize(
         smoke_test_error: smoke_test.as_ref().err().map(ToString::to_string),
         smoke_test: smoke_test.ok().flatten(),
         smoke_test_ms,
+        ready_ms: elapsed_ms(started),
         deployed: Vec::new(),
         demonstration: None,
         demonstration_error: None,

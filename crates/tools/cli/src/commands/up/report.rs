@@ -41,6 +41,8 @@ pub(super) struct Summary {
     pub(super) smoke_test: Option<String>,
     pub(super) smoke_test_error: Option<String>,
     pub(super) smoke_test_ms: u64,
+    /// When the summary was complete: after the smoke test, the deployments and the start of the demonstration.
+    pub(super) ready_ms: u64,
     /// The projects that `up --deploy` has deployed or found already deployed, as pairs of directory name and
     /// application URLs.
     pub(super) deployed: Vec<(String, Vec<String>)>,
@@ -206,7 +208,7 @@ impl Summary {
     fn render(&self, paint: Paint, is_detached: bool) -> String {
         let name = paint.bold(&self.platform);
         let ready = paint.green("is ready");
-        let time = seconds(self.serving_ms);
+        let time = seconds(self.ready_ms);
         let rows = self.rows(paint).into_iter();
         let rows: Vec<String> = rows
             .map(|(label, value)| format!("  {label:<12} {value}"))
@@ -325,7 +327,7 @@ mod tests {
         serde_json::from_value(json!({
             "platform": "example", "data_centers": 3, "units": 3, "control": "https://127.0.1.1:7000",
             "console": ["http://127.0.1.1:7080"], "gateways": [["a", "https://127.0.11.1:8080"]], "dmz_gateways": [],
-            "data": "/var/lib/dujiang", "serving_ms": 9000, "smoke_test_ms": 9100,
+            "data": "/var/lib/dujiang", "serving_ms": 9000, "smoke_test_ms": 9100, "ready_ms": 12_500,
             "smoke_test": "one order\ncurl https://shop", "deployed": [["shop", ["https://127.0.11.1:8080/shop/"]]],
             "demonstration": demonstration,
         }))
@@ -353,6 +355,7 @@ mod tests {
     fn summary_without_demonstration_has_projects_and_example_command() {
         let text = summary(&json!(null)).render(Paint::none(), true);
 
+        assert!(text.contains(&format!("({})", seconds(12_500))), "{text}");
         assert!(
             text.contains("/shop/") && text.contains("Try it:\ncurl https://shop"),
             "{text}"

@@ -34,7 +34,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
     )))?;
 
     unit_tables(report)?;
-    table(&Summary::HEADINGS, report.load.rows())?;
+    table(&Summary::HEADINGS, with_worst_gap(&report.load).rows())?;
 
     let measurements = report.measurements().into_iter().map(|measurement| {
         let amount = |value: f64| format!("{} {}", (value * 10.0).round() / 10.0, measurement.unit);
@@ -70,6 +70,15 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
     })?;
 
     evidence(report.evidence.as_deref()).and(status)
+}
+
+/// Gives the total the longest write gap of any unit. The gap of all units together hides an outage while any other
+/// unit still serves.
+fn with_worst_gap(load: &Summary) -> Summary {
+    let gaps = load.units.values().map(|unit| unit.longest_gap_ms);
+    let mut shown = load.clone();
+    shown.total.longest_gap_ms = gaps.fold(load.total.longest_gap_ms, f64::max);
+    shown
 }
 
 /// Prints the per-unit tables of a drill report: the writes during the fault, the moves, and what blocked an automatic
