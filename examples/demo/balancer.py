@@ -8,7 +8,7 @@ import dataclasses
 
 import flask
 
-REQUEST_HEADERS = ("Accept-Language", "Content-Type", "Cookie", "Idempotency-Key")
+REQUEST_HEADERS = ("Accept-Language", "Authorization", "Content-Type", "Cookie", "Idempotency-Key")
 # These describe one connection, or the body as it was sent on that connection (RFC 9110, section 7.6.1).
 HOP_HEADERS = {"connection", "keep-alive", "transfer-encoding", "content-length"}
 BODY_BYTES_MAX = 1 << 16

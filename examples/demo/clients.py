@@ -8,6 +8,8 @@ import time
 import urllib3
 
 MOBILE_SCOPE = "qingshen/mobile/edge"
+# With these scopes, a customer reads and pays from their own accounts.
+CUSTOMER_SCOPES = ("accounts:read", "payments:write")
 TOKEN_TTL_S = 3600
 # A gateway holds a request during a failover, so the response can take this long.
 TIMEOUT = urllib3.Timeout(connect=2, read=45)
@@ -54,14 +56,15 @@ class Cli:
                 time.sleep(1)
 
     def token(self, subject, scopes, **claims):
-        """A new access token of the bank, and its lifetime in seconds."""
-        options = [f"--claim={name}={value}" for name, value in claims.items()]
-        token = self.run("app-token", "bank", f"--subject={subject}", f"--oauth-scope={scopes}", f"--ttl={TOKEN_TTL_S}s", *options)
+        """A new access token of the bank with the list of OAuth `scopes`, and the token's lifetime in seconds."""
+        options = [f"--oauth-scope={scope}" for scope in scopes]
+        options += [f"--claim={name}={value}" for name, value in claims.items()]
+        token = self.run("app-token", "bank", f"--subject={subject}", f"--ttl={TOKEN_TTL_S}s", *options)
         return token.strip(), TOKEN_TTL_S
 
-    def customer_token(self, customer):
-        """A token that reads, and pays from, only this customer's accounts."""
-        return self.token(customer, "accounts:read,payments:write", principal_type="customer")
+    def customer_token(self, customer, scopes=CUSTOMER_SCOPES):
+        """A token whose `scopes` apply only to this customer's accounts."""
+        return self.token(customer, scopes, principal_type="customer")
 
 
 class CachedToken:

@@ -19,7 +19,7 @@ from clients import CachedToken, Refused
 DAYS = 35
 CHINA = datetime.timezone(datetime.timedelta(hours=8))
 BANK_SCOPE = "union/core/production"
-SCOPES = "accounts:read,accounts:open,customers:write,payments:write,cash:write,credit:write,catalog:write,ledger:read,business-day:write"
+SCOPES = "accounts:read accounts:open customers:write payments:write cash:write credit:write catalog:write ledger:read business-day:write".split()
 PRODUCTS = json.loads(pathlib.Path(__file__).with_name("products.json").read_text())
 # The two credit unions of examples/two-regions.yaml.
 MEMBERS = {"0001": "峨眉山农商银行", "0002": "青神农商银行"}

@@ -17,7 +17,9 @@ from authlib.oauth2.rfc6749 import AuthorizationCodeGrant, ClientMixin, InvalidR
 from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oidc.core import AuthorizationCodeMixin, OpenIDCode, UserInfo
 
-SCOPES = ["openid", "accounts:read", "payments:write"]
+from clients import CUSTOMER_SCOPES
+
+SCOPES = ["openid", *CUSTOMER_SCOPES]
 CODE_TTL_S = 60
 ID_TOKEN_TTL_S = 300
 
@@ -65,6 +67,7 @@ class Code(AuthorizationCodeMixin):
 
     user: str
     redirect_uri: str
+    scopes: list[str]
     nonce: str
     code_challenge: str
     code_challenge_method: str
@@ -74,7 +77,7 @@ class Code(AuthorizationCodeMixin):
         return self.redirect_uri
 
     def get_scope(self):
-        return " ".join(SCOPES)
+        return " ".join(self.scopes)
 
     def get_nonce(self):
         return self.nonce
@@ -98,7 +101,9 @@ def create_server(issuer, client, key, issue_token):
     class Grant(AuthorizationCodeGrant):
         def save_authorization_code(self, code, request):
             values = [request.data.get(name) for name in ("nonce", "code_challenge", "code_challenge_method")]
-            codes[code] = Code(request.user, request.redirect_uri, *values, int(time.time()))
+            requested = (request.scope or "").split()
+            granted = [scope for scope in SCOPES if scope in requested]
+            codes[code] = Code(request.user, request.redirect_uri, granted, *values, int(time.time()))
 
         def query_authorization_code(self, code, client):
             # Removing the code here lets only one of two concurrent requests redeem it.
@@ -122,7 +127,8 @@ def create_server(issuer, client, key, issue_token):
             return UserInfo(sub=user)
 
     def generate_token(user, scope, **_):
-        token, lifetime_s = issue_token(user)
+        bank_scopes = [name for name in scope.split() if name in CUSTOMER_SCOPES]
+        token, lifetime_s = issue_token(user, bank_scopes)
         return {"token_type": "Bearer", "access_token": token, "expires_in": lifetime_s, "scope": scope}
 
     server = AuthorizationServer(query_client={client.id: client}.get, save_token=lambda token, request: None)
@@ -133,7 +139,7 @@ def create_server(issuer, client, key, issue_token):
 
 
 def create_app(issuer, client, user, password, issue_token):
-    """The provider's web site. `issue_token(user)` returns an access token and its lifetime in seconds."""
+    """The provider's web site. `issue_token(user, scopes)` returns an access token and its lifetime in seconds."""
     key = JsonWebKey.generate_key("EC", "P-256", is_private=True).as_dict(is_private=True)
     server = create_server(issuer, client, key, issue_token)
     app = flask.Flask(__name__, static_folder=None)

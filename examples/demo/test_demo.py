@@ -19,6 +19,7 @@ import requests
 from werkzeug.serving import make_server
 
 import balancer
+import clients
 import history
 import provider
 from state import State
@@ -26,6 +27,9 @@ from state import State
 HERE = pathlib.Path(__file__).parent
 sys.path.append(str(HERE.parent / "mobile"))
 import sign_in
+
+with mock.patch.dict(os.environ, SERVICE_BANK_URL="http://bank.invalid", REDIS_URL="redis://cache.invalid"):
+    import app as mobile
 
 prepare = runpy.run_path(str(HERE / "run"))["prepare"]
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
@@ -124,7 +128,7 @@ class SignIn(WithDirectory):
         server = make_server("127.0.0.1", 0, None)
         self.issuer = f"http://127.0.0.1:{server.server_port}"
         client = provider.Client("mobile", "client secret", "http://localhost/mobile/callback")
-        server.app = provider.create_app(self.issuer, client, "li", "right", lambda user: (f"token of {user}", 60))
+        server.app = provider.create_app(self.issuer, client, "li", "right", self.issue_token)
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         self.addCleanup(server.shutdown)
 
@@ -140,6 +144,10 @@ class SignIn(WithDirectory):
         app.register_blueprint(sign_in.routes, url_prefix="/mobile")
         app.add_url_rule("/mobile/session", "session", lambda: flask.jsonify(sign_in.current_session()))
         self.browser = app.test_client()
+
+    def issue_token(self, user, scopes):
+        self.token_scopes = scopes
+        return f"token of {user}", 60
 
     def query(self, statement, digest, *values):
         if statement == sign_in.CREATE:
@@ -164,6 +172,19 @@ class SignIn(WithDirectory):
         self.browser.post("/mobile/sign-out")
         self.assertEqual(self.sessions, {})
 
+    def test_token_has_only_the_requested_scopes(self):
+        cases = {"openid": [], "openid accounts:read": ["accounts:read"], sign_in.SCOPES: ["accounts:read", "payments:write"]}
+        for requested, granted in cases.items():
+            with self.subTest(requested):
+                self.session_after(self.authorize(scope=requested))
+                self.assertEqual(self.token_scopes, granted)
+
+    def test_provider_refuses_a_scope_that_customers_do_not_have(self):
+        self.assertEqual(self.authorize(scope="openid cash:write").get("error"), "invalid_scope")
+
+    def test_authorization_header_does_not_break_a_sign_in(self):
+        self.assertEqual(self.browser.get("/mobile/sign-in", headers={"Authorization": "Bearer x"}).status_code, 302)
+
     def test_provider_issues_no_code_for_a_bad_request(self):
         for changes in {"password": "wrong"}, {"code_challenge_method": "plain"}, {"code_challenge": ""}, {"nonce": ""}, {"client_id": "shop"}, {"redirect_uri": "http://evil/"}:
             self.assertNotIn("code", self.authorize(**changes), changes)
@@ -187,3 +208,39 @@ class SignIn(WithDirectory):
         self.file.write_text("{}")
         self.assertIsNone(self.browser.get("/mobile/session").json)
         self.assertEqual(self.browser.get("/mobile/sign-in").location, "/mobile/#notConfigured")
+
+
+class Tokens(unittest.TestCase):
+    def test_command_asks_for_exactly_the_given_scopes(self):
+        cli = clients.Cli("dujiang", "data")
+        for scopes, expected in ([], []), (["accounts:read"], ["--oauth-scope=accounts:read"]):
+            with mock.patch.object(cli, "run") as run:
+                cli.customer_token("li", scopes)
+            self.assertEqual([option for option in run.call_args.args if "scope" in option], expected)
+
+
+class Balancer(unittest.TestCase):
+    def test_forwards_the_token_but_no_unlisted_header(self):
+        dmz = mock.Mock()
+        dmz.request.return_value = mock.Mock(data=b"", status=200, headers={})
+        site = balancer.create_app(dmz, balancer.Progress(is_done=True)).test_client()
+
+        site.get("/mobile/api/accounts/1", headers={"Authorization": "Bearer x", "X-Forwarded-For": "10.0.0.1"})
+        dmz.request.assert_called_once_with("GET", "/mobile/api/accounts/1", {"Authorization": "Bearer x"}, None)
+
+
+class MobileApi(unittest.TestCase):
+    def setUp(self):
+        self.enterContext(mock.patch("builtins.print"))
+        self.phone = mobile.app.test_client()
+        self.headers = {"Authorization": "Bearer x", "Content-Type": "application/json"}
+
+    def test_malformed_transfer_is_a_bad_request(self):
+        for body in "[" * 4000, "[" * 5000, '{"a":' * 2000, "9" * 5000, b"\xff", "", "null", '{"to": 1}':
+            with self.subTest(start=body[:8], length=len(body)):
+                response = self.phone.post(f"/mobile/api/accounts/{'0' * 18}/transfers", data=body, headers=self.headers)
+                self.assertEqual(response.status_code, 400)
+
+    def test_customer_overview_does_not_ask_for_the_token_that_was_sent(self):
+        response = self.phone.get("/mobile/api/customer", headers=self.headers)
+        self.assertEqual((response.status_code, response.json["code"]), (400, "request.invalid"))

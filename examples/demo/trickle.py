@@ -8,8 +8,9 @@ import uuid
 from clients import CachedToken
 from history import CUSTOMERS, VISITOR
 
-# Chosen so that the whole demonstration needs less than a tenth of a core in a debug build.
-INTERVAL_S = 2
+# Payments cost the platform CPU time, and the demonstration should add less than a tenth of a core. But the longest pause,
+# 1.5 intervals, must stay below the 5 s over which the console averages its request rate, or that rate would drop to zero.
+INTERVAL_S = 3
 NARRATIVES = ["早餐 Breakfast", "蔬菜 Vegetables", "茶叶 Tea", "水果 Fruit", "车费 Fare"]
 
 

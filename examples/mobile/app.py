@@ -153,6 +153,9 @@ def page():
 @app.get("/mobile/api/customer")
 def get_customer():
     """Everything that the signed-in customer holds."""
+    if "Authorization" in flask.request.headers:
+        raise Problem(400, "request.invalid", "only a signed-in browser can read this; with a token, read /mobile/api/accounts/ACCOUNT")
+
     customer = read_bank(f"customers/{quote(session()['customer'], safe='')}")
     holdings = {"name": customer["name"], "accounts": [], "deposits": [], "loans": []}
     for account in customer["accounts"]:
@@ -199,8 +202,12 @@ def get_statement(account):
 
 @app.post("/mobile/api/accounts/<account>/transfers")
 def transfer(account):
-    # Requiring JSON keeps a form on another site from posting here with the customer's cookie.
-    body = flask.request.get_json()
+    try:
+        # Requiring JSON keeps a form on another site from posting here with the customer's cookie.
+        body = flask.request.get_json()
+    except RecursionError as error:
+        raise Problem(400, "request.invalid", "the JSON is nested too deeply; send one object of strings") from error
+
     fields = {"text": "", "name": ""} | body if isinstance(body, dict) else {}
     if not all(isinstance(fields.get(name), str) for name in ("to", "amount", "currency", "text", "name")):
         raise Problem(400, "request.invalid", "send a JSON object with the strings to, amount and currency, and optionally text and name")

@@ -53,7 +53,8 @@ class Cookie(SecureCookieSessionInterface):
 
     def open_session(self, app, request):
         # Probes and native apps have no session, and need not read the settings.
-        if request.path == "/health" or "Authorization" in request.headers:
+        is_native_app = request.path.startswith("/mobile/api/") and "Authorization" in request.headers
+        if request.path == "/health" or is_native_app:
             return None
         return super().open_session(app, request)
 
