@@ -132,6 +132,7 @@ impl ServerState {
         });
         trust.grant_capabilities(&mut extensions)?;
 
+        deleted_users.read_log(&*store).await?;
         let cluster =
             Cluster::load(store, election_store, &audited, name, kinds, extensions).await?;
         deleted_users.refresh(&cluster).await?;

@@ -1,9 +1,11 @@
-//! Finds the users that version 0.1 deleted, so that their certificates do not pass as break-glass certificates (ADR
-//! 0137).
+//! Finds the users that version 0.1 deleted, so that their credentials and requests do not pass for a break-glass
+//! certificate holder's (ADR 0137).
 //!
 //! Version 0.1 keeps no record of a deleted user, but commits an audit entry together with the deletion. Each server
 //! reads the audit log in the store before it serves requests. It then follows the log, because another server may still
-//! run version 0.1. The result is kept in memory, so that certificates also work while the store is unavailable.
+//! run version 0.1. For each deletion, the server writes the record that this version would have written, which all
+//! checks of credentials and requests consult. Certificates are also checked against the findings in memory, which
+//! cover the gaps in the log and the time until the next read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -18,7 +20,7 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::Periodic;
 use dujiang_control_core::{Cluster, UnfencedStore, codec};
 use dujiang_service::lock;
-use dujiang_store::{Result, Store};
+use dujiang_store::{Result, Store, Txn};
 use jiff::Timestamp;
 
 use crate::audit_history::COLLECTION;
@@ -56,7 +58,9 @@ impl DeletedUsers {
         Ok(())
     }
 
-    async fn read_log(&self, store: &dyn Store) -> Result<()> {
+    /// Reads the new audit entries, and records the deletions among them in `store`. A server calls this before it
+    /// fills its cache, so that the first request already sees the records.
+    pub(crate) async fn read_log(&self, store: &dyn Store) -> Result<()> {
         let known = lock(&self.0).seq;
         let head = codec::read::<Head>(store, HEAD_KEY).await?;
         let newest = head.map_or(0, |head| head.value.seq);
@@ -70,21 +74,24 @@ impl DeletedUsers {
             entries.extend(store.list(PREFIX).await?.entries);
         }
 
-        let mut findings = lock(&self.0);
         for (index, stored) in entries.iter().enumerate() {
             let Ok(decoded) = codec::decode::<Entry>(stored) else {
-                findings.unknown_until = Some(Timestamp::now());
+                lock(&self.0).unknown_until = Some(Timestamp::now());
                 continue;
             };
 
             let entry = decoded.value;
             if index == 0 && entry.seq > known + 1 && entries.len() >= FULL_LOG_ENTRIES {
+                let mut findings = lock(&self.0);
                 findings.unknown_until = findings.unknown_until.max(Some(entry.at));
             }
-            findings.note_deletions(&entry);
+            for name in unrecorded_deletions(&entry) {
+                lock(&self.0).note_deletion(name, entry.at);
+                record(store, name, entry.at).await?;
+            }
         }
 
-        findings.seq = newest;
+        lock(&self.0).seq = newest;
         Ok(())
     }
 
@@ -114,22 +121,35 @@ impl DeletedUsers {
 }
 
 impl Findings {
-    /// Remembers each user whose account has an old value in `entry`, but no new value.
-    fn note_deletions(&mut self, entry: &Entry) {
-        let Some(before) = entry.before.as_object() else {
-            return;
-        };
-
-        for changed in before.keys() {
-            if let Some(name) = changed.strip_prefix(users::PREFIX)
-                && entry.after.get(changed).is_none()
-                && member::tenant_of(name).is_none()
-            {
-                let latest = self.deleted_at.entry(name.to_owned()).or_insert(entry.at);
-                *latest = entry.at.max(*latest);
-            }
-        }
+    fn note_deletion(&mut self, name: &str, at: Timestamp) {
+        let latest = self.deleted_at.entry(name.to_owned()).or_insert(at);
+        *latest = at.max(*latest);
     }
+}
+
+/// The names of the platform's users whose accounts `entry` deletes without writing a record of the deletion.
+fn unrecorded_deletions(entry: &Entry) -> Vec<&str> {
+    let is_written = |key: String| entry.after.get(key).is_some();
+    let changed = entry.before.as_object().into_iter().flatten();
+    changed
+        .filter_map(|(key, _)| key.strip_prefix(users::PREFIX))
+        .filter(|name| member::tenant_of(name).is_none() && !is_written(users::key(name)))
+        .filter(|name| !is_written(format!("{}{name}", persons::DELETED_PREFIX)))
+        .collect()
+}
+
+/// Writes the record that the user `name` was deleted at `deleted_at`, unless the store already has a revocation from
+/// that time or later. The deletion's own audit entry explains the write.
+async fn record(store: &dyn Store, name: &str, deleted_at: Timestamp) -> Result<()> {
+    let person = persons::read(store, name).await?;
+    // A restore can bring a deleted account back. That account is older than the deletion, and is valid.
+    let is_restored = person.has(|account| account.created_at <= deleted_at);
+    if is_restored || person.revoked_at >= Some(deleted_at) {
+        return Ok(());
+    }
+
+    let txn = persons::record_deletion(store, Txn::new(), name, deleted_at).await?;
+    store.transact(txn).await.map(drop)
 }
 
 /// The job with which every server follows the audit log.
@@ -149,7 +169,7 @@ mod tests {
     use dujiang_access::Action;
     use dujiang_access::audit::{AuditEvent, AuthMethod};
     use dujiang_access::person::{AccessEnded, BREAK_GLASS_LIFETIME};
-    use dujiang_store::{RedbStore, Txn};
+    use dujiang_store::RedbStore;
     use serde_json::{Value, json};
 
     use super::*;
@@ -203,6 +223,14 @@ mod tests {
         assert_eq!(role_count("li", 100), revoked("li"));
         assert_eq!(role_count("li", 300), Ok(3));
         assert_eq!(role_count("wang", 100), Ok(3));
+
+        // Requests, join tokens and database certificates are checked against the store's records alone.
+        let li = persons::read(log.store(), "li").await.unwrap();
+        let ended = Err(AccessEnded::Revoked("li".to_owned()));
+        assert_eq!(li.check_request(at(100)), ended);
+        assert_eq!(li.check_creator(at(100)), ended);
+        let wang = persons::read(log.store(), "wang").await.unwrap();
+        assert_eq!(wang.check_request(at(100)), Ok(()));
 
         // During the upgrade, an old server deletes Wang.
         audit_change(&log, "wang", json!({})).await;
