@@ -436,7 +436,11 @@ impl<'b> DepositAudit<'_, 'b> {
         );
 
         // After a recomputation, a later payment corrects an earlier payment, so only the totals can agree.
-        let was_below_zero = tiers.iter().any(|tier| rates.was_below_zero(&tier.rate));
+        let was_below_zero = tiers
+            .iter()
+            .map(|tier| &tier.rate)
+            .chain(&self.deposit.terms.overdraft)
+            .any(|rate| rates.was_below_zero(rate));
         if !backdated && !self.was_set_aside && !was_below_zero {
             // Closure on the day after a settlement produces two payments with the same date.
             let mut due: BTreeMap<Date, i128> = BTreeMap::new();

@@ -21,10 +21,12 @@ const WAIVABLE: &str = "
 const LAST_INTEREST_WAIVER: &str =
     "SELECT max(day) AS day FROM waivers WHERE account = $1 AND charge = 'overdraft_interest'";
 /// Selects a row if the overdraft interest of the account `$1` may still change. That is so if a back-valued entry
-/// awaits the next end of day, or if a set-aside deposit will pay into the account late.
+/// awaits the next end of day, if version 0.1 was the last to accrue the account, or if a set-aside deposit will pay
+/// into the account late.
 const PENDING_CORRECTIONS: &str = "
     SELECT FROM entries WHERE account = $1 AND value_day < booking_day
         AND booking_day >= (SELECT until FROM deposit_state WHERE account = $1)
+    UNION ALL SELECT FROM deposit_state WHERE account = $1 AND floored_until IS DISTINCT FROM until
     UNION ALL SELECT FROM payees JOIN skipped_accounts USING (account) WHERE paid_to = $1 LIMIT 1";
 
 /// Records that `minor` minor units of a charge, such as fees or penalty interest, were waived on the account on `day`.
@@ -45,7 +47,7 @@ pub(crate) async fn record(
 }
 
 /// Returns how much of a locked current account's fees or overdraft interest can still be waived, in minor units: the
-/// total charged minus earlier waivers. Rejected for overdraft interest while a back-valued posting may still change
+/// total charged minus earlier waivers. Rejected for overdraft interest while a recomputation may still change
 /// that interest.
 pub(crate) async fn waivable_minor(
     tx: &Transaction,
@@ -56,7 +58,7 @@ pub(crate) async fn waivable_minor(
     if charge == Charge::OverdraftInterest
         && tx.query_opt(PENDING_CORRECTIONS, &[&name]).await?.is_some()
     {
-        let detail = "a back-valued posting may change the account's overdraft interest; retry after the next end of day";
+        let detail = "a back-valued posting or an upgrade may change the account's overdraft interest; retry after the next end of day";
         return Err(Failure::rejected(BankCode::DayRejected, detail));
     }
 

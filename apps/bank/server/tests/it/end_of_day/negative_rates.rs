@@ -4,9 +4,11 @@ use jiff::civil::{Date, date};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
+use super::loan_servicing::by_two_officers;
 use super::set_aside::{await_gauge, damage, repair};
 use super::teller::Teller;
 use super::{launch_product, until_open};
+use crate::officers::staff;
 use crate::support::{ApiResponse, World, amount, fresh_key};
 
 fn current(rate: &Value, fixing: &str) -> Value {
@@ -188,8 +190,23 @@ async fn negative_interest_that_was_settled_after_the_migration_is_refunded() {
     until_open_in_version_0_1(&world, &admin, date(2026, 3, 21)).await;
     assert_eq!(world.balance(&account).await, 1_000_000 - 40);
 
+    staff(&world).await;
+
+    // The refund can also reduce overdraft interest, so a waiver before the refund could pay that interest twice.
+    let awaits_refund = async || {
+        let waiver = json!({"charge": "overdraft_interest", "amount": amount(1), "text": "flood"});
+        let refusal = by_two_officers(&world, &account, "waivers", waiver).await;
+        assert_eq!(refusal.status, 409, "{refusal:?}");
+        refusal
+            .body
+            .to_string()
+            .contains("after the next end of day")
+    };
+    assert!(awaits_refund().await);
+
     set_floor(&admin, "2026-03-20").await;
     until_open(&world, &admin, date(2026, 3, 23)).await;
+    assert!(!awaits_refund().await);
     assert_eq!(world.balance(&account).await, 1_000_000);
     assert_clean_audit(&world).await;
 }
