@@ -48,7 +48,8 @@ pub fn extensions() -> Extensions {
 
     let everywhere = |name| Settings::new(name).on_every_server();
     extensions.controller(everywhere("audit-summary"), tasks::flush_audit_summaries);
-    extensions.controller(everywhere("deleted-users"), deleted_users::follow);
+    let deletions = everywhere("deleted-users").backoff_max(deleted_users::INTERVAL);
+    extensions.controller(deletions, deleted_users::follow);
     extensions.controller(everywhere("store-size"), store_size::monitor);
     extensions.controller(everywhere(status::PUBLISHER), |_| status::Publisher);
     extensions.controller(Settings::new("garbage-collector"), |_| GarbageCollector);

@@ -20,12 +20,12 @@ use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::controller::Periodic;
 use dujiang_control_core::{Cluster, UnfencedStore, codec};
 use dujiang_service::lock;
-use dujiang_store::{Result, Store, Txn};
+use dujiang_store::{Error, Result, Store, Txn};
 use jiff::Timestamp;
 
 use crate::audit_history::COLLECTION;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of new audit entries that are read one by one. For more entries, the whole log is listed.
 const SINGLE_READS_MAX: u64 = 1_000;
 /// With at least this many audit entries in the store, older entries may have left the store before their time.
@@ -62,17 +62,7 @@ impl DeletedUsers {
     /// fills its cache, so that the first request already sees the records.
     pub(crate) async fn read_log(&self, store: &dyn Store) -> Result<()> {
         let known = lock(&self.0).seq;
-        let head = codec::read::<Head>(store, HEAD_KEY).await?;
-        let newest = head.map_or(0, |head| head.value.seq);
-
-        let mut entries = Vec::new();
-        if known > 0 && (known..=known + SINGLE_READS_MAX).contains(&newest) {
-            for seq in known + 1..=newest {
-                entries.extend(store.get(&key(seq)).await?);
-            }
-        } else if newest > 0 {
-            entries.extend(store.list(PREFIX).await?.entries);
-        }
+        let (entries, mut read_through) = entries_after(store, known).await?;
 
         for (index, stored) in entries.iter().enumerate() {
             let Ok(decoded) = codec::decode::<Entry>(stored) else {
@@ -87,11 +77,16 @@ impl DeletedUsers {
             }
             for name in unrecorded_deletions(&entry) {
                 lock(&self.0).note_deletion(name, entry.at);
-                record(store, name, entry.at).await?;
+
+                // A full store must not keep the server from starting, because only a running server can compact it.
+                if let Err(error) = record(store, name, entry.at).await {
+                    tracing::warn!(%error, user = name, "cannot record a deleted user; retrying");
+                    read_through = known;
+                }
             }
         }
 
-        lock(&self.0).seq = newest;
+        lock(&self.0).seq = read_through;
         Ok(())
     }
 
@@ -125,6 +120,28 @@ impl Findings {
         let latest = self.deleted_at.entry(name.to_owned()).or_insert(at);
         *latest = at.max(*latest);
     }
+}
+
+/// Reads the audit entries after the sequence number `known`, and possibly older ones. Also returns the sequence number
+/// after which the next read starts.
+async fn entries_after(store: &dyn Store, known: u64) -> Result<(Vec<dujiang_store::Entry>, u64)> {
+    let newest = match codec::read::<Head>(store, HEAD_KEY).await {
+        Ok(head) => head.map_or(0, |head| head.value.seq),
+        // The server must start even if the newest sequence number is damaged, so that an operator can inspect the log.
+        Err(Error::Corrupt { .. }) => return Ok((store.list(PREFIX).await?.entries, known)),
+        Err(error) => return Err(error),
+    };
+
+    let mut entries = Vec::new();
+    if known > 0 && (known..=known + SINGLE_READS_MAX).contains(&newest) {
+        for seq in known + 1..=newest {
+            entries.extend(store.get(&key(seq)).await?);
+        }
+    } else if newest > 0 {
+        entries.extend(store.list(PREFIX).await?.entries);
+    }
+
+    Ok((entries, newest))
 }
 
 /// The names of the platform's users whose accounts `entry` deletes without writing a record of the deletion.
