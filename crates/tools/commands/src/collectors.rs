@@ -10,11 +10,15 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Returns a builder for a GET request that may have to wait for a collector.
 ///
-/// First selects a control server that responds, so that a frozen server does not use up the long timeout. Fails if no
-/// control server responds.
+/// If there are several control servers, first selects one that responds, so that a frozen server does not use up the
+/// long timeout. Fails if none of them responds.
 pub(crate) async fn read(client: &Client, path: &str) -> Result<Request, Error> {
-    match client.request(Method::GET, "/healthz").send().await {
-        Err(error) if error.status().is_none() => Err(error),
-        _ => Ok(client.request(Method::GET, path).timeout(TIMEOUT)),
+    if client.endpoints().len() > 1
+        && let Err(error) = client.request(Method::GET, "/healthz").send().await
+        && error.status().is_none()
+    {
+        return Err(error);
     }
+
+    Ok(client.request(Method::GET, path).timeout(TIMEOUT))
 }

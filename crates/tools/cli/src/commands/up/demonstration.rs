@@ -174,7 +174,7 @@ pub(super) async fn keep_running(
             Ok(true) => "the demonstration had stopped, and was restarted".to_owned(),
             Err(failure) => format!("cannot restart the demonstration: {failure}"),
         };
-        tracing::warn!("{note}");
+        tracing::warn!(%note, "tried to restart the demonstration");
         output.note(&note);
     }
 }
