@@ -39,8 +39,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// Deadline for any condition that a test waits for.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The values of N for the loopback networks `127.N.0.0/16` that tests may use. Lower values are reserved for the
-/// examples.
-const SECOND_OCTETS: std::ops::Range<u16> = 64..250;
+/// examples, and for Alertmanager, which also listens in the network `127.(N ^ 128).0.0/16`.
+const SECOND_OCTETS: std::ops::Range<u16> = 192..250;
 /// A listener on this port of a network's first address claims the network for one test.
 const CLAIM_PORT: u16 = 6_999;
 const ACCOUNTS: u32 = 60;
