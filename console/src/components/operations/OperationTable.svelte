@@ -36,5 +36,9 @@
     div :global(tr > :nth-last-child(-n + 2)) {
       display: none;
     }
+    /* A title can contain a long scope, such as qingshen/mobile/edge, which has no place for a line break. */
+    td:first-child {
+      overflow-wrap: anywhere;
+    }
   }
 </style>

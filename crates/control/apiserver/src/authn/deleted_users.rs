@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(role_count("wang", 100), revoked("wang"));
         assert_eq!(role_count("root", 100), Ok(3));
 
-        // An unreadable entry could be the deletion of anybody.
+        // An unreadable entry could be the deletion of any user.
         audit_change(&log, "zhao", json!({})).await;
         let damage = Txn::new().put(key(4), codec::encode(&0).unwrap());
         let outcome = log.store().transact(damage).await.unwrap();
