@@ -11,7 +11,7 @@ BENCHMARKS = {
     "transfers": Benchmark(
         "Single transfers per second, against pgbench", partial(ledger.transfers, SINGLE), at_least(1.2), Size(100_000)
     ),
-    # The seed takes most of the ten minutes, so the samples are short.
+    # Opening the accounts takes minutes, so the samples are short.
     "transfers-million": Benchmark(
         "Single transfers per second among a million accounts, against pgbench",
         partial(ledger.transfers, SINGLE),
@@ -42,9 +42,9 @@ BENCHMARKS = {
         "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.333), Size(100_000)
     ),
     "major-upgrade": Benchmark(
-        "Write gap in seconds of a major upgrade, against pg_upgrade --link", cutovers.major_upgrade, at_most(1), Size(30_000, seconds=3)
+        "Write gap in seconds of a major upgrade, against pg_upgrade --link", cutovers.major_upgrade, at_most(1), Size(10_000, seconds=3)
     ),
-    "restore": Benchmark("Seconds to restore a unit, against pgBackRest", restore.restore, at_most(1.2), Size(200_000)),
+    "restore": Benchmark("Seconds to restore a unit, against pgBackRest", restore.restore, at_most(1.2), Size(100_000)),
     "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1), Size(0)),
     "database-endpoint": Benchmark(
         "Reads per second through the sidecar, against PgBouncer", traffic.database_endpoint, at_least(0.9), Size(100_000, seconds=5)

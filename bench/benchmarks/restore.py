@@ -15,8 +15,8 @@ def restore(size):
     with Bank(size.accounts) as bank:
         bank.run("db", "backup", UNIT, "--full")
         bank.sample_transfers(SINGLE, size.seconds)
-        # Returns when the WAL of the transfers is archived, so that every sample replays all of it.
-        bank.run("db", "verify", UNIT)
+        # Every sample must replay all WAL of the transfers.
+        bank.wait_for_archive()
 
         def sample_ours():
             with CpuTimer(bank.data) as timer:

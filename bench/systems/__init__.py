@@ -12,10 +12,10 @@ def postgres_bin():
     return max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
 
 
-def wait_until(description, condition, timeout_s=READY_S):
+def wait_until(description, condition, timeout_s=READY_S, interval_s=0.1):
     """Polls until `condition` returns a true value. Raises TimeoutError with `description`, such as "the server starts"."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {timeout_s} s until {description}")
-        time.sleep(0.1)
+        time.sleep(interval_s)

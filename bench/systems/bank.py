@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from ..comparison import accounts_in
 from ..cpu import CpuTimer
-from . import wait_until
+from . import bulk_accounts, wait_until
 from .dujiang import Dujiang
 
 # The load generator's workloads, with the number of connections at which each reaches its peak.
@@ -20,8 +20,11 @@ BULK = ("bulk", 6)
 BACKGROUND_S_MAX = 1800
 # The time that the clients of a background load get to connect.
 CONNECTING_S = 3
-# More than this many WAL segments of a unit waiting to be archived are a backlog.
-UNARCHIVED_MAX = 4
+# `dujiang-bank seed` takes a minute for this many accounts. A larger bank gets `TEMPLATE_ACCOUNTS` from it, and the rest in bulk.
+SEEDED_MAX = 100_000
+TEMPLATE_ACCOUNTS = 10_000
+# The pause between two queries that wait for background work, which needs the CPUs.
+BACKGROUND_POLL_S = 1
 # The settings that the peer copies from a unit's primary.
 SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
             "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
@@ -33,6 +36,13 @@ CREDITS = """SELECT count(*) FROM postings
     WHERE kind IN ('transfer', 'transfer_in') AND created_at BETWEEN to_timestamp(:start) AND to_timestamp(:end)"""
 DATABASE_BYTES = "SELECT pg_database_size(current_database())"
 WAL_BYTES = "SELECT pg_current_wal_lsn() - '0/0'"
+SWITCH_WAL = "SELECT pg_switch_wal() - '0/0'"
+# 1 if the archive and both standbys have reached the WAL byte :position. The agent advances the slot as it archives.
+HAS_WAL_SPREAD = """SELECT (count(*) = 3)::integer FROM (
+    SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = '_archive' UNION ALL SELECT replay_lsn FROM pg_stat_replication
+    ) AS followers (lsn) WHERE lsn - '0/0' >= :position"""
+# The bank's general ledger job sums only whole chunks of 10,000 entry numbers.
+UNAGGREGATED_CHUNKS = "SELECT greatest((SELECT max(entry) FROM entries) - aggregated_through, 0) / 10000 FROM business_day"
 
 
 class Bank(Dujiang):
@@ -49,18 +59,26 @@ class Bank(Dujiang):
         units = self.units()
         self._homes = {name: view["unit"]["status"]["home"] for name, view in units.items()}
         started_at = time.monotonic()
-        self._open_accounts(units)
+        slots = {name: _slot_range(view) for name, view in units.items()}
+        if self._accounts <= SEEDED_MAX:
+            self._seed(self._accounts, slots)
+        else:
+            self._seed(TEMPLATE_ACCOUNTS, slots)
+            self._add_in_bulk(self._accounts - self._count_accounts(self._homes), slots)
         print(f"seeded {self._accounts:,} accounts in {time.monotonic() - started_at:.0f} s", flush=True)
 
-        # Finishes the vacuuming and archiving that the seed has left.
+        # Finishes the background work that the seed has left.
         self._query("VACUUM ANALYZE")
-        wait_until("the WAL of the seed is archived", lambda: self._unarchived() <= UNARCHIVED_MAX * len(self._homes), BACKGROUND_S_MAX)
+        wait_until("the general ledger has summed the seed", lambda: self._query(UNAGGREGATED_CHUNKS) == 0, interval_s=BACKGROUND_POLL_S)
+        self.wait_for_archive()
+        self.wait_healthy()
+        print(f"settled after {time.monotonic() - started_at:.0f} s", flush=True)
 
-    def _open_accounts(self, units):
-        """Seeds the accounts, and writes their numbers to one file per unit."""
+    def _seed(self, accounts, slots):
+        """Seeds a sample bank with that many accounts, and writes their numbers to one file per unit."""
         def seed(home):
             directory = self.data / "dc" / home
-            command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(self._accounts)]
+            command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts)]
             command += ["--secret", directory / "keyring.json", "--units", directory / "units.json"]
             command += ["--identity", directory / "identity" / "application-bank.pem"]
             return subprocess.check_output(command, text=True, env=os.environ | {"RUST_LOG": "error"})
@@ -68,8 +86,25 @@ class Bank(Dujiang):
         with ThreadPoolExecutor() as pool:
             numbers = "".join(pool.map(seed, set(self._homes.values()))).splitlines(keepends=True)
         for unit in self._homes:
-            first, last = map(int, units[unit]["unit"]["spec"]["slots"][0].split("-"))
-            self._numbers(unit).write_text("".join(number for number in numbers if first <= int(number[:5]) <= last))
+            self._numbers(unit).write_text("".join(number for number in numbers if int(number[:5]) in slots[unit]))
+
+    def _add_in_bulk(self, accounts, slots):
+        """Spreads that many more accounts evenly over the units, and appends their numbers to the units' files."""
+        def add(index, unit):
+            count = len(range(index, accounts, len(slots)))
+            first_serial = self._query(bulk_accounts.reserve_serials(count), [unit])
+            added = bulk_accounts.generate(slots[unit], first_serial, count)
+            opened = self._query(bulk_accounts.script(added), [unit])
+            if opened != count:
+                raise RuntimeError(f"{unit} has opened {opened} accounts instead of {count}")
+            with self._numbers(unit).open("a") as file:
+                file.writelines(f"{number}\n" for _, number in added)
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(add, range(len(slots)), slots))
+
+    def _count_accounts(self, units):
+        return sum(len(self._numbers(unit).read_text().splitlines()) for unit in units)
 
     def _numbers(self, unit):
         return self.directory / f"accounts-{unit}"
@@ -77,8 +112,12 @@ class Bank(Dujiang):
     def _unit_directory(self, unit):
         return self.data / "dc" / self._homes[unit] / "units" / unit
 
-    def _unarchived(self):
-        return sum(len(list(self._unit_directory(unit).glob("pgdata/pg_wal/archive_status/*.ready"))) for unit in self._homes)
+    def wait_for_archive(self):
+        """Waits until all WAL so far is archived, and replayed by the standbys. Every unit must be at its original home."""
+        positions = {unit: self._query(SWITCH_WAL, [unit]) for unit in self._homes}
+        for unit, position in positions.items():
+            wait_until(f"the WAL of {unit} is archived and replayed", lambda: self._query(HAS_WAL_SPREAD, [unit], position=position),
+                       interval_s=BACKGROUND_POLL_S)
 
     def _query(self, sql, units=None, **variables):
         """Runs `sql` as the superuser at the original home of each unit, and returns the sum of the integers that it prints."""
@@ -89,7 +128,7 @@ class Bank(Dujiang):
             password = json.loads((host / "keyring.json").read_text())["passwords"][unit]["dujiang"][0]["value"]
             environment = {**os.environ, "PGHOST": lock_file[5], "PGPORT": lock_file[3], "PGUSER": "dujiang", "PGDATABASE": "bank",
                            "PGPASSWORD": password, "PGSSLCERT": identity, "PGSSLKEY": identity,
-                           "PGOPTIONS": "-c search_path=public -c statement_timeout=0 -c jit=off"}
+                           "PGOPTIONS": "-c search_path=public -c statement_timeout=0 -c lock_timeout=0 -c jit=off"}
             command = ["psql", "-XAtq", "--set=ON_ERROR_STOP=1", *(f"--set={name}={value}" for name, value in variables.items())]
             return subprocess.check_output(command, input=sql, env=environment, text=True)
 
@@ -105,8 +144,7 @@ class Bank(Dujiang):
     def describe_data(self, unit=None):
         """The seeded accounts and the size of the primaries, of one unit or of all."""
         units = [unit] if unit else list(self._homes)
-        accounts = sum(len(self._numbers(name).read_text().splitlines()) for name in units)
-        return accounts_in(accounts, self._query(DATABASE_BYTES, units))
+        return accounts_in(self._count_accounts(units), self._query(DATABASE_BYTES, units))
 
     def _saturate(self, workload, seconds, *rate):
         kind, connections = workload
@@ -159,3 +197,9 @@ class Bank(Dujiang):
                     raise RuntimeError("the load generator ended early")
             finally:
                 client.kill()
+
+
+def _slot_range(view):
+    """The slots of a unit of the example, which form one range."""
+    first, last = map(int, view["unit"]["spec"]["slots"][0].split("-"))
+    return range(first, last + 1)

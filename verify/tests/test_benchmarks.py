@@ -4,10 +4,12 @@ import contextlib
 import io
 import itertools
 import unittest
+import zlib
 
 from bench import ROOT, harness
 from bench.benchmarks import BENCHMARKS
 from bench.comparison import MET, MISSED, UNDECIDED, Comparison, Sample, Series, alternate, at_least, at_most, duration, number
+from bench.systems import bulk_accounts
 from verify import measurements
 from verify.catalog import Catalog
 
@@ -18,6 +20,18 @@ def series(values):
 
 def compare(ours, peer, target=at_least(1)):
     return Comparison(series(ours), series(peer), target)
+
+
+class BulkAccounts(unittest.TestCase):
+    def test_check_digit_matches_the_example_of_iso_7064(self):
+        self.assertEqual(bulk_accounts.check_digit("0794"), 5)
+
+    def test_accounts_are_distinct_and_in_the_slot_of_their_customer(self):
+        accounts = bulk_accounts.generate(range(100, 200), 7, 51)
+        self.assertEqual([int(number[5:17]) for _, number in accounts], list(range(7, 58)))
+        for customer, number in accounts:
+            self.assertIn(int(number[:5]), range(100, 200))
+            self.assertEqual(int(number[:5]), zlib.crc32(customer.encode()) % 16384)
 
 
 class Statistics(unittest.TestCase):

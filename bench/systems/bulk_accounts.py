@@ -1,0 +1,110 @@
+"""Adds plain current accounts to a seeded unit by set-based SQL, several times faster than `dujiang-bank seed`.
+
+Each new account copies the branch, the product and the opening deposit of a personal account of the seed. Its customer is registered by
+name only, and it has no payments. The ledger's triggers stay enabled, so they check each posting and compute each balance.
+"""
+
+import itertools
+import zlib
+
+SLOTS = 16384
+ACCOUNTS_PER_CUSTOMER = 2
+# Accounts per transaction; both accounts of a customer must be in one.
+# The bank's general ledger job waits for open transactions, and then pauses for nine times as long.
+BATCH = 2000
+
+PREPARE = f"""
+-- As in the seed, half of each page stays free for the updates of balances.
+ALTER TABLE accounts SET (fillfactor = 50);
+
+CREATE TEMPORARY TABLE templates AS
+SELECT row_number() OVER () - 1 AS number, member, branch, product, product_version, blocks,
+    deposit.amount_minor, deposit.text, cash.account AS cash_account, cash.gl AS cash_gl, cash.default_gl AS cash_default_gl, credit.default_gl
+FROM postings AS deposit
+JOIN accounts USING (account)
+JOIN entries AS cash ON cash.entry = deposit.first_entry
+JOIN entries AS credit ON credit.entry = deposit.last_entry
+WHERE deposit.kind = 'deposit' AND product = 'personal-current'
+LIMIT 500;
+ANALYZE templates;
+
+CREATE FUNCTION pg_temp.open_accounts(holders text[], numbers text[]) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    today CONSTANT date := booking_day();
+    template_count CONSTANT bigint := (SELECT count(*) FROM templates);
+    -- The first half of a version 7 UUID. The account number provides the rest.
+    id_prefix CONSTANT text := lpad(to_hex((extract(epoch FROM now()) * 1000)::bigint), 12, '0') || '70008';
+    opened bigint;
+BEGIN
+    INSERT INTO customers (customer, name) SELECT DISTINCT unnest(holders), 'Sample';
+
+    INSERT INTO accounts (account, customer, currency, limit_minor, member, branch, product, product_version, blocks, opened_on)
+    SELECT account, customer, 'CNY', 0, member, branch, product, product_version, blocks, today
+    FROM unnest(holders, numbers) WITH ORDINALITY AS added (customer, account, place)
+    JOIN templates ON number = (place - 1) / {ACCOUNTS_PER_CUSTOMER} % template_count;
+    GET DIAGNOSTICS opened = ROW_COUNT;
+
+    WITH deposits AS MATERIALIZED (
+        SELECT (id_prefix || lpad(to_hex(account::bigint), 15, '0'))::uuid AS posting, account, templates.*,
+            nextval('entry_number') AS first_entry, nextval('entry_number') AS last_entry
+        FROM unnest(numbers) WITH ORDINALITY AS added (account, place)
+        JOIN templates ON number = (place - 1) / {ACCOUNTS_PER_CUSTOMER} % template_count
+    ), posted AS (
+        INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text, idempotency_key,
+            booking_day, value_day, first_entry, last_entry)
+        SELECT posting, 'deposit', 'completed', account, amount_minor, 'CNY', text, 'seed-' || account || '-0',
+            today, today, first_entry, last_entry
+        FROM deposits
+    )
+    INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
+    SELECT leg.entry, posting, today, leg.account, leg.amount_minor, 'CNY', leg.balance_after, today, leg.gl, leg.default_gl
+    FROM deposits, LATERAL (VALUES
+        (first_entry, cash_account, -amount_minor, NULL, cash_gl, cash_default_gl),
+        (last_entry, account, amount_minor, amount_minor, NULL, default_gl)
+    ) AS leg (entry, account, amount_minor, balance_after, gl, default_gl);
+
+    RETURN opened;
+END
+$$;
+"""
+FINISH = "ALTER TABLE accounts SET (fillfactor = 100);"
+
+
+def reserve_serials(count):
+    """SQL that reserves `count` serial numbers of accounts, and prints the first."""
+    return f"SELECT setval('account_serial', nextval('account_serial') + {count}) - {count}"
+
+
+def generate(slots, first_serial, count):
+    """Returns `count` pairs of a customer and an account number in the range `slots`, in the order of the account numbers."""
+    names = (f"bulk-{number}" for number in itertools.count())
+    holders = ((slot, name) for name in names if (slot := zlib.crc32(name.encode()) % SLOTS) in slots)
+    # Sorted rows fill the indexes in order, which needs far less cache and WAL.
+    holders = sorted(itertools.islice(holders, -(-count // ACCOUNTS_PER_CUSTOMER)))
+
+    owners = (holder for holder in holders for _ in range(ACCOUNTS_PER_CUSTOMER))
+    serials = range(first_serial, first_serial + count)
+    return [(name, account_number(slot, serial)) for (slot, name), serial in zip(owners, serials)]
+
+
+def account_number(slot, serial):
+    """Five digits of the slot, twelve of the serial number, and a check digit."""
+    body = f"{slot:05}{serial:012}"
+    return f"{body}{check_digit(body)}"
+
+
+def check_digit(digits):
+    """ISO/IEC 7064 MOD 11,10."""
+    remainder = 10
+    for digit in map(int, digits):
+        remainder = ((digit + remainder) % 10 or 10) * 2 % 11
+    return (11 - remainder) % 10
+
+
+def script(accounts):
+    """The psql script that opens the `accounts` of `generate`. It prints the number of accounts of each transaction."""
+    statements = [PREPARE]
+    for start in range(0, len(accounts), BATCH):
+        holders, numbers = (",".join(column) for column in zip(*accounts[start:start + BATCH]))
+        statements.append(f"SELECT pg_temp.open_accounts('{{{holders}}}', '{{{numbers}}}');")
+    return "\n".join([*statements, FINISH])
