@@ -41,6 +41,7 @@ const FROZEN: &[(i32, &str)] = &[
     (19, include_str!("../migrations/019_rate_floor.sql")),
     (20, include_str!("../migrations/020_rate_floor_day.sql")),
     (22, include_str!("../migrations/022_floored_until.sql")),
+    (24, include_str!("../migrations/024_loss_fingerprints.sql")),
 ];
 
 /// The files of `functions/`, concatenated. The order matters: a view, or a function written in plain SQL, can use only

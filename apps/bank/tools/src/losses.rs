@@ -1,4 +1,8 @@
 //! Decodes the rows of loss manifests into lost postings, holds and other requests, with their corrections.
+//!
+//! A lost record is present again if the ledger has its ID, or if its client has repeated the request. The idempotency key
+//! alone does not prove a retry. For example, a channel deposits 500 yuan under the key `k7`, and the unit loses that
+//! deposit. The key is free again, so the channel can use `k7` for a deposit of 200 yuan. The 500 yuan are still missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +14,40 @@ use tokio_postgres::types::Json;
 
 use crate::verify::source::{UnitSource, primaries};
 
-const PRESENT: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
-    UNION SELECT idempotency_key FROM postings \
-        WHERE key_digest(idempotency_key) = ANY (ARRAY(SELECT key_digest(unnest($1::text[])))) \
+/// SQL that selects those record IDs in `$1` that the ledger has.
+const PRESENT_IDS: &str = "SELECT array(SELECT posting::text FROM postings WHERE posting::text = ANY ($1) \
     UNION SELECT peer_posting || '/credit' FROM postings WHERE peer_posting || '/credit' = ANY ($1) \
     UNION SELECT peer_posting || '/settlement' FROM postings WHERE peer_posting || '/settlement' = ANY ($1) \
     UNION SELECT reverses || '/return' FROM postings WHERE reverses || '/return' = ANY ($1) \
-    UNION SELECT idempotency_key FROM holds WHERE idempotency_key = ANY ($1) \
-    UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1) \
-    UNION SELECT key FROM dujiang_idempotency WHERE key = ANY ($1) AND status < 300)";
+    UNION SELECT hold::text || '/' || state FROM holds WHERE hold::text || '/' || state = ANY ($1))";
+
+/// SQL that finds the lost requests in `$1` whose keys have been used successfully since. It maps the ID of each such
+/// record to whether the later request was a retry of the lost one.
+///
+/// The hashes decide if both requests have one. Otherwise the postings or holds must have the same content. A manifest of
+/// version 0.1 has neither hashes nor texts, so a request that left only its stored response never counts as retried.
+/// A transfer may have become a `transfer_out`, because a split has moved the payee.
+const KEY_USES: &str = "
+    SELECT coalesce(jsonb_object_agg(lost.id, coalesce(
+        answered.request_hash = lost.request_hash,
+        replace(booked.kind, 'transfer_out', 'transfer') = replace(lost.kind, 'transfer_out', 'transfer')
+            AND (booked.account, booked.to_account, booked.amount_minor, booked.currency, booked.reverses)
+                IS NOT DISTINCT FROM (lost.account, lost.to_account, lost.amount_minor, lost.currency, lost.reverses)
+            AND booked.text = coalesce(lost.text, booked.text)
+        OR lost.kind = 'hold'
+            AND (held.account, held.amount_minor, held.currency) = (lost.account, lost.amount_minor, lost.currency)
+            AND held.text = coalesce(lost.text, held.text),
+        false
+    )), '{}')
+    FROM jsonb_to_recordset($1) AS lost (id text, key text, request_hash bytea, kind text, account text, to_account text,
+        amount_minor bigint, currency text, reverses uuid, text text)
+    LEFT JOIN dujiang_idempotency AS answered ON answered.key = lost.key AND answered.status < 300
+    LEFT JOIN postings AS booked ON key_digest(booked.idempotency_key) = key_digest(lost.key) AND booked.idempotency_key = lost.key
+    LEFT JOIN holds AS held ON held.idempotency_key = lost.key
+    WHERE num_nonnulls(answered.key, booked.posting, held.hold) > 0";
+
+/// The number of characters of a request's hash that the ID of its lost record ends with.
+const HASH_SUFFIX: usize = 8;
 
 /// SQL that maps each time in `$1` to the slot ranges that later splits have moved out of this unit. A row of `splits`
 /// with `inherited_through` describes the creation of a unit, so its `lost` slots never belonged to that unit.
@@ -41,6 +70,27 @@ pub(crate) const COLUMNS: [&str; 7] = [
     "reverses",
 ];
 
+/// A lost record, with the manifest's description of its request.
+struct Loss {
+    record: LostRecord,
+    /// The record's row, and the `request_hash` of its stored response if the manifest has that hash.
+    row: Row,
+}
+
+impl Loss {
+    /// The lost request as a row for [`KEY_USES`]; `None` if no client has requested the record.
+    fn request(&self) -> Option<Row> {
+        let key = self.record.key.clone()?;
+        let kind = record_value(&self.record, "kind").to_owned();
+
+        let mut request = self.row.clone();
+        request.insert("id".to_owned(), self.record.id.clone());
+        request.insert("key".to_owned(), key);
+        request.insert("kind".to_owned(), kind);
+        Some(request)
+    }
+}
+
 fn value(row: &Row, column: &str) -> String {
     row.get(column).cloned().unwrap_or_default()
 }
@@ -61,33 +111,53 @@ fn posting_id(row: &Row) -> String {
     )
 }
 
-/// Builds the lost record for a row that has no `kind` column, such as a hold, using the given `kind`.
-fn record_of(
-    row: &Row,
-    kind: &str,
-    id: String,
-    key: Option<String>,
-    correction: String,
-) -> LostRecord {
+/// Returns the ID under which a lost request is reported: its key, and the end of its hash if the manifest has the hash.
+/// Two forced promotions can lose different requests with the same key, and the report lists each ID only once.
+fn request_id(row: &Row) -> String {
+    let key = value(row, "key");
+    let suffix = row
+        .get("request_hash")
+        .and_then(|hash| hash.get(hash.len().saturating_sub(HASH_SUFFIX)..));
+
+    match suffix {
+        Some(suffix) => format!("{key}/{suffix}"),
+        None => key,
+    }
+}
+
+/// Builds the lost record for a row. The caller gives the `kind`, because only postings have such a column.
+fn loss_of(row: &Row, kind: &str, id: String, key: Option<String>, correction: String) -> Loss {
     let values = COLUMNS.map(|column| match column {
         "kind" => kind.to_owned(),
         _ => value(row, column),
     });
-    LostRecord {
+    let record = LostRecord {
         id,
         key,
         values: values.into(),
         present: false,
+        is_key_reused: false,
         correction,
+    };
+
+    Loss {
+        record,
+        row: row.clone(),
     }
+}
+
+/// The idempotency keys of the requests that a loss manifest lists.
+pub fn keys(manifest: &LossManifest) -> Vec<String> {
+    let losses = losses(manifest).into_iter();
+    losses.filter_map(|loss| loss.record.key).collect()
 }
 
 /// Converts a loss manifest, the rows that only a former primary had, into the records of the loss report: first
 /// postings, then holds, then all other successful requests. The records are not yet compared with the current primary,
 /// so none is marked as present.
-pub fn records(manifest: &LossManifest) -> Vec<LostRecord> {
+fn losses(manifest: &LossManifest) -> Vec<Loss> {
     let rows = |table: &str| manifest.rows.get(table).into_iter().flatten();
-    let mut records = postings(manifest);
+    let mut losses = postings(manifest);
     for row in rows("holds") {
         let hold = value(row, "hold");
         let state = value(row, "state");
@@ -96,44 +166,40 @@ pub fn records(manifest: &LossManifest) -> Vec<LostRecord> {
             "place the hold until {}; it was last {state}",
             value(row, "expires_at")
         );
-        records.push(record_of(row, "hold", hold.clone(), key, correction));
+        losses.push(loss_of(row, "hold", hold.clone(), key, correction));
 
         if state != "open" {
             let correction = format!("end the hold as {state}");
-            records.push(record_of(
-                row,
-                "hold_end",
-                format!("{hold}/{state}"),
-                None,
-                correction,
-            ));
+            let id = format!("{hold}/{state}");
+            losses.push(loss_of(row, "hold_end", id, None, correction));
         }
     }
 
-    let listed: BTreeSet<_> = records
+    let listed: BTreeMap<String, usize> = losses
         .iter()
-        .filter_map(|record| record.key.clone())
+        .enumerate()
+        .filter_map(|(index, loss)| Some((loss.record.key.clone()?, index)))
         .collect();
-    for row in rows("dujiang_idempotency") {
+    for row in rows("dujiang_idempotency").filter(|row| value(row, "status").starts_with('2')) {
         let key = value(row, "key");
-        if value(row, "status").starts_with('2') && !listed.contains(&key) {
+        let Some(&index) = listed.get(&key) else {
+            let id = request_id(row);
             let correction = "have the client repeat the request".to_owned();
-            records.push(record_of(
-                row,
-                "request",
-                key.clone(),
-                Some(key),
-                correction,
-            ));
+            losses.push(loss_of(row, "request", id, Some(key), correction));
+            continue;
+        };
+
+        if let Some((column, hash)) = row.get_key_value("request_hash") {
+            losses[index].row.insert(column.clone(), hash.clone());
         }
     }
 
-    records
+    losses
 }
 
 /// Converts the postings of a loss manifest into lost records, in time order. Each record's correction lists the
 /// account and amount of every entry. No record is marked as present yet.
-fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
+fn postings(manifest: &LossManifest) -> Vec<Loss> {
     let rows = |table: &str| manifest.rows.get(table).into_iter().flatten();
     let mut entries = BTreeMap::<String, Vec<String>>::new();
     for row in rows("entries") {
@@ -146,20 +212,21 @@ fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
             .push(entry);
     }
 
-    let record = |row: &Row| LostRecord {
-        id: posting_id(row),
-        key: row.get("idempotency_key").cloned(),
-        values: COLUMNS.map(|column| value(row, column)).into(),
-        present: false,
-        correction: entries
-            .remove(&value(row, "posting"))
-            .unwrap_or_default()
-            .join("; "),
+    let loss = |row: &Row| {
+        let key = row.get("idempotency_key").cloned();
+        let legs = entries.remove(&value(row, "posting")).unwrap_or_default();
+        loss_of(
+            row,
+            &value(row, "kind"),
+            posting_id(row),
+            key,
+            legs.join("; "),
+        )
     };
 
-    let mut records: Vec<_> = rows("postings").map(record).collect();
-    records.sort_by(|left, right| (&left.values[0], &left.id).cmp(&(&right.values[0], &right.id)));
-    records
+    let mut losses: Vec<_> = rows("postings").map(loss).collect();
+    losses.sort_by_cached_key(|loss| (value(&loss.row, "created_at"), loss.record.id.clone()));
+    losses
 }
 
 /// Returns the value of the column `name` in a lost record, or an empty string if the record has no such value.
@@ -178,14 +245,11 @@ struct Origin {
 }
 
 impl Origin {
-    /// Reads the splits of `unit` from its primary, for the times of those `records` that name no account.
-    async fn read(
-        sources: &[UnitSource],
-        unit: &UnitId,
-        records: &[LostRecord],
-    ) -> Result<Self, Failure> {
-        let times: Vec<&str> = records
+    /// Reads the splits of `unit` from its primary, for the times of those `losses` that name no account.
+    async fn read(sources: &[UnitSource], unit: &UnitId, losses: &[Loss]) -> Result<Self, Failure> {
+        let times: Vec<&str> = losses
             .iter()
+            .map(|loss| &loss.record)
             .filter(|record| account_of(record).is_none())
             .map(|record| record_value(record, "created_at"))
             .filter(|time| !time.is_empty())
@@ -234,43 +298,52 @@ fn account_of(record: &LostRecord) -> Option<AccountNumber> {
 }
 
 /// Implements the loss decoder hook: turns a unit's loss manifests into lost records. Marks a record as present if a
-/// current primary has its ID or idempotency key, for example because the client repeated the request.
+/// current primary has its ID, or the client has repeated the same request under the same key.
 ///
 /// # Errors
 /// If a unit that can have one of the records cannot be read.
 pub async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Failure> {
-    let mut records: Vec<_> = request.manifests.iter().flat_map(records).collect();
+    let mut losses: Vec<_> = request.manifests.iter().flat_map(losses).collect();
     let mut sources = UnitSource::all(&request.environment);
-    let origin = Box::pin(Origin::read(&sources, &request.unit, &records)).await?;
+    let origin = Box::pin(Origin::read(&sources, &request.unit, &losses)).await?;
     sources.retain(|source| {
-        let mut records = records.iter();
-        records.any(|record| origin.may_have(&source.unit, &source.slots, record))
+        let mut losses = losses.iter();
+        losses.any(|loss| origin.may_have(&source.unit, &source.slots, &loss.record))
     });
 
     for primary in primaries(&sources).await?.0 {
-        let candidates: Vec<_> = records
+        let candidates: Vec<_> = losses
             .iter_mut()
-            .filter(|record| origin.may_have(&primary.unit, &primary.slots, record))
+            .filter(|loss| origin.may_have(&primary.unit, &primary.slots, &loss.record))
             .collect();
-        let keys: Vec<_> = candidates
-            .iter()
-            .flat_map(|record| record.key.iter().chain([&record.id]))
-            .collect();
-        let present = BTreeSet::from_iter(
-            primary
-                .value::<Vec<String>>("postings", PRESENT, &[&keys])
-                .await?,
-        );
 
-        for record in candidates {
-            let mut keys = record.key.iter().chain([&record.id]);
-            record.present |= keys.any(|key| present.contains(key));
+        // A client chooses the key, and thus the ID of a lost request. That ID could equal the ID of a posting.
+        let ids: Vec<&str> = candidates
+            .iter()
+            .filter(|loss| record_value(&loss.record, "kind") != "request")
+            .map(|loss| loss.record.id.as_str())
+            .collect();
+        let present_ids: Vec<String> = primary.value("postings", PRESENT_IDS, &[&ids]).await?;
+        let present_ids = BTreeSet::from_iter(present_ids);
+
+        let requests: Vec<Row> = candidates
+            .iter()
+            .filter_map(|loss| loss.request())
+            .collect();
+        let Json(is_retried): Json<BTreeMap<String, bool>> = primary
+            .value("the idempotency keys", KEY_USES, &[&Json(&requests)])
+            .await?;
+
+        for Loss { record, .. } in candidates {
+            let key_use = is_retried.get(&record.id).copied();
+            record.present |= present_ids.contains(&record.id) || key_use == Some(true);
+            record.is_key_reused = !record.present && (record.is_key_reused || key_use.is_some());
         }
     }
 
     Ok(DecodedLosses {
         columns: COLUMNS.map(str::to_owned).into(),
-        records,
+        records: losses.into_iter().map(|loss| loss.record).collect(),
     })
 }
 
@@ -289,8 +362,8 @@ mod tests {
         let manifest = json!({"unit": "unit-1", "dc": "a", "fork": "0/1", "end": {"timeline": 2, "flushed": "0/9"},
             "transactions": 3, "rows": {"holds": [hold], "dujiang_idempotency": responses}});
 
-        let lost = records(&serde_json::from_value(manifest).unwrap());
-        let ids: Vec<_> = lost.iter().map(|record| record.id.as_str()).collect();
+        let lost = losses(&serde_json::from_value(manifest).unwrap());
+        let ids: Vec<_> = lost.iter().map(|loss| loss.record.id.as_str()).collect();
         assert_eq!(ids, ["h", "h/released", "release"]);
     }
 
@@ -318,7 +391,8 @@ mod tests {
         };
         let manifest = json!({"unit": "unit-1", "dc": "a", "fork": Lsn(1), "end": end, "transactions": 1,
             "rows": {"postings": [posting], "entries": [entry("1", "-100"), entry("2", "100")]}});
-        let [record] = &postings(&serde_json::from_value(manifest).unwrap())[..] else {
+        let [Loss { record, .. }] = &postings(&serde_json::from_value(manifest).unwrap())[..]
+        else {
             panic!("expected one record")
         };
 
@@ -337,7 +411,7 @@ mod tests {
     fn looks_for_a_record_where_its_account_is_now() {
         let account = AccountNumber::new(dujiang_types::Slot::new(150).unwrap(), 1).unwrap();
         let row: Row = serde_json::from_value(json!({"account": account.to_string()})).unwrap();
-        let record = record_of(&row, "hold", "h".to_owned(), None, String::new());
+        let record = loss_of(&row, "hold", "h".to_owned(), None, String::new()).record;
         let origin = Origin {
             unit: UnitId::new("unit-1").unwrap(),
             moved_slots: BTreeMap::new(),

@@ -223,11 +223,10 @@ impl Cli {
 
         let manifests = dujiang_hooks::losses::manifests(&environment.data, unit)
             .map_err(|error| Failure::because("cannot read the loss manifests", &error))?;
-        let records = manifests
+        Ok(manifests
             .iter()
-            .flat_map(|(_, manifest)| losses::records(manifest));
-
-        Ok(records.filter_map(|record| record.key).collect())
+            .flat_map(|(_, manifest)| losses::keys(manifest))
+            .collect())
     }
 
     async fn environment(&self) -> Result<Environment, Failure> {

@@ -27,8 +27,8 @@ pub enum Acknowledged {
     Yes,
     /// The gateways rejected every attempt of the write, so the client never saw a success.
     No,
-    /// The gateways' journals do not show whether the client saw a success: the response was indeterminate, or is not
-    /// in any journal.
+    /// The gateways' journals do not show whether the client saw a success: the response was indeterminate, is not
+    /// in any journal, or may belong to another request with the same key.
     Unknown,
 }
 
@@ -61,7 +61,8 @@ pub struct LostWrite {
 /// may be incomplete.
 #[derive(Debug, Default, Serialize)]
 pub struct LossReport {
-    /// The loss manifests that were read, as `HOST:PATH`.
+    /// Where each loss manifest that this report is based on was read, as `HOST:PATH`. A loss manifest lists the
+    /// transactions that only a former primary had.
     pub manifests: Vec<String>,
     /// The column names for the `values` of each lost record, as the application's loss decoder defines them.
     pub columns: Vec<String>,
@@ -189,7 +190,8 @@ impl LossReport {
         }
     }
 
-    /// Builds a table row with the action `investigate`, for a loss that has no decoded record.
+    /// Builds a row of the loss report with the action `investigate`, which asks a person to examine a loss that has no
+    /// decoded record. The row's `id` is `xid N` for a lost transaction, or `incomplete` if the report may lack losses.
     fn investigation_row(&self, id: String, description: &str) -> Vec<String> {
         let mut row = vec![id, String::new()];
         row.resize(row.len() + self.columns.len(), String::new());
@@ -353,6 +355,11 @@ impl Responses {
             return Acknowledged::Unknown;
         };
 
+        // The journals identify a request only by its key.
+        if record.is_key_reused {
+            return Acknowledged::Unknown;
+        }
+
         // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
         let unscoped = self.statuses.get(client_key(key));
         let rejected =
@@ -411,6 +418,7 @@ mod tests {
             key: Some(key.into()),
             values,
             present: key == "retried",
+            is_key_reused: false,
             correction: "fix".into(),
         }
     }
@@ -462,6 +470,24 @@ mod tests {
                 Acknowledged::Unknown,
                 Acknowledged::Unknown
             ]
+        );
+    }
+
+    #[test]
+    fn success_under_a_reused_key_is_no_acknowledgement() {
+        let responses = Responses {
+            statuses: [("k".to_owned(), BTreeSet::from([201]))].into(),
+            ..Responses::default()
+        };
+        let reused = LostRecord {
+            is_key_reused: true,
+            ..record("id", "k")
+        };
+
+        let lost = responses.assess(vec![reused]);
+        assert_eq!(
+            (lost[0].acknowledged, lost[0].action),
+            (Acknowledged::Unknown, Action::Confirm)
         );
     }
 

@@ -133,6 +133,10 @@ pub struct LostRecord {
     pub values: Vec<String>,
     /// Whether the current primary has the record, for example because the client retried.
     pub present: bool,
+    /// Whether the record is missing, but a later request with the same key has succeeded. That request is another one,
+    /// or cannot be compared with the lost one. A success in a gateway's journal may then belong to either request.
+    #[serde(default)]
+    pub is_key_reused: bool,
     /// The correction that an operator must enter in the application to recreate the lost record.
     pub correction: String,
 }

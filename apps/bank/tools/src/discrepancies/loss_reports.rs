@@ -81,13 +81,17 @@ fn missing_record(write: &LostWrite) -> Option<Finding> {
         Action::None => return None,
     };
 
-    let detail = format!(
+    let mut detail = format!(
         "{} {} at {}, key {}",
         column(write, "kind"),
         write.record.id,
         column(write, "created_at"),
         write.record.key.as_deref().unwrap_or("-")
     );
+    if write.record.is_key_reused {
+        detail.push_str("; a later request has used this key, and is not known to be a retry");
+    }
+
     let minor = column(write, "amount_minor").parse().ok();
     let finding = Finding::new(kind, &write.record.id, &detail);
     Some(finding.concerning(column(write, "account"), minor, column(write, "currency")))
@@ -170,6 +174,7 @@ mod tests {
                     .map(str::to_owned)
                     .into(),
                 present: id == "present",
+                is_key_reused: false,
                 correction: String::new(),
             },
             acknowledged: Acknowledged::Unknown,

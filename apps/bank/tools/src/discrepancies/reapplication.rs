@@ -38,8 +38,8 @@ const ORDERS: &str = "
     SELECT coalesce(jsonb_object_agg(task ->> 'posting', jsonb_build_array(id, task) ORDER BY id), '{}') FROM officer_orders
     WHERE state = 'pending' AND expires_at > now() AND task ->> 'task' = 'reapplication' AND task ->> 'text' = $1";
 /// SQL that finds the rows in `$1` that must not be booked again, and returns the cause by row ID. Either the row's
-/// idempotency key was already answered, or a similar posting may have replaced the row. `$2` has the keys of all lost
-/// records.
+/// idempotency key was already answered, or a similar posting may have replaced the row. `$2` has the keys of the lost
+/// records, except keys that another request has used since.
 ///
 /// The search for a similar posting starts at the first promotion after the row, with a margin of ten minutes for a
 /// wrong clock.
@@ -155,6 +155,10 @@ fn select(lost: &[LostWrite]) -> (Vec<Row>, Vec<String>) {
 
         if !(is_cash || is_own_transfer) || row.key.is_empty() {
             unresolved.push(row.unresolved("only its channel can repeat it; a payment that has left the bank needs Original-Posting"));
+        } else if write.record.is_key_reused {
+            unresolved.push(row.unresolved(
+                "a later request has used its key; have its channel repeat it under a new key",
+            ));
         } else if reversed.contains(row.id.as_str()) {
             // Booking a deposit without its refund would create money.
             unresolved
@@ -231,6 +235,7 @@ impl Plan {
         // Every unit is asked about every row, because a split may have moved an account since the loss.
         let keys: Vec<String> = lost
             .into_iter()
+            .filter(|write| !write.record.is_key_reused)
             .filter_map(|write| write.record.key)
             .collect();
         for primary in &primaries {
@@ -369,6 +374,7 @@ mod tests {
                 key: Some(format!("~caller {id}")),
                 values: values.map(str::to_owned).into(),
                 present: false,
+                is_key_reused: id == "key reused",
                 correction: String::new(),
             },
             acknowledged: Acknowledged::Yes,
@@ -399,6 +405,7 @@ mod tests {
                 Reapply,
                 ["transfer_out", "a", "6222021234567890", ""],
             ),
+            lost("key reused", Reapply, ["deposit", "a", "", ""]),
             lost("refunded", Reapply, ["deposit", "a", "", ""]),
             lost("refund", Confirm, ["reversal", "a", "", "refunded"]),
             lost("capture", Reapply, ["transfer", "b", &payee, ""]),
@@ -407,7 +414,7 @@ mod tests {
 
         let ids: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
         assert_eq!(ids, ["within", "across", "cash"]);
-        assert_eq!(unresolved.len(), 4, "{unresolved:?}");
+        assert_eq!(unresolved.len(), 5, "{unresolved:?}");
     }
 
     #[test]
