@@ -3,6 +3,7 @@
 pub mod analysis;
 pub mod build;
 pub mod dora;
+pub mod job;
 pub mod migrations;
 pub mod mirror;
 pub mod openapi;

@@ -13,7 +13,6 @@ use axum::routing::get;
 use axum::{Json, Router};
 use dujiang_client::tasks::{TaskError, TaskHandle};
 use dujiang_release::build::BuildRequest;
-use dujiang_runner::Builds;
 use dujiang_service::files;
 use dujiang_service::http::problem_response;
 use dujiang_types::error::chain;
@@ -24,10 +23,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::io::ReaderStream;
 
 use crate::download::download;
+use crate::runners::Builds;
 use crate::shared::Shared;
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// How often a run's progress file is read.
+/// How often the agent reads the progress file of a pipeline run. A run that waits for a build slot updates its status
+/// at the same interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const INPUT_RETRY: Duration = Duration::from_millis(500);
 

@@ -39,6 +39,7 @@ mod purge;
 mod reporter;
 mod reserve;
 mod resync;
+mod runners;
 mod runtime;
 mod server;
 mod shared;

@@ -10,7 +10,6 @@ use dujiang_api::rpo::HostStats;
 use dujiang_assignment::StorageReport;
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
-use dujiang_runner::Builds;
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::{layout, lock};
 use dujiang_types::{AppId, UnitId};
@@ -25,6 +24,7 @@ use crate::loaded_keys::LoadedKeys;
 use crate::member::MemberHandle;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
+use crate::runners::Builds;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     reports: Client,
     /// The state of the reports to each server, by base URL.
     servers: Mutex<BTreeMap<String, Arc<Endpoint>>>,
-    /// Client for promise requests to peer agents.
+    /// The HTTP client with which the agent asks other agents to promise not to promote their replicas.
     pub(crate) promises: reqwest::Client,
     pub(crate) certificates: Arc<CertificateManager>,
     pub(crate) loaded_keys: LoadedKeys,

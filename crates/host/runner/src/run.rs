@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 use dujiang_api::instances::search_path;
 use dujiang_artifact::{BuildOutputs, Metadata, extract, pack, read_text, summarize_tests};
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
+use dujiang_release::job::{
+    Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
+};
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary};
@@ -22,7 +25,6 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use crate::error::RunError;
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
 use crate::{dependencies, git, step};

@@ -176,6 +176,14 @@ fn client_commands_and_drills_do_not_link_the_servers() {
     assert_eq!(violations(&crates, servers), [""; 0]);
 }
 
+/// Checks that the agent starts the runner only as a process. Otherwise a change of the runner or of the standards'
+/// evaluator would compile the agent again.
+#[test]
+fn agent_does_not_link_the_runner() {
+    let forbidden = "crates/host/runner crates/common/standards";
+    assert_eq!(violations(&["crates/host/agent"], forbidden), [""; 0]);
+}
+
 #[test]
 fn hosts_do_not_access_the_store() {
     assert_eq!(

@@ -5,16 +5,15 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
+use dujiang_release::job::{Job, Task, WORK_DIR};
 use dujiang_release::mirror::PackageMirrorSpec;
 use dujiang_service::files;
 use dujiang_service::sandbox::{Budget, Limits, Mount, Sandbox, Spec};
 use dujiang_types::isolation::EgressRule;
 use url::Url;
 
-use crate::job::{Job, Task, WORK_DIR};
-
 /// The directory for the sandboxes' temporary files, beside the directories of the pipelines.
-pub(crate) const SCRATCH_DIR: &str = ".sandboxes";
+pub(super) const SCRATCH_DIR: &str = ".sandboxes";
 const MEMORY_MIB: u32 = 8 << 10;
 /// The disk limit of a run in MiB, including the files that are cached for the next run.
 const DISK_MIB: u32 = 16 << 10;
@@ -23,7 +22,7 @@ const GIT_PORT: u16 = 9418;
 
 /// Creates the sandbox for a job, with network access only to the job's Git server and package mirrors. `program` is
 /// the runner's executable, and `data` is the platform's data directory, which the sandbox hides.
-pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandbox> {
+pub(super) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandbox> {
     let (source, mirrors) = match &job.task {
         Task::Resolve(repository) => (Some(&repository.source.url), Vec::new()),
         Task::Build(_, request) => (

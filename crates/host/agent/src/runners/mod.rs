@@ -1,5 +1,7 @@
-//! The agent's interface to pipeline runs: starts each run once, and reads the run's progress, log and package. The
-//! synchronous methods block the thread.
+//! Starts a runner process once for each pipeline run, and reads the run's progress, log and package. The synchronous
+//! methods block the thread. The runner's own code is in the crate `dujiang-runner`, which the agent does not link.
+
+mod sandbox;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,6 +13,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
+use dujiang_release::job::{
+    Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR,
+};
 use dujiang_service::sandbox::Sandbox;
 use dujiang_service::shares::{Capacity, Shares, Slot};
 use dujiang_service::trash::Trash;
@@ -18,9 +23,6 @@ use dujiang_service::{files, lock};
 use dujiang_types::{AppId, OperationId, Scope};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR};
-use crate::sandbox;
 
 /// The first Unix user ID for pipelines, above the IDs of applications.
 const UID_BASE: u32 = 600_000;
@@ -38,9 +40,9 @@ const LOG_PART_BYTES: u64 = 256 << 10;
 /// Starts and tracks the pipeline runs of one host, each in a sandboxed runner process. A run's log, progress and
 /// package are kept in `DIR/PIPELINE/runs/RUN`.
 #[derive(Debug)]
-pub struct Builds {
+pub(crate) struct Builds {
     dir: PathBuf,
-    /// The platform's data directory, which runs cannot see.
+    /// The platform's data directory, which the sandbox hides from pipeline runs.
     data: PathBuf,
     /// The path of the `dujiang` executable, which is started as the runner process of each pipeline run.
     program: PathBuf,
@@ -53,7 +55,7 @@ pub struct Builds {
 impl Builds {
     /// Creates the manager of the runs in `dir`, and removes leftover scratch files. `env` holds the variables that
     /// mark a runner as a process of the platform.
-    pub fn new(
+    pub(crate) fn new(
         dir: PathBuf,
         data: PathBuf,
         program: PathBuf,
@@ -129,13 +131,13 @@ impl Builds {
 
     /// The path to which a run's uploaded source is downloaded before [`Self::start`]. A restart of the agent removes
     /// the file.
-    pub fn source_path(&self, run: &OperationId) -> PathBuf {
+    pub(crate) fn source_path(&self, run: &OperationId) -> PathBuf {
         self.dir.join(sandbox::SCRATCH_DIR).join(run.as_str())
     }
 
     /// Asks the Git server, from a sandboxed runner process, for the ID of the commit at the head of a pipeline's
     /// branch. Blocks until the runner has exited.
-    pub fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
+    pub(crate) fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
         self.claim_dir(&self.dir.join(pipeline.as_str()), &repository.pipeline_uid)?;
         let (command, job, _sandbox) = self.prepare(pipeline, Task::Resolve(repository))?;
         finish(spawn(command, &job)?)
@@ -144,7 +146,7 @@ impl Builds {
     /// Waits until a run of a pipeline in `scope` may start. Keep the slot until the run has ended.
     ///
     /// Returns `None` at once for a run that was started before the agent restarted, because only its outcome is left to report.
-    pub async fn wait_for_slot(
+    pub(crate) async fn wait_for_slot(
         &self,
         pipeline: &AppId,
         run: &OperationId,
@@ -162,7 +164,7 @@ impl Builds {
     /// packages of the pipeline's earlier runs.
     ///
     /// `source` is the upload to build, which is moved into the run's directory.
-    pub fn start(
+    pub(crate) fn start(
         &self,
         pipeline: &AppId,
         run: &OperationId,
@@ -222,7 +224,11 @@ impl Builds {
     }
 
     /// Reads the progress of a run. A run that has ended without a package is reported as failed.
-    pub fn progress(&self, pipeline: &AppId, run: &OperationId) -> io::Result<BuildProgress> {
+    pub(crate) fn progress(
+        &self,
+        pipeline: &AppId,
+        run: &OperationId,
+    ) -> io::Result<BuildProgress> {
         let dir = self.run_dir(pipeline, run);
         let is_running = lock(&self.running).contains_key(run);
         let lines =
@@ -246,7 +252,12 @@ impl Builds {
 
     /// Reads up to 256 KiB of complete lines from a run's log, starting at the byte `offset`. The result includes the
     /// offset for the next call. The text is empty if there is nothing new.
-    pub fn log(&self, pipeline: &AppId, run: &OperationId, offset: u64) -> io::Result<BuildLog> {
+    pub(crate) fn log(
+        &self,
+        pipeline: &AppId,
+        run: &OperationId,
+        offset: u64,
+    ) -> io::Result<BuildLog> {
         let mut bytes = Vec::new();
         if let Some(mut file) =
             files::if_exists(File::open(self.run_dir(pipeline, run).join(LOG_FILE)))?
@@ -268,12 +279,12 @@ impl Builds {
     }
 
     /// The path of a run's package, which exists until the pipeline's next run on this host.
-    pub fn package(&self, pipeline: &AppId, run: &OperationId) -> PathBuf {
+    pub(crate) fn package(&self, pipeline: &AppId, run: &OperationId) -> PathBuf {
         self.run_dir(pipeline, run).join(PACKAGE_FILE)
     }
 
     /// Kills a run if it is in progress.
-    pub fn cancel(&self, run: &OperationId) {
+    pub(crate) fn cancel(&self, run: &OperationId) {
         if let Some((_, pid)) = lock(&self.running).get(run) {
             // It fails only if the run has just ended.
             let _ = killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
