@@ -4,7 +4,7 @@ import type { Environment, FlowRule, Pool } from '../src/api/generated';
 import { compareAmounts, daysOfMonth, formatAmount, sharedApplication } from '../src/model/billing';
 import { activeRules, capacityBySite, rulesBetween } from '../src/model/cloud';
 import { resultPath } from '../src/model/routes';
-import { administeredTenants, idOf, isTenantUser, isWithin, labelOf, outermost, withNames } from '../src/model/scope';
+import { administeredTenants, idOf, isTenantUser, isWithin, labelOf, messageWithNames, outermost, withNames } from '../src/model/scope';
 
 test('a common prefix is not containment', () => {
   expect(['emei', 'emei/loans', 'emeishan'].map((name) => isWithin(name, 'emei'))).toEqual([true, true, false]);
@@ -27,6 +27,14 @@ test('links use ids, and labels use names', () => {
   expect(resultPath('machines', { kind: 'Machine', metadata })).toBe('/machines/web--abcdefgh2345');
   expect(withNames(`${idOf(metadata)}-0 --dry-run`)).toBe('web-0 --dry-run');
   expect([metadata, { name: 'bank', scope: 'union/core/production' }].map(labelOf)).toEqual(['emei/loans/dev/web', 'bank']);
+});
+
+test('a message shows names, and keeps the ids that the user may copy', () => {
+  const id = 'web--abcdefgh2345';
+  expect(messageWithNames(`failover of ${id} from a; units/${id}：失败`)).toBe('failover of web from a; units/web：失败');
+  for (const text of [`run \`dujiang db reindex ${id}\``, `see /var/lib/units/${id}`, `failover-${id}-2`, 'use --asynchronous']) {
+    expect(messageWithNames(text)).toBe(text);
+  }
 });
 
 test('rounds and compares amounts exactly', () => {

@@ -3,7 +3,7 @@ import type { Operation, ReportSpec } from '../api/generated';
 import { sharedApplication } from '../model/billing';
 import { formatBytes, formatCompact, formatNumber } from '../model/format';
 import type { Panel } from '../model/panels';
-import { BUILT_IN, isWithin, withNames } from '../model/scope';
+import { BUILT_IN, isWithin, messageWithNames, withNames } from '../model/scope';
 import { type Messages, en } from './en';
 import { zh } from './zh';
 
@@ -51,9 +51,12 @@ export function t(): Messages {
   return catalogs[current];
 }
 
-/** Translates an error, event, condition, alert, summary or field description. Never pass it text that a user wrote. */
+/**
+ * Translates an error, event, condition, alert, summary or field description, and shows its ids as names. Never pass it
+ * text that a user wrote.
+ */
 export function serverText(text: string | null | undefined): string {
-  return current === 'en' ? (text ?? '') : serverCatalog.translate(text ?? '');
+  return messageWithNames(current === 'en' ? (text ?? '') : serverCatalog.translate(text ?? ''));
 }
 
 /** Translates a server-defined name, or else converts it to sentence case. */

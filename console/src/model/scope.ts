@@ -37,6 +37,12 @@ export const labelOf = (metadata: Named) => (isWithin(BUILT_IN, metadata.scope ?
 /** Replaces each id in a text by its name. */
 export const withNames = (text: string) => text.replaceAll(SCOPE_TAG, '');
 
+/** In this order: a suggested command, an absolute path or URL, and a tag that ends its word. */
+const COMMAND_PATH_OR_TAG = /`[^`]*`|(?<![\w-])\/[\w./-]+|(?<=\w)(--[a-z2-7]{12})(?![\w-])/g;
+
+/** Like `withNames`, for the server's messages. An id stays where a name would not work if the user copied it. */
+export const messageWithNames = (text: string) => text.replaceAll(COMMAND_PATH_OR_TAG, (match, tag) => (tag ? '' : match));
+
 /** The empty scope is the platform, which contains everything. */
 export const isWithin = (path: string, scope: string) => !scope || path === scope || path.startsWith(`${scope}/`);
 

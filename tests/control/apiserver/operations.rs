@@ -2,7 +2,6 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target};
-use dujiang_api::report::ReplicaState;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::ApiResult;
 use dujiang_control_core::operations::{Admission, Context, Execution, Workflow};
@@ -39,16 +38,7 @@ async fn failover_preempts_irreversible_move() {
     }
 
     // A drain times out before a lease expires, so only a crash of the primary can interrupt it.
-    let mut report = fleet.report_of(&dc("a"));
-    for replica in report.units.values_mut() {
-        replica.state = ReplicaState::Stopped { sealed: None };
-    }
-    server
-        .request(Method::POST, "/v1/agents/a/report")
-        .json(&report)
-        .send()
-        .await
-        .unwrap();
+    fleet.crash_primary(&server, &dc("a")).await;
     fleet.alive.remove(&dc("a"));
     fleet
         .until(&server, "failed over", |unit| unit.status.home != dc("a"))

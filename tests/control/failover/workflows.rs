@@ -23,6 +23,8 @@ const RESULT: (&str, &str) = ("", "");
 cases! { setup:
     move_unit => "move",
     failover => "failover",
+    #[ignore = "extended: a fault at every step"]
+    restart_primary => "restart-primary",
     force_promote => "force-promote",
     suspend_sync => "suspend-sync",
     #[ignore = "extended: a fault at every step"]
@@ -79,6 +81,13 @@ impl PlatformCase {
                 fleet
                     .until(&server, "electing", |unit| unit.status.epoch > Epoch(1))
                     .await;
+                (json!({}), (UNIT_KEY, "/status/phase"))
+            }
+            "restart-primary" => {
+                // One round of reports decides the election. A further round would finish the operation.
+                fleet.crash_primary(&server, &dc("a")).await;
+                fleet.tick(&server).await;
+                server.settle().await;
                 (json!({}), (UNIT_KEY, "/status/phase"))
             }
             "force-promote" => {

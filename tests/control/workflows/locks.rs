@@ -35,8 +35,8 @@ const EXCLUSIONS: &[(&str, &str, &str)] = &[
     ("delete-copy", "restore-application", ""),
     (
         "move",
-        "move failover force-promote suspend-sync acknowledge-loss",
-        "move failover acknowledge-loss",
+        "move failover restart-primary force-promote suspend-sync acknowledge-loss",
+        "move failover restart-primary acknowledge-loss",
     ),
     (
         "force-promote",
@@ -90,6 +90,7 @@ fn params(kind: &str) -> Value {
         "restore-application" | "restart" => json!({"application": "shop"}),
         "move" | "force-promote" => json!({"unit": UNIT, "to": "b"}),
         "failover" => json!({"unit": UNIT, "from": "a"}),
+        "restart-primary" => json!({"unit": UNIT, "dc": "a"}),
         "suspend-sync" => json!({"unit": UNIT}),
         "acknowledge-loss" => json!({"unit": UNIT, "reason": "corrected"}),
         "cordon-host" | "uncordon-host" | "drain-host" => json!({"host": "a"}),

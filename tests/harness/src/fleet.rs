@@ -138,6 +138,20 @@ impl Fleet {
         self.report(dc, &unit)
     }
 
+    /// Reports that the primary in `dc` has crashed, and waits until the controller has reacted. The agent stays alive,
+    /// so the replica takes part in the election.
+    pub async fn crash_primary(&mut self, server: &TestServer, dc: &DcId) {
+        let mut report = self.report_of(dc);
+        for replica in report.units.values_mut() {
+            replica.state = ReplicaState::Stopped { sealed: None };
+        }
+
+        let path = format!("/v1/agents/{dc}/report");
+        let request = server.request(Method::POST, &path).json(&report);
+        assert_eq!(request.send().await.unwrap().status(), 200);
+        server.settle().await;
+    }
+
     fn report(&mut self, dc: &DcId, unit: &Unit) -> AgentReport {
         let id = UnitId::new(UNIT).unwrap();
         let primary_epoch = self.primary_epoch.entry(dc.clone()).or_default();

@@ -275,7 +275,7 @@ impl World {
                 .iter_mut()
                 .find(|operation| operation.name() == effect.id.as_str())
             {
-                effect.apply(&mut operation.status);
+                effect.apply(operation);
             }
         }
 

@@ -5,6 +5,7 @@
   import { readReport } from '../../model/evidence';
   import { formatNumber, formatOffset, formatTime } from '../../model/format';
   import { eventLabel, stateTone } from '../../model/operation';
+  import { withNames } from '../../model/scope';
   import Properties from '../ui/Properties.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -34,7 +35,7 @@
   <span class="muted">{serverText(report.conclusion)}</span>
 
   {#each report.units as { unit, from, to, recovery_ms, requests, timeline }, index (index)}
-    <h3>{unit}{from && to ? ` · ${from} → ${to}` : ''}</h3>
+    <h3>{withNames(unit)}{from && to ? ` · ${from} → ${to}` : ''}</h3>
     {#if Object.keys(recovery_ms).length > 0}
       <p class="muted">{text.recovery}</p>
       <dl>

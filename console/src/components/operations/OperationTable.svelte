@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { EvidenceSummary, Operation } from '../../api/generated';
   import { live } from '../../api/live.svelte';
-  import { operationTitle, t } from '../../i18n/index.svelte';
+  import { operationTitle, serverText, t } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import { displayState, elapsedMs, operationHistory, stateTone } from '../../model/operation';
   import { pathTo } from '../../model/routes';
@@ -19,7 +19,7 @@
   <Table label={t().nav.operations} {columns} items={operationHistory(operations, reports)} key={({ id }) => id}>
     {#snippet row({ id, operation, evidence, startedAt })}
       {@const state = operation ? displayState(operation) : evidence!.outcome}
-      <td><a href={pathTo('operations', id)}>{operation ? operationTitle(operation) : evidence?.subject}</a></td>
+      <td><a href={pathTo('operations', id)}>{operation ? operationTitle(operation) : serverText(evidence?.subject)}</a></td>
       <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
       <td>{formatTime(startedAt)}</td>
       <td class="number">{operation && state !== 'awaiting' ? t().duration(elapsedMs(operation, live.now)) : '–'}</td>

@@ -20,6 +20,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'rotate-keys': `Rotate keys ${params['keys']}`,
     rollout: `Roll ${params['release']} out to ${params['stage']}`,
     failover: `Failover of ${unit} from ${from}`,
+    'restart-primary': `Restart of the primary of ${unit} in ${dc}`,
     'force-promote': `Force promotion of ${unit} in ${to}`,
     'request-rebuild': `Request rebuild of ${unit} in ${dc}`,
     delete: `Delete ${kind}/${object}`,

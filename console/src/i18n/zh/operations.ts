@@ -20,6 +20,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'rotate-keys': `轮换密钥 ${params['keys']}`,
     rollout: `将 ${params['release']} 发布到 ${params['stage']}`,
     failover: `${unit} 从 ${from} 故障切换`,
+    'restart-primary': `${unit} 的主库在 ${dc} 原地重启`,
     'force-promote': `在 ${to} 强制升主 ${unit}`,
     'request-rebuild': `请求重建 ${unit} 在 ${dc} 的备库`,
     delete: `删除 ${kind}/${object}`,

@@ -30,7 +30,7 @@ pub struct Report {
     pub subject: String,
     /// How the move, failover, drill or other operation ended.
     pub outcome: Outcome,
-    /// The reason for the outcome.
+    /// The explanation of why the operation or drill has this outcome.
     pub conclusion: String,
     /// The time at which the reported operation or drill began.
     #[schema(value_type = String, format = DateTime)]
@@ -55,7 +55,8 @@ pub struct Report {
     /// The quantities that were measured during the event, each with its limit if it has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub measurements: Vec<Measurement>,
-    /// Client-side results of the workload, if one ran.
+    /// What the workload's clients observed, such as the numbers of sent and failed requests; `None` if no workload
+    /// ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
     /// The result of the application's checker, which shows whether any acknowledged write was lost; `None` if no
@@ -76,18 +77,19 @@ pub struct Report {
     pub previous: Option<Link>,
 }
 
-/// The kind of event that a report covers.
+/// The kind of event that an evidence report covers, such as a move, a failover or a drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = EvidenceKind)]
 pub enum Kind {
     /// The report covers a planned change of a unit's home data center.
     Move,
-    /// The report covers a failover, a forced promotion, or the suspension of a unit's synchronous replication.
+    /// The report covers a failover or a forced promotion. Version 0.1 also gave this kind to the restart of a primary
+    /// in the same data center, and to the suspension of synchronous replication.
     Failover,
     /// The report covers a drill: a deliberate failure under load, followed by a check that nothing was lost.
     Drill,
-    /// A comparison of imported data with its source.
+    /// The report covers a reconciliation: a comparison of imported data with its source.
     Reconciliation,
     /// The report covers an operation that has no kind of its own here, such as a restore or an upgrade.
     Operation,
@@ -101,7 +103,7 @@ pub enum Outcome {
     Succeeded,
     /// The operation or drill did not complete, or missed an objective.
     Failed,
-    /// An approver rejected the request.
+    /// An approver rejected the request for the operation, so the operation did not run.
     Rejected,
     /// The operation was withdrawn, was not approved in time, or was cancelled and rolled back.
     Cancelled,
@@ -159,7 +161,7 @@ pub enum Layer {
 }
 
 impl Layer {
-    /// All layers, in recovery order.
+    /// All layers of the platform, in the order in which they return to service after a failure.
     pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Access, Self::Application];
 
     /// The layer's name in lower case.
@@ -176,7 +178,7 @@ impl Layer {
 /// Request statistics of a cutover, summed over all gateways.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Requests {
-    /// The number of requests that gateways queued during the cutover, and that the unit's new home then served.
+    /// The number of requests that gateways queued during the cutover, including any that then failed.
     pub held: u64,
     /// The longest time that a gateway queued a request, in milliseconds.
     pub longest_hold_ms: f64,
@@ -207,7 +209,8 @@ impl Measurement {
     }
 }
 
-/// Client-side results of a workload.
+/// The section of an evidence report with what the workload's clients observed: the numbers of sent, acknowledged and
+/// failed requests, and the digest of their journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Load {
     /// The number of requests that the workload's clients sent.
@@ -281,7 +284,7 @@ pub struct EvidenceList {
     pub fingerprint: String,
 }
 
-/// The main fields of a [`Report`].
+/// The main fields of an evidence [`Report`], such as its title and outcome, as a list of reports shows them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EvidenceSummary {
     /// The report's id.

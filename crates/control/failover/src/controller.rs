@@ -227,7 +227,7 @@ async fn write(
             continue;
         };
 
-        effect.apply(&mut operation.status);
+        effect.apply(&mut operation);
         txn.save(&operation)?;
     }
 

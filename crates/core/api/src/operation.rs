@@ -28,7 +28,8 @@ pub const NOTE_EVENT: &str = "note";
 /// An `Operation` resource, which records one run of a workflow, such as a move or a restore.
 pub type Operation = Resource<OperationSpec, OperationStatus>;
 
-/// The typed parameters of a workflow.
+/// The parameters of one type of operation as a Rust type, such as the unit and the destination of a move. An operation
+/// stores them in `spec.params`.
 pub trait Params: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static {
     /// The workflow's name, which is the operation's `spec.type`.
     const TYPE: &'static str;
@@ -43,7 +44,7 @@ pub trait Params: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'stati
 pub struct Target {
     /// The plural of the target's kind, such as `units`.
     pub kind: String,
-    /// The target's id.
+    /// The id of the object that the operation acts on.
     pub name: String,
     /// Another data center that the operation affects, such as the destination of a move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -223,7 +224,7 @@ impl OperationState {
         matches!(self, Self::Failed | Self::Rejected | Self::Cancelled)
     }
 
-    /// The name in the API and in metrics.
+    /// The state's name as the API and the metrics show it, such as `running`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Awaiting => "awaiting",
@@ -237,7 +238,8 @@ impl OperationState {
     }
 }
 
-/// The persistent state from which an operation resumes.
+/// The stored progress of an operation, such as its state, current step and event log. The operation resumes from this
+/// status after a crash.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OperationStatus {
     /// Whether the operation awaits approval, is pending, is running, or has ended, and with which result.
@@ -253,7 +255,7 @@ pub struct OperationStatus {
     /// No further step runs until the operation is resumed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// The cancellation or error that causes a rollback.
+    /// Why the operation undoes its steps: the cancellation or the error that caused the rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<String>,
     /// The user whose cancellation causes the rollback.
@@ -311,7 +313,7 @@ impl OperationStatus {
     }
 }
 
-/// An operation's position in its workflow.
+/// The workflow step that an operation is running or undoing, with the time from which the step's timeout counts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CurrentStep {
     /// The step's name.
@@ -363,7 +365,7 @@ pub struct OperationEvent {
     pub epoch: Epoch,
     /// One sentence that explains what happened, or why.
     pub reason: String,
-    /// Verdicts of the safety rules behind the event.
+    /// The result of each safety rule that was evaluated for the decision that this event records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Verdict>,
 }
@@ -419,23 +421,32 @@ macro_rules! params {
 params! {
     /// Moves a unit's primary to another data center without losing a request.
     Move = "move", |params| Target::unit(&params.unit, Some(&params.to)), {
-        /// The unit to act on.
+        /// The unit whose primary is moved.
         pub unit: UnitId,
         /// The data center that becomes the unit's home.
         pub to: DcId,
     }
-    /// Replaces a lost primary. Only the controller starts it.
+    /// Replaces a lost primary by a standby in another data center. Only the controller starts it. If the election
+    /// keeps the unit's home, the operation's type becomes `restart-primary`.
     Failover = "failover", |params| Target::unit(&params.unit, None), {
         /// The unit to act on.
         pub unit: UnitId,
         /// The unit's home before the failover.
         pub from: DcId,
     }
+    /// Starts a unit's primary again in the same data center, after a shutdown, a crash or an expired lease. The first
+    /// event gives the cause. Only the controller starts it.
+    RestartPrimary = "restart-primary", |params| Target::unit(&params.unit, None), {
+        /// The unit whose primary is started again.
+        pub unit: UnitId,
+        /// The unit's home before and after the restart.
+        pub dc: DcId,
+    }
     /// Promotes a replica that is not proven to hold every acknowledged commit. Requires approval.
     ForcePromote = "force-promote", |params| Target::unit(&params.unit, Some(&params.to)), {
-        /// The unit to act on.
+        /// The unit whose replica is promoted by force.
         pub unit: UnitId,
-        /// The replica's data center.
+        /// The data center of the replica that is promoted to primary.
         pub to: DcId,
     }
     /// Suspends synchronous replication until a standby returns. Requires approval.
@@ -451,16 +462,16 @@ params! {
     /// Declares that the data which a unit lost in promotions without proof has been corrected. This ends the warning
     /// about the loss.
     AcknowledgeLoss = "acknowledge-loss", |params| Target::unit(&params.unit, None), {
-        /// The unit to act on.
+        /// The unit whose lost data has been corrected.
         pub unit: UnitId,
-        /// How the loss was corrected, for the evidence.
+        /// How the lost data was corrected. This text is recorded in the operation's evidence report.
         pub reason: String,
     }
     /// Instructs an agent to replace its standby by a copy of the primary. The replica's health shows the outcome.
     RequestRebuild = "request-rebuild", |params| Target::unit(&params.unit, Some(&params.dc)), {
-        /// The unit to act on.
+        /// The unit whose standby is rebuilt.
         pub unit: UnitId,
-        /// The standby's data center.
+        /// The data center of the standby that is rebuilt.
         pub dc: DcId,
     }
     /// Stops directing new clients to a data center. Open connections are still served.
@@ -468,7 +479,7 @@ params! {
         /// The data center to which no new clients are to be directed.
         pub dc: DcId,
     }
-    /// Stops placing replicas on a host.
+    /// Stops placing replicas and instances on a host.
     CordonHost = "cordon-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host to act on.
         pub host: HostId,
@@ -483,7 +494,7 @@ params! {
         /// The host to act on.
         pub host: HostId,
     }
-    /// Directs clients to a drained data center again.
+    /// Ends the drain of a data center, so that DNS directs clients to the data center again.
     Undrain = "undrain", |params| Target::new(DataCenterSpec::PLURAL, params.dc.as_str()), {
         /// The drained data center that is to receive clients again.
         pub dc: DcId,
@@ -501,12 +512,12 @@ params! {
     RecoverStore = "recover-store", |params| Target::new("store", params.from.as_str()), {
         /// The host of the surviving etcd member.
         pub from: HostId,
-        /// The requester's justification.
+        /// The requester's reason for recovering the control store from its last surviving member.
         pub reason: String,
     }
     /// Adds a host's etcd member to the cluster again, after it has lost or damaged its data.
     RepairMember = "repair-member", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host to act on.
+        /// The host whose etcd member is added to the cluster again.
         pub host: HostId,
     }
     /// Makes all units serve without lost hosts, by forced promotion and suspended synchronous replication. Requires approval.
@@ -523,14 +534,14 @@ params! {
     }
     /// Creates, updates, resets or deletes a user after approval.
     ChangeUser = "change-user", |params| Target::new("users", &params.user), {
-        /// The user name.
+        /// The name of the user account that is created, updated, reset or deleted.
         pub user: String,
         /// The change that is applied once the operation is approved.
         pub change: UserChange,
     }
     /// Creates or updates a resource after approval.
     Apply = "apply", |params| Target::new(&params.kind, &params.object), {
-        /// The plural of the resource's kind.
+        /// The kind of the resource that is created or updated, as its plural name, such as `applications`.
         pub kind: String,
         /// The resource's id.
         pub object: String,
@@ -543,7 +554,7 @@ params! {
     }
     /// Deletes a resource after approval.
     Delete = "delete", |params| Target::new(&params.kind, &params.object), {
-        /// The plural of the resource's kind.
+        /// The kind of the resource that is deleted, as its plural name, such as `applications`.
         pub kind: String,
         /// The resource's id.
         pub object: String,
@@ -552,16 +563,16 @@ params! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub uid: Option<String>,
     }
-    /// Activates a join token after approval.
+    /// Makes a join token usable after approval, so that a new host can join the platform with the token.
     Join = "join", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host to act on.
+        /// The host that may join the platform with the token.
         pub host: HostId,
         /// The id of the join token that starts to work once the operation is approved.
         pub token: String,
     }
     /// Issues an operator certificate to its requester, as `status.result`. Requires approval by another operator.
     CertifyOperator = "certify-operator", |params| Target::new("users", &params.operator), {
-        /// The requester's name.
+        /// The name of the user who requests the operator certificate, and to whom the certificate is issued.
         pub operator: String,
         /// Validity in days from the approval, at most 90.
         pub days: u16,
@@ -599,7 +610,8 @@ impl Params for RevokeHostKey {
 /// The label with which a recovery or a failback marks the operations that it starts. Its value is the parent's name.
 pub const PARENT_LABEL: &str = "parent";
 
-/// The `status.result` of a drain or undrain.
+/// The `status.result` of an operation that withdraws a data center from DNS (drain), or advertises the data center
+/// again (undrain).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainResult {
     /// The seconds for which DNS resolvers may still send clients according to an earlier response; 0 if the platform
@@ -615,9 +627,9 @@ pub struct DrainResult {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "to", rename_all = "kebab-case")]
 pub enum UserChange {
-    /// Creates or updates the user.
+    /// Creates the user, or replaces an existing user's display name, roles and disabled flag.
     Set {
-        /// True if the user must not exist yet.
+        /// Whether the change must create the user. If true, the user must not exist yet.
         new: bool,
         /// The display name.
         display: String,
@@ -631,7 +643,7 @@ pub enum UserChange {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         was: Option<UserAccess>,
     },
-    /// Replaces all credentials by a one-time password.
+    /// Replaces all of the user's credentials by a one-time password.
     Reset,
     /// Deletes the user.
     Delete,

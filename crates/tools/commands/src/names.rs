@@ -14,8 +14,8 @@ use dujiang_types::scope::ID_SEPARATOR;
 /// text after `--` is not taken for an id, and causes no request.
 const TAG_LEN: usize = 12;
 
-/// The beginnings of the operation names that contain a unit's id, such as `failover-web--buvoex4bgxyx-2`. Such a name
-/// looks like the name of a process, but commands find the operation only under its full name.
+/// The beginnings of the operation names in which version 0.1 put a unit's id, such as `failover-web--buvoex4bgxyx-2`.
+/// Such a name looks like the name of a process, but commands find the operation only under its full name.
 const OPERATION_PREFIXES: [&str; 2] = ["failover-", "remedy-"];
 
 /// The commands that messages suggest, and whose next word names a resource in the scope that `--scope` selects. `KIND`

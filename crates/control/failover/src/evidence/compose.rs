@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::operation::{
-    Failover, ForcePromote, Move, Operation, OperationEvent, OperationState, SuspendSync,
+    Failover, ForcePromote, Move, Operation, OperationEvent, OperationSpec, OperationState,
+    RestartPrimary, SuspendSync,
 };
 use dujiang_api::report::CutoverStats;
 use dujiang_control_core::cluster::transitions::Transition;
@@ -32,27 +33,7 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
     let events = &operation.status.events;
     let first = events.first().map_or(now, |event| event.at);
     let ended_at = events.last().map_or(now, |event| event.at);
-    let spec = &operation.spec;
-    let (kind, subject) = if let Some(Move { unit, to }) = spec.parse() {
-        (Kind::Move, format!("move of {unit} to {to}"))
-    } else if let Some(Failover { unit, from }) = spec.parse() {
-        (Kind::Failover, format!("failover of {unit} from {from}"))
-    } else if let Some(ForcePromote { unit, to }) = spec.parse() {
-        (
-            Kind::Failover,
-            format!("promotion of {unit} in {to} without proof"),
-        )
-    } else if let Some(SuspendSync { unit }) = spec.parse() {
-        (
-            Kind::Failover,
-            format!("suspension of synchronous replication for {unit}"),
-        )
-    } else {
-        (
-            Kind::Operation,
-            format!("{} of {}", spec.kind, spec.target.name),
-        )
-    };
+    let (kind, subject) = describe(&operation.spec);
 
     // An outage starts at the home's last report, not when the controller detects the outage.
     let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
@@ -90,7 +71,7 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
         format: FORMAT.to_owned(),
         id: operation.name().to_owned(),
         platform: String::new(),
-        kind,
+        kind: reported_kind(&operation.spec, kind),
         subject,
         outcome,
         conclusion,
@@ -115,6 +96,37 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
         operations: Vec::new(),
         versions: BTreeMap::new(),
         previous: None,
+    }
+}
+
+/// Returns the kind that determines the timeline and the safety rules of an operation's report, and the report's title.
+fn describe(spec: &OperationSpec) -> (Kind, String) {
+    if let Some(Move { unit, to }) = spec.parse() {
+        (Kind::Move, format!("move of {unit} to {to}"))
+    } else if let Some(Failover { unit, from }) = spec.parse() {
+        (Kind::Failover, format!("failover of {unit} from {from}"))
+    } else if let Some(RestartPrimary { unit, dc }) = spec.parse() {
+        let subject = format!("restart of the primary of {unit} in {dc}");
+        (Kind::Failover, subject)
+    } else if let Some(ForcePromote { unit, to }) = spec.parse() {
+        let subject = format!("promotion of {unit} in {to} without proof");
+        (Kind::Failover, subject)
+    } else if let Some(SuspendSync { unit }) = spec.parse() {
+        let subject = format!("suspension of synchronous replication for {unit}");
+        (Kind::Failover, subject)
+    } else {
+        let subject = format!("{} of {}", spec.kind, spec.target.name);
+        (Kind::Operation, subject)
+    }
+}
+
+/// The kind that a report states. A restart of the primary and a suspension of synchronous replication have the timeline
+/// and the safety rules of a failover. The unit's home stays the same, however, so they must not be counted as failovers.
+fn reported_kind(spec: &OperationSpec, kind: Kind) -> Kind {
+    if spec.is::<RestartPrimary>() || spec.is::<SuspendSync>() {
+        Kind::Operation
+    } else {
+        kind
     }
 }
 
@@ -151,7 +163,7 @@ fn remarks(
     }
 
     if kind == Kind::Failover && observed.last_home_report.is_none() {
-        let remark = "The home reported until the failover started, or the time of its last report is unknown.";
+        let remark = "The home reported until the operation started, or the time of its last report is unknown.";
         remarks.push(remark.to_owned());
     }
 
@@ -377,7 +389,7 @@ fn entry(at: Timestamp, layer: Layer, name: &str, detail: String) -> TimelineEve
     }
 }
 
-/// The interval in milliseconds, rounded to the microsecond.
+/// The time from `from` to `to` in milliseconds, rounded to the microsecond.
 fn ms_between(from: Timestamp, to: Timestamp) -> f64 {
     let between: SignedDuration = to.duration_since(from);
     (between.as_secs_f64() * 1e6).round() / 1e3
@@ -386,7 +398,7 @@ fn ms_between(from: Timestamp, to: Timestamp) -> f64 {
 #[cfg(test)]
 mod tests {
     use Layer::{Access, Application, Control, Data};
-    use dujiang_api::operation::{OperationSpec, OperationStatus, Params};
+    use dujiang_api::operation::{OperationStatus, Params};
     use dujiang_types::UnitId;
 
     use super::*;
@@ -518,6 +530,35 @@ mod tests {
         );
         assert!((requests.longest_hold_ms - 250.0).abs() < 1e-9);
         assert_eq!(report.remarks.len(), 1, "{:?}", report.remarks);
+    }
+
+    #[test]
+    fn only_a_change_of_home_is_reported_as_a_failover() {
+        let unit = UnitId::new("unit-1").unwrap();
+        let events = [
+            ("electing", 0, 2),
+            ("promoting (from a)", 100, 2),
+            ("serving", 200, 2),
+        ];
+        let report_of = |operation| report(&operation, observed(&[], &[]), at(9_000));
+
+        let restart = RestartPrimary {
+            unit: unit.clone(),
+            dc: dc("a"),
+        };
+        let restart = report_of(operation(&restart, &events));
+        assert_eq!(restart.kind, Kind::Operation);
+        assert_eq!(restart.subject, "restart of the primary of unit-1 in a");
+        assert!(!format!("{restart:?}").to_lowercase().contains("failover"));
+
+        let suspension = SuspendSync { unit: unit.clone() };
+        let suspension = report_of(operation(&suspension, &[("suspended", 0, 1)]));
+        assert_eq!(suspension.kind, Kind::Operation);
+
+        let from = dc("a");
+        let failover = report_of(operation(&Failover { unit, from }, &events));
+        assert_eq!(failover.kind, Kind::Failover);
+        assert_eq!(failover.units, restart.units);
     }
 
     #[test]

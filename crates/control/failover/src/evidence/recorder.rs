@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dujiang_api::operation::{Failover, Operation, OperationSpec};
+use dujiang_api::operation::{Failover, Operation, OperationSpec, RestartPrimary};
 use dujiang_api::unit::UnitSpec;
 use dujiang_control_core::Cluster;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::Workflows;
 use dujiang_service::lock;
-use dujiang_types::{Code, DcId, OperationId, Revision};
+use dujiang_types::{Code, DcId, OperationId, Revision, UnitId};
 use jiff::Timestamp;
 
 use super::{compose, reports};
@@ -29,7 +29,7 @@ pub(crate) struct Recorder {
     /// The store revision at which this controller started. Operations that finish later cause an event; earlier
     /// operations are found by `queue_backlog`.
     started: Revision,
-    /// The time of the old home's last report before each failover, keyed by operation id. The time is saved here
+    /// The time of the old home's last report before each election, keyed by operation id. The time is saved here
     /// because the observed state overwrites it when the old home reports again.
     last_home_reports: Mutex<BTreeMap<String, Timestamp>>,
 }
@@ -101,10 +101,20 @@ async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Actio
     Ok(Action::Done)
 }
 
-/// The time at which the old home last reported before a failover. Returns `None` for other operations, and once the
+/// The unit and its previous home, if `operation` records an election.
+fn election_of(operation: &Operation) -> Option<(UnitId, DcId)> {
+    if let Some(Failover { unit, from }) = operation.spec.parse() {
+        return Some((unit, from));
+    }
+
+    let RestartPrimary { unit, dc } = operation.spec.parse()?;
+    Some((unit, dc))
+}
+
+/// The time at which the old home last reported before an election. Returns `None` for other operations, and once the
 /// old home has reported again.
 fn last_home_report(cluster: &Cluster, operation: &Operation) -> Option<Timestamp> {
-    let Failover { unit, from } = operation.spec.parse()?;
+    let (unit, from) = election_of(operation)?;
     let host = cluster
         .unguarded_snapshot()
         .units
@@ -166,7 +176,7 @@ async fn record(
 }
 
 fn former_home(operation: &Operation) -> Option<DcId> {
-    if let Some(Failover { from, .. }) = operation.spec.parse() {
+    if let Some((_, from)) = election_of(operation) {
         return Some(from);
     }
 

@@ -1,4 +1,7 @@
-//! The `failover` workflow: the operation that records an automatic failover.
+//! The workflows `failover` and `restart-primary`: the operations that record an election.
+//!
+//! Every election begins as a `failover`. If the data center that served last wins, as it does after a reboot, the
+//! operation's type becomes `restart-primary`.
 //!
 //! A failover must not wait in a queue or for a lock. The unit controller therefore creates, advances and finishes
 //! these operations itself, and no client can request one. This workflow only makes the operation hold the unit's lock,
@@ -21,8 +24,10 @@
 //! 10:00:03. Had guiyang-1 been unreachable too, the election would have waited, because guiyang-1 might hold a commit
 //! that chengdu-2 lacks.
 
+use std::marker::PhantomData;
+
 use dujiang_access::Action;
-use dujiang_api::operation::{Failover, Operation};
+use dujiang_api::operation::{Failover, Operation, Params, RestartPrimary};
 use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::caller::Caller;
 use dujiang_control_core::error::{ApiResult, rejected};
@@ -31,10 +36,17 @@ use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{CUTOVER, CutoverStep, UNIT_LOCK};
 
-pub(super) struct FailoverWorkflow;
+/// Whether `operation` is a failover or the restart of a primary. These two types of operation record the election of a
+/// unit's primary.
+pub(super) fn is_election(operation: &Operation) -> bool {
+    operation.spec.is::<Failover>() || operation.spec.is::<RestartPrimary>()
+}
 
-impl Workflow for FailoverWorkflow {
-    type Params = Failover;
+/// The workflow of an election, where `P` is [`Failover`] or [`RestartPrimary`].
+pub(super) struct ElectionWorkflow<P>(PhantomData<P>);
+
+impl<P: Params> Workflow for ElectionWorkflow<P> {
+    type Params = P;
     type Step = CutoverStep;
     type State = ();
 
@@ -42,17 +54,17 @@ impl Workflow for FailoverWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = None;
 
-    fn locks(_: &ResourceCache, params: &Failover) -> Vec<Lock> {
-        vec![Lock::hold(UNIT_LOCK, params.unit.as_str())]
+    fn locks(_: &ResourceCache, params: &P) -> Vec<Lock> {
+        vec![Lock::hold(UNIT_LOCK, params.target().name.as_str())]
     }
 
-    async fn admit(_: &mut Context, _: &Caller, _: &Failover) -> ApiResult<Admission> {
-        Err(rejected("only the unit controller starts a failover"))
+    async fn admit(_: &mut Context, _: &Caller, _: &P) -> ApiResult<Admission> {
+        Err(rejected("only the unit controller starts an election"))
     }
 
     async fn run(
         _: &mut Context,
-        _: &Failover,
+        _: &P,
         _: CutoverStep,
         _: &mut Operation,
         (): &mut (),

@@ -13,9 +13,7 @@
 //! that lag as the potential loss. After an approval at 10:05, guiyang-1 is promoted.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{
-    Failover, ForcePromote, Operation, OperationSpec, OperationState, Params as _,
-};
+use dujiang_api::operation::{ForcePromote, Operation, OperationSpec, OperationState, Params as _};
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
@@ -34,6 +32,7 @@ use dujiang_workflow::{Progress, Step};
 use super::cutover::{
     CUTOVER, CutoverStep, START, passes_unapproved, unit_lock, waiver, waiver_event,
 };
+use super::failover::is_election;
 
 /// The sentence that tells the approver of a forced promotion what the approval confirms.
 ///
@@ -57,7 +56,7 @@ impl Workflow for ForcePromoteWorkflow {
     }
 
     fn overrides(_: &ForcePromote, holder: &Operation) -> bool {
-        holder.spec.is::<Failover>() || passes_unapproved(ForcePromote::TYPE, holder)
+        is_election(holder) || passes_unapproved(ForcePromote::TYPE, holder)
     }
 
     async fn admit(

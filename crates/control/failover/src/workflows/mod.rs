@@ -16,6 +16,8 @@ mod recover_units;
 mod repair_member;
 mod suspend_sync;
 
+use dujiang_api::operation::{Failover, RestartPrimary};
+
 pub(crate) use cutover::APPROVAL_TTL;
 pub(crate) use drain_host::move_target;
 
@@ -28,7 +30,8 @@ pub(crate) fn register(workflows: &mut dujiang_control_core::operations::Workflo
     workflows.register::<cordon::UncordonWorkflow>();
     workflows.register::<drain_host::DrainHostWorkflow>();
     workflows.register::<drill::DrillWorkflow>();
-    workflows.register::<failover::FailoverWorkflow>();
+    workflows.register::<failover::ElectionWorkflow<Failover>>();
+    workflows.register::<failover::ElectionWorkflow<RestartPrimary>>();
     workflows.register::<force_promote::ForcePromoteWorkflow>();
     workflows.register::<move_unit::MoveWorkflow>();
     workflows.register::<rebuild::RebuildWorkflow>();

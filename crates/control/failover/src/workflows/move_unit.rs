@@ -136,7 +136,7 @@ impl Workflow for MoveWorkflow {
             return Ok(Progress::Waiting);
         };
 
-        effect.apply(&mut operation.status);
+        effect.apply(operation);
         if unit.status != change.status {
             unit.status = change.status;
             ctx.txn.save(&unit)?;

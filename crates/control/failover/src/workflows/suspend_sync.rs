@@ -1,9 +1,7 @@
 //! The `suspend-sync` workflow: lets a primary without standbys acknowledge commits, after four-eyes approval.
 
 use dujiang_access::Action;
-use dujiang_api::operation::{
-    Failover, ForcePromote, Operation, OperationState, Params as _, SuspendSync,
-};
+use dujiang_api::operation::{ForcePromote, Operation, OperationState, Params as _, SuspendSync};
 use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_control_core::Cluster;
@@ -18,6 +16,7 @@ use dujiang_unit::controller::{check_suspend_sync, suspend_sync};
 use dujiang_workflow::{Progress, Step};
 
 use super::cutover::{passes_unapproved, unit_lock, waiver, waiver_event};
+use super::failover::is_election;
 
 pub(super) struct SuspendSyncWorkflow;
 
@@ -35,7 +34,7 @@ impl Workflow for SuspendSyncWorkflow {
     }
 
     fn overrides(_: &SuspendSync, holder: &Operation) -> bool {
-        let is_promoting = holder.spec.is::<Failover>()
+        let is_promoting = is_election(holder)
             || holder.spec.is::<ForcePromote>() && holder.status.state != OperationState::Awaiting;
         is_promoting || passes_unapproved(SuspendSync::TYPE, holder)
     }

@@ -1,14 +1,17 @@
 //! The result of one decision of the unit controller: either no change, or one transition with the events to record in
 //! operations.
 
-use dujiang_api::operation::{OperationEvent, OperationSpec, OperationState, OperationStatus};
+use dujiang_api::operation::{
+    Failover, Operation, OperationEvent, OperationSpec, OperationState, RestartPrimary,
+};
 use dujiang_api::unit::UnitStatus;
-use dujiang_types::OperationId;
 use dujiang_types::rule::Verdict;
+use dujiang_types::{OperationId, UnitId};
 
+use super::operation_name;
 use crate::view::View;
 
-/// The controller's decision about a unit.
+/// What the failover state machine has decided for a unit: to keep the unit's record, or to change it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Decision {
     /// The unit's record stays as it is.
@@ -42,22 +45,24 @@ pub struct Effect {
     pub state: OperationState,
     /// The event that is appended to the operation's log.
     pub event: OperationEvent,
+    /// True if an election has chosen the data center that served last. The election's operation is then no failover.
+    pub keeps_home: bool,
 }
 
 impl Effect {
-    /// Appends the event to an operation and sets its state.
-    pub fn apply(&self, status: &mut OperationStatus) {
-        status.events.push(self.event.clone());
-        status.set_state(self.state);
+    /// Appends the event to an operation and sets its state. A failover whose election keeps the home becomes a
+    /// [`RestartPrimary`].
+    pub fn apply(&self, operation: &mut Operation) {
+        if self.keeps_home
+            && let Some(Failover { unit, from }) = operation.spec.parse()
+        {
+            let restart = OperationSpec::new(&RestartPrimary { unit, dc: from });
+            operation.spec = restart.by(&operation.spec.requested_by);
+        }
+
+        operation.status.events.push(self.event.clone());
+        operation.status.set_state(self.state);
     }
-}
-
-/// The name prefix of a move that the controller has started to remedy a fault. The name of a move that an operator
-/// requested starts with `move-` instead.
-pub(super) const RELOCATION_PREFIX: &str = "remedy-";
-
-pub(super) fn is_relocation(operation: &OperationId) -> bool {
-    operation.as_str().starts_with(RELOCATION_PREFIX)
 }
 
 pub(super) fn keep(reason: impl Into<String>) -> Decision {
@@ -100,8 +105,31 @@ impl Change {
             create,
             state,
             event,
+            keeps_home: false,
         });
 
+        self
+    }
+
+    /// Creates the operation of the election that this change begins, and makes it the unit's active operation. The
+    /// operation is a failover until the winner is known; see [`Self::keeping_home`].
+    pub(super) fn record_election(mut self, view: &View) -> Self {
+        let id = operation_name::election(view.unit, self.status.epoch);
+        let (Some(id), Ok(unit)) = (id, UnitId::new(view.unit.id())) else {
+            return self;
+        };
+
+        let from = self.status.home.clone();
+        let spec = OperationSpec::new(&Failover { unit, from });
+        self.status.operation = Some(id.clone());
+        self.record_event(id, Some(spec), OperationState::Running)
+    }
+
+    /// States in the last recorded event whether an election has chosen the data center that served last.
+    pub(super) fn keeping_home(mut self, keeps_home: bool) -> Self {
+        if let Some(effect) = self.operations.last_mut() {
+            effect.keeps_home = keeps_home;
+        }
         self
     }
 

@@ -11,6 +11,9 @@
 //!    holds every acknowledged commit (see [`crate::election`]).
 //! 4. **Promote.** The module `promotion` makes the winner serve. If the promotion fails, another election begins.
 //!
+//! The home itself can win, as it does after a reboot. The election's operation is then recorded as `restart-primary`,
+//! and not as `failover`.
+//!
 //! For example, unit-1 serves in chengdu-1 under epoch 7 with the profile `fast`. Each commit waits for chengdu-2 or
 //! guiyang-1.
 //!
@@ -26,11 +29,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::operation::{Failover, OperationSpec, OperationState};
+use dujiang_api::operation::OperationState;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit, UnitStatus};
 use dujiang_types::rule::Verdict;
-use dujiang_types::{DcId, OperationId, Position, Revision, UnitId};
+use dujiang_types::{DcId, OperationId, Position, Revision};
 
 use super::change::{Decision, change, keep};
 use super::health::is_unusable;
@@ -375,7 +378,7 @@ pub(super) fn fail_over(view: &View, reason: String) -> Decision {
     begin_election(view, reason, Rule::Flapping.not_evaluated(why))
 }
 
-/// Puts the unit into the phase `Electing` under the next epoch, and records the failover as an operation. Any other
+/// Puts the unit into the phase `Electing` under the next epoch, and records the election as an operation. Any other
 /// active operation fails, except a forced promotion.
 fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decision {
     let mut before = view.unit.status.clone();
@@ -393,10 +396,7 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
         phase: Phase::Electing,
         ..before
     };
-    let from = status.home.clone();
     let mut change = change(view, status, reason);
-    let unit = UnitId::new(view.unit.id()).ok();
-    let id = OperationId::new(format!("failover-{}-{epoch}", view.unit.id())).ok();
 
     if let Some(id) = interrupted {
         change = change.record_event(id, None, OperationState::Failed);
@@ -405,10 +405,8 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
     if let Some(id) = forced {
         change.status.operation = Some(id.clone());
         change = change.record_event(id, None, OperationState::Running);
-    } else if let (Some(unit), Some(id)) = (unit, id) {
-        change.status.operation = Some(id.clone());
-        let spec = OperationSpec::new(&Failover { unit, from });
-        change = change.record_event(id, Some(spec), OperationState::Running);
+    } else {
+        change = change.record_election(view);
     }
 
     change.with_verdicts(vec![flap_verdict]).decide()

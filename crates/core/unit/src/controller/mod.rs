@@ -22,6 +22,7 @@ pub mod handover;
 mod health;
 pub mod mismatch;
 mod moves;
+mod operation_name;
 mod promotion;
 mod readiness;
 mod recovery;

@@ -73,6 +73,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
         create: None,
         state: OperationState::Failed,
         event,
+        keeps_home: false,
     };
 
     Some(Decision::Change(Box::new(Change {

@@ -19,7 +19,8 @@ use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 use dujiang_types::DcId;
 use dujiang_types::rule::Verdict;
 
-use super::change::{Decision, change, is_relocation};
+use super::change::{Decision, change};
+use super::operation_name::is_relocation;
 use super::{mismatch, unverified};
 use crate::durability::may_acknowledge;
 use crate::election::Detached;
@@ -34,7 +35,8 @@ pub(super) enum Proof {
     /// The proof covers only the known epochs. After a restore of the control store, replicas that are missing from the
     /// election may have served under later epochs.
     Partial,
-    /// Operators waived the proof; earlier claims are dropped.
+    /// Operators have forced the promotion without proof, so acknowledged commits may be lost. The unit's earlier
+    /// claims, which record where its commits are, are dropped.
     Waived,
 }
 
@@ -122,7 +124,16 @@ pub(super) fn promote(
     change(view, status, reason)
         .update_operation(OperationState::Running)
         .with_verdicts(verdicts)
+        .keeping_home(keeps_home(&view.unit.status, to))
         .decide()
+}
+
+/// Whether the promotion of `to` only restarts the primary in the data center that served last.
+///
+/// The recorded home alone does not show this. If chengdu-2 replaces chengdu-1, stops before it serves and then wins
+/// the next election, that election completes a failover. The record then still has the claim of chengdu-1.
+fn keeps_home(status: &UnitStatus, to: &DcId) -> bool {
+    status.home == *to && status.claims.iter().all(|claim| claim.primary == *to)
 }
 
 /// True if the replica is reporting and can follow a new primary without a rewind or rebuild.

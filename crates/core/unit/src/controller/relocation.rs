@@ -4,9 +4,10 @@
 use dujiang_api::operation::{Move, OperationSpec, OperationState};
 use dujiang_api::unit::{Phase, UnitStatus};
 use dujiang_api::verdict::{Fault, Health, Part};
-use dujiang_types::{DcId, OperationId, UnitId};
+use dujiang_types::{DcId, UnitId};
 
-use super::change::{Decision, RELOCATION_PREFIX, change};
+use super::change::{Decision, change};
+use super::operation_name;
 use super::verdict::assess;
 use crate::safety::move_verdicts;
 use crate::view::{ControllerState, View};
@@ -14,8 +15,6 @@ use crate::view::{ControllerState, View};
 /// How long a degraded unit, which still commits, must have been serving before the controller moves it, in
 /// milliseconds. The delay spaces out retries: an open transaction aborts such a move, and each attempt holds requests.
 const RETRY_AFTER_MS: u64 = 30_000;
-/// How much of a unit's id fits into an operation's name of 63 characters, beside the prefix and a revision.
-const UNIT_CHARS_MAX: usize = 39;
 
 /// An automatic move that should start now, with its target and the fault that it remedies.
 #[derive(Debug)]
@@ -61,11 +60,8 @@ impl Relocation {
             return None;
         }
 
-        // An aborted move leaves the epoch unchanged, so the revision makes the name unique.
         let unit = UnitId::new(view.unit.id()).ok()?;
-        let revision = view.unit.metadata.revision.0;
-        let unit_tail = &unit.as_str()[unit.as_str().len().saturating_sub(UNIT_CHARS_MAX)..];
-        let id = OperationId::new(format!("{RELOCATION_PREFIX}{unit_tail}-{revision:x}")).ok()?;
+        let id = operation_name::relocation(view.unit)?;
 
         let reason = format!(
             "the controller moves the unit to {to}, because {}",

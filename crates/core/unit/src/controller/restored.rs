@@ -18,11 +18,11 @@
 //! report.
 
 use dujiang_api::Kind as _;
-use dujiang_api::operation::{Failover, OperationSpec, OperationState};
+use dujiang_api::operation::OperationState;
 use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
-use dujiang_api::unit::{Claim, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
-use dujiang_types::{DcId, Epoch, OperationId, UnitId};
+use dujiang_api::unit::{Claim, Phase, SyncSet, UnitSpec, UnitStatus};
+use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;
 
 use super::change::{Decision, change, keep};
@@ -221,7 +221,6 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");
 
     begin_election(
-        view.unit,
         view,
         UnitStatus {
             epoch,
@@ -244,10 +243,8 @@ pub(super) fn skips_unknown_epochs(view: &View) -> bool {
         && view.detached().len() < view.unit.spec.replicas.len()
 }
 
-fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) -> Decision {
-    let id = OperationId::new(format!("failover-{}-{}", unit.id(), status.epoch)).ok();
-    let from = status.home.clone();
-    let mut change = change(
+fn begin_election(view: &View, status: UnitStatus, reason: String) -> Decision {
+    let change = change(
         view,
         UnitStatus {
             phase: Phase::Electing,
@@ -261,11 +258,5 @@ fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) 
         return change.update_operation(OperationState::Running).decide();
     }
 
-    if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.id())) {
-        change.status.operation = Some(id.clone());
-        let spec = OperationSpec::new(&Failover { unit, from });
-        change = change.record_event(id, Some(spec), OperationState::Running);
-    }
-
-    change.decide()
+    change.record_election(view).decide()
 }

@@ -97,7 +97,7 @@ fn first_page_is_shown_although_a_variable_sets_an_option() {
 
 #[test]
 fn error_for_a_name_with_a_scope_gives_the_working_form() {
-    let error = page(&["move", "emei/loans/dev/web", "--to", "chengdu-2"]);
+    let error = page(&["unit", "allow-failover", "emei/loans/dev/web"]);
     assert!(error.contains("`web --scope emei/loans/dev`"), "{error}");
 }
 

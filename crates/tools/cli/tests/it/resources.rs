@@ -223,6 +223,13 @@ async fn resolves_names_in_the_selected_scope() {
         ("get units --scope emei -A", 0, "union/core/production"),
         ("get unit unit-1 --scope emei/loans/dev", 1, "unit-1"),
         ("delete unit unit-1 -A", 2, "cannot be used with"),
+        // The first unit does not exist. The second exists, but no agent reports, so a safety rule refuses the move.
+        ("move emei/loans/dev/unit-1 --to chengdu-2", 1, "unit-1"),
+        (
+            "move union/core/production/unit-1 --to chengdu-2 --scope emei",
+            3,
+            "the unit is initializing",
+        ),
         (
             "app logs bank --scope emei",
             2,

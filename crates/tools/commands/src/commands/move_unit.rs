@@ -15,8 +15,8 @@ Examples:
   dujiang move unit-1 --to chengdu-2
   dujiang move unit-1 --to chengdu-2 --no-wait -o json")]
 pub struct Args {
-    /// The unit
-    unit: UnitId,
+    /// The unit, as NAME or SCOPE/NAME
+    unit: String,
     /// The new home: a data center with a replica of the unit
     #[arg(long, value_name = "DC")]
     to: DcId,
@@ -26,9 +26,13 @@ pub struct Args {
 
 /// Requests a planned switchover of a unit to another data center, and by default waits for the outcome.
 pub fn run(Args { unit, to, options }: &Args, context: &Context) -> Result<(), Failure> {
-    operations::start(
+    let (client, name) = context.client()?.resolve(unit)?;
+    let unit = UnitId::new(name).map_err(|error| Failure::usage(error.to_string()))?;
+
+    operations::start_with(
+        &client,
         &OperationSpec::new(&Move {
-            unit: unit.clone(),
+            unit,
             to: to.clone(),
         }),
         options,

@@ -94,7 +94,7 @@ async fn reports_sync_override_without_losing_payments() {
     postmaster.kill().unwrap();
     signal_startups(Signal::SIGCONT);
 
-    let failover = format!("failover-unit-1-{}", epoch.next());
+    let failover = format!("election-unit-1-{}", epoch.next());
     wait_for_output(
         &cluster,
         &["evidence", "show", &failover],

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_agent::member::MemberDir;
 use dujiang_api::member::MemberState;
-use dujiang_api::operation::Failover;
+use dujiang_api::operation::{Failover, RestartPrimary};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_local::processes::Kind;
@@ -107,14 +107,13 @@ async fn backup_and_restore(cluster: &Cluster) {
         let election = cluster
             .control()
             .unwrap()
-            .operation(&format!("failover-{name}-{first}"))
+            .operation(&format!("election-{name}-{first}"))
             .await;
 
-        let expected = Failover {
-            unit: name.clone(),
-            from: leader.clone(),
-        };
-        assert_eq!(election.unwrap().spec.parse(), Some(expected), "{name}");
+        let spec = election.unwrap().spec;
+        let failover = spec.parse().map(|Failover { unit, from }| (unit, from));
+        let restart = spec.parse().map(|RestartPrimary { unit, dc }| (unit, dc));
+        assert_eq!(failover.or(restart), Some((name.clone(), leader.clone())));
         assert!(
             view.unit.status.epoch >= first,
             "{name}: {} after {seen}",

@@ -8,6 +8,7 @@ mod forced;
 mod health;
 mod maintenance;
 mod moves;
+mod operations;
 mod placement;
 mod readiness;
 mod regions;

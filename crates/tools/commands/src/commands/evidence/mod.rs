@@ -50,9 +50,9 @@ enum Command {
     },
     /// Show one report
     #[command(after_help = "Examples:
-  dujiang evidence show failover-unit-1-7
-  dujiang evidence show failover-unit-1-7 -o json
-  dujiang evidence show failover-unit-1-7 --html report.html")]
+  dujiang evidence show election-unit-1-7
+  dujiang evidence show election-unit-1-7 -o json
+  dujiang evidence show election-unit-1-7 --html report.html")]
     Show {
         /// The report ID
         id: String,
