@@ -5,9 +5,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_access::api::{AccessTokenList, AccessTokenResponse};
-use dujiang_api::join::JoinTokenResponse;
+use dujiang_access::audit::Head;
+use dujiang_api::join::{JoinTokenList, JoinTokenResponse};
 use dujiang_api::operation::OperationState;
 use dujiang_api::protocol::CertificatesReply;
+use dujiang_control_core::audit::HEAD_KEY;
 use dujiang_harness::approvals::{approve_as_another, expect_awaiting};
 use dujiang_harness::browser::{Browser, create_user, signed_in};
 use dujiang_harness::fake_hosts::{self, FakeHosts};
@@ -66,12 +68,16 @@ enum Change {
     Disable,
     Reset,
     Delete,
+    /// A deletion by version 0.1 whose audit entry is lost.
+    DeleteInAuditGap,
     Create,
 }
 
+type Case = (&'static str, &'static [Change], &'static [Kind]);
+
 /// The test cases. Each row has a user name, the changes made to that user, and the credentials that still have an
 /// administrator's or operator's rights afterwards.
-const TABLE: &[(&str, &[Change], &[Kind])] = &[
+const TABLE: &[Case] = &[
     ("unchanged", &[], ALL),
     (
         "promoted",
@@ -96,6 +102,18 @@ const TABLE: &[(&str, &[Change], &[Kind])] = &[
             Kind::OneDayCertificate,
             Kind::JoinToken,
         ],
+    ),
+];
+
+/// The cases with a gap in the audit log. They have their own platform, because the gap would also end the credentials
+/// of the other deleted users.
+const GAP_TABLE: &[Case] = &[
+    ("unchanged", &[], ALL),
+    ("deleted", &[Change::DeleteInAuditGap], &[]),
+    (
+        "recreated",
+        &[Change::DeleteInAuditGap, Change::Create],
+        &[],
     ),
 ];
 
@@ -127,7 +145,7 @@ async fn expect_json(request: RequestBuilder) -> Value {
 
 fn approve(server: &TestServer, name: &str) -> RequestBuilder {
     let path = format!("/v1/operations/{name}/approve");
-    server.request_as("operator/another", Method::POST, &path)
+    certified(server, "another", DAY).post(server.url(&path))
 }
 
 /// Creates an API token for `user`. Unless the token is the creator's personal token, it must wait for an approval.
@@ -304,6 +322,17 @@ async fn apply(server: &TestServer, name: &str, change: Change) {
             create_user(server, name, ROLES).await;
             return;
         }
+        Change::DeleteInAuditGap => {
+            // A credential and an account are compared in whole seconds, so the next account must be a second younger.
+            let issued = server.clock.now().as_second();
+            while server.clock.now().as_second() == issued {
+                server.pass(TIME_STEP).await;
+            }
+
+            let txn = Txn::new().delete(format!("users/{name}"));
+            server.app().commit(txn).await.unwrap();
+            return;
+        }
         Change::SetRoles(roles) => server
             .request(Method::PUT, &path)
             .json(&json!({"roles": roles})),
@@ -329,8 +358,39 @@ async fn recertified(server: &TestServer, name: &str) -> Client {
     }
 }
 
+/// Skips a number in the audit log, and waits until the server has refused the test's own break-glass certificate for
+/// that reason. Then replaces the certificate.
+async fn lose_audit_entry(server: &mut TestServer) {
+    let stored = server.app().store().get(HEAD_KEY).await.unwrap().unwrap();
+    let mut head: Head = serde_json::from_slice(&stored.value).unwrap();
+    head.seq += 1;
+    let txn = Txn::new()
+        .check(HEAD_KEY, stored.revision)
+        .put(HEAD_KEY, serde_json::to_vec(&head).unwrap());
+    server.app().commit(txn).await.unwrap();
+
+    let started = Instant::now();
+    let status = || server.request(Method::GET, "/v1/status");
+    while succeeds(status()).await {
+        assert!(started.elapsed() < DEADLINE, "the gap is not noticed");
+        server.pass(TIME_STEP).await;
+    }
+    assert_refused(status().send().await.unwrap(), "a gap in the audit log").await;
+
+    server.client = recertified(server, "tester").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_credential_ends_with_its_person() {
+    check_cases(TABLE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_credential_ends_if_its_person_may_have_been_deleted() {
+    check_cases(GAP_TABLE).await;
+}
+
+async fn check_cases(cases: &[Case]) {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     make_cloud(&server).await;
@@ -352,23 +412,41 @@ async fn every_credential_ends_with_its_person() {
     signed_in(&server, console, "wang", &["approver"]).await;
 
     let mut everyone = Vec::new();
-    for &(name, ..) in TABLE {
+    for &(name, ..) in cases {
         everyone.push(Credentials::obtain(&server, &hosts, console, name).await);
     }
 
-    let checksum = async || {
+    let checksum = async |server: &TestServer| {
         server.settle().await;
         hosts.assignment("a").await.platform.revoked_certificates
     };
-    let before = checksum().await;
-    for &(name, changes, _) in TABLE {
+    let before = checksum(&server).await;
+    let mut has_gap = false;
+    for &(name, changes, _) in cases {
         for &change in changes {
             apply(&server, name, change).await;
+            has_gap |= change == Change::DeleteInAuditGap;
         }
     }
-    assert_ne!(checksum().await, before, "agents must fetch the new list");
+    if has_gap {
+        lose_audit_entry(&mut server).await;
+    }
+    assert_ne!(
+        checksum(&server).await,
+        before,
+        "agents must fetch the new list"
+    );
 
-    for (mut credentials, &(name, changes, expected)) in everyone.into_iter().zip(TABLE) {
+    let listed: JoinTokenList = serde_json::from_value(server.get("/v1/tokens").await).unwrap();
+    for (mut credentials, &(name, changes, expected)) in everyone.into_iter().zip(cases) {
+        let token = listed.items.iter().find(|token| token.created_by == name);
+        let is_listed_as_valid = token.unwrap().refusal.is_none();
+        assert_eq!(
+            is_listed_as_valid,
+            expected.contains(&Kind::JoinToken),
+            "{name}"
+        );
+
         let state = operation(&server, &credentials.pending_request)
             .await
             .status
@@ -429,6 +507,7 @@ async fn assert_refused(response: Response, remedy: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn earlier_credentials_are_limited_or_refused_with_a_remedy() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;

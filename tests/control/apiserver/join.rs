@@ -379,6 +379,20 @@ async fn token_awaits_approval() {
             .status(),
         200
     );
+
+    let (created, secret) = token(&server, "a", TTL_S).await;
+    assert_eq!(tokens(&server).await[0].refusal, None);
+    let path = format!(
+        "/v1/operations/{}/reject",
+        created.pending_approval.unwrap()
+    );
+    let rejection = li.request(Method::POST, &path).json(&json!({})).send();
+    rejection.await.unwrap().error_for_status().unwrap();
+    server.settle().await;
+
+    let refusal = tokens(&server).await.remove(0).refusal.unwrap();
+    assert!(refusal.contains("was not approved"), "{refusal}");
+    assert_denied(&server, &secret, &refusal).await;
 }
 
 #[tokio::test]

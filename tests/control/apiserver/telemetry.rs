@@ -255,7 +255,9 @@ async fn proxies_authorized_queries() {
     )
     .await;
     let first = server.request(Method::GET, "/api/v1/labels").send().await;
-    assert_eq!(problem(first.unwrap()).await.code, Code::EngineFailed);
+    let first = problem(first.unwrap()).await;
+    assert_eq!(first.code, Code::EngineFailed);
+    assert!(first.detail.contains("did not answer"), "{first}");
     assert_eq!(
         server.get("/api/v1/labels").await["request"],
         "GET /api/v1/labels"
@@ -401,7 +403,14 @@ async fn failed_query_is_not_sent_to_another_prometheus() {
 
         let path = format!("/api/v1/query?query={query}");
         let response = server.request(Method::GET, &path).send().await.unwrap();
-        assert_eq!(problem(response).await.code, Code::EngineFailed, "{query}");
+        let failed = problem(response).await;
+        assert_eq!(failed.code, Code::EngineFailed, "{query}");
+        // Only an answer of the collector can blame the query.
+        assert_eq!(
+            failed.detail.contains("narrow"),
+            query == "slow",
+            "{failed}"
+        );
 
         // The next request avoids the collector that has failed.
         server.get(&path).await;

@@ -5,7 +5,7 @@
   import { createJoinToken } from '../../api/join';
   import { live } from '../../api/live.svelte';
   import { Mutation, Query } from '../../api/request.svelte';
-  import { t } from '../../i18n/index.svelte';
+  import { serverText, t } from '../../i18n/index.svelte';
   import { formatTime } from '../../model/format';
   import ActionButton from '../ui/ActionButton.svelte';
   import CopyField from '../ui/CopyField.svelte';
@@ -62,7 +62,7 @@
     </div>
   {/snippet}
   <ul class="item-list">
-    {#each tokens.value ?? [] as { id, created_by, created_at, expires_at, used, pending_approval } (id)}
+    {#each tokens.value ?? [] as { id, created_by, created_at, expires_at, used, pending_approval, refusal } (id)}
       <li>
         <p><strong>{id}</strong> <span class="muted">{text.created(created_by, formatTime(created_at))}</span></p>
         {#if used}
@@ -71,7 +71,13 @@
           {text.expired}
         {:else}
           <div class="toolbar">
-            {#if pending_approval}<a href="/operations">{t().states.awaiting}</a>{:else}{t().tokens.expires(formatTime(expires_at))}{/if}
+            {#if refusal}
+              {serverText(refusal)}
+            {:else if pending_approval}
+              <a href="/operations">{t().states.awaiting}</a>
+            {:else}
+              {t().tokens.expires(formatTime(expires_at))}
+            {/if}
             <ActionButton label={t().tokens.revoke} permission="tokens.write" onclick={() => revoke(id)} />
           </div>
         {/if}

@@ -216,9 +216,12 @@ impl DataDir {
         }
 
         let data = Self::open(path)?;
-        for dir in ["run", "log"].map(|dir| data.join(dir)) {
-            fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
-        }
+        let run = data.join("run");
+        fs::create_dir_all(&run).map_err(io_error("create", &run))?;
+
+        // Logs can contain users' data. A process of another user gets its log as an open file.
+        let log = data.join("log");
+        files::restrict_dir(&log).map_err(io_error("create", &log))?;
 
         Ok(data)
     }
@@ -300,7 +303,7 @@ impl DataDir {
         &self.path
     }
 
-    /// The path of `file` in the directory.
+    /// The path of `file` within the local platform's data directory.
     pub fn join(&self, file: impl AsRef<Path>) -> PathBuf {
         self.path.join(file)
     }
@@ -346,7 +349,7 @@ impl DataDir {
         files::read_json(&path).map_err(io_error("read", &path))
     }
 
-    /// Replaces a JSON file of the directory durably.
+    /// Writes `value` as JSON to `file` in the data directory, and durably replaces any earlier content.
     pub fn write(&self, file: &str, value: &impl Serialize) -> Result<(), Failure> {
         let path = self.join(file);
         files::write_json(&path, value).map_err(io_error("write", &path))
@@ -523,6 +526,18 @@ mod tests {
 
         drop(lock);
         assert!(data.lock().unwrap().is_ok());
+    }
+
+    #[test]
+    fn logs_become_private_and_the_directory_stays_traversable() {
+        let (_dir, path) = scratch();
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        let log = DataDir::prepare(&path).unwrap().join("log");
+        assert_eq!(mode(&log), 0o700);
+
+        fs::set_permissions(&log, Permissions::from_mode(0o755)).unwrap();
+        DataDir::prepare(&path).unwrap();
+        assert_eq!((mode(&log), mode(&path)), (0o700, 0o755));
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     sync_dir(parent(path))
 }
 
-/// Writes world-readable JSON with [`write_durably`].
+/// Writes `value` as JSON to a file that every user can read, with [`write_durably`].
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     write_durably(path, &serde_json::to_vec_pretty(value)?, MODE_PUBLIC)
 }
@@ -112,7 +112,7 @@ pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     sync_dir(to)
 }
 
-/// Makes a directory's entries durable.
+/// Calls `fsync` on a directory, so that the creation, renaming or removal of its files survives a crash.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -136,6 +136,14 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
         .create(path)
 }
 
+/// Lets only the owner enter the directory `path`, which is created if it is missing. Unlike [`create_private_dir`],
+/// this also restricts an existing directory, and gives missing ancestors the default mode, so that other users, such
+/// as PostgreSQL's, can still traverse them.
+pub fn restrict_dir(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o700))
+}
+
 /// Inode, size and modification time of a file, for detecting its replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileVersion(u64, u64, (i64, i64));
@@ -155,6 +163,20 @@ impl FileVersion {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_and_existing_directories_become_private() {
+        let data = tempfile::tempdir().unwrap();
+        let dir = data.path().join("control");
+        let mode = || fs::metadata(&dir).unwrap().mode() & 0o777;
+
+        restrict_dir(&dir).unwrap();
+        assert_eq!(mode(), 0o700);
+
+        fs::set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
+        restrict_dir(&dir).unwrap();
+        assert_eq!(mode(), 0o700);
+    }
 
     #[test]
     fn replacement_ignores_leftovers_and_fails_atomically() {

@@ -6,7 +6,9 @@ use dujiang_api::status::Restored;
 use dujiang_api::unknown_fields::{KnownPart, known_part};
 use dujiang_control_core::accounts::{persons, users};
 use dujiang_control_core::archive::ArchiveState;
-use dujiang_control_core::cache::{RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS, ROOT_KEYS_KEY};
+use dujiang_control_core::cache::{
+    DELETION_SCAN_KEY, RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS, ROOT_KEYS_KEY,
+};
 use dujiang_control_core::controller::Settings;
 use dujiang_control_core::policies::PolicyLoader;
 use dujiang_control_core::shares::ServerShares;
@@ -87,6 +89,7 @@ fn declare_records(extensions: &mut Extensions) {
         .record::<host_keys::RevokedHostKey>(REVOKED_HOST_KEYS)
         .record::<keys::SealedKeys>(ROOT_KEYS_KEY)
         .record::<persons::DeletedUser>(persons::DELETED_PREFIX)
+        .record::<persons::DeletionScan>(DELETION_SCAN_KEY)
         .record::<sessions::Session>(sessions::PREFIX)
         .record::<users::User>(users::PREFIX);
 }

@@ -1,13 +1,18 @@
 //! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
 
+use dujiang_api::host::HostSpec;
 use dujiang_api::join::{JoinToken, TokenUse};
+use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_control_core::Cluster;
+use dujiang_control_core::accounts::persons;
+use dujiang_control_core::cache::ResourceCache;
 use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_store::Txn;
 use dujiang_types::{HostId, Revision};
 use jiff::{SignedDuration, Timestamp};
 
+use crate::authn::deleted_users;
 use crate::authn::sessions::digest;
 
 /// The prefix of the store keys of join tokens. A restore of the store drops these records, because a token used since
@@ -41,6 +46,45 @@ pub(crate) enum Usage {
 /// Returns the store key of the record of the join token `id`.
 pub(crate) fn key(id: &str) -> String {
     format!("{PREFIX}{id}")
+}
+
+/// Returns why a join token can never work again, for a reason that the token's own record does not show: its host has
+/// been deleted, its creator has lost access, or its approval was not given. Returns `None` otherwise. `cache` must be
+/// at least as new as `token`.
+pub(crate) fn refusal(
+    cluster: &Cluster,
+    cache: &ResourceCache,
+    token: &JoinToken,
+) -> ApiResult<Option<String>> {
+    let id = &token.id;
+    let name = &token.host;
+
+    // A host that was deleted and added again may be a control host now.
+    let host = cache.get::<HostSpec>(name.as_str());
+    if host.is_none_or(|host| host.metadata.created_at > Some(token.created_at)) {
+        return Ok(Some(format!(
+            "token {id} is for an earlier host named {name}"
+        )));
+    }
+
+    let creator = deleted_users::complete(cluster, persons::cached(cache, &token.created_by)?);
+    if let Err(ended) = creator.check_creator(token.created_at) {
+        return Ok(Some(format!(
+            "token {id} ended with its creator's access: {ended}; create a new one with `dujiang token create`"
+        )));
+    }
+
+    if let Some(request) = &token.pending_approval {
+        let operation = cache.get::<OperationSpec>(request);
+        let state = operation.map(|operation| operation.status.state);
+        if state.is_none_or(|state| state.is_finished() && state != OperationState::Succeeded) {
+            return Ok(Some(format!(
+                "token {id} was not approved, and {request} has ended; create a new one with `dujiang token create`"
+            )));
+        }
+    }
+
+    Ok(None)
 }
 
 /// Checks that the join token was issued for `host`, has not expired and does not await approval. A used token is
@@ -92,7 +136,7 @@ pub(crate) fn is_past_retention(token: &JoinToken, now: Timestamp) -> bool {
     token.expires_at + RETENTION < now
 }
 
-/// Reads a token, or fails with 404.
+/// Reads the record of the join token `id` from the control store, or fails with 404.
 pub(crate) async fn require(cluster: &Cluster, id: &str) -> ApiResult<Stored<JoinToken>> {
     let entry = cluster.entry(PREFIX.trim_end_matches('/'), id).await?;
     Ok(codec::decode(
@@ -107,7 +151,8 @@ pub(crate) fn save(token: &JoinToken, revision: Revision) -> ApiResult<Txn> {
         .put(key(&token.id), codec::encode(token)?))
 }
 
-/// The transaction that makes an approved token usable.
+/// Builds the store transaction that marks the join token `id` as approved, so that a host can use the token. The
+/// caller commits the transaction.
 pub(crate) async fn approve(cluster: &Cluster, id: &str) -> ApiResult<Txn> {
     let Stored { value, revision } = require(cluster, id).await?;
     save(
@@ -138,6 +183,7 @@ mod tests {
             expires_at,
             pending_approval: None,
             used: None,
+            refusal: None,
         };
 
         assert_eq!(check(&token, &a, "one", at(59)), Ok(Usage::First));

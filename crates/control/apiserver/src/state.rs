@@ -17,6 +17,7 @@ use dujiang_pki::{
 };
 use dujiang_store::{Layered, Store};
 use dujiang_types::versioned_secret::VersionedSecret;
+use jiff::Timestamp;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -132,10 +133,9 @@ impl ServerState {
         });
         trust.grant_capabilities(&mut extensions)?;
 
-        deleted_users.read_log(&*store).await?;
+        deleted_users.scan(&*store, Timestamp::now()).await?;
         let cluster =
             Cluster::load(store, election_store, &audited, name, kinds, extensions).await?;
-        deleted_users.refresh(&cluster).await?;
 
         // Compile the policies now, so that the first request does not wait for them.
         policies::current(&cluster);

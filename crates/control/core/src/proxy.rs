@@ -195,8 +195,11 @@ enum CollectorFailure {
     /// The collector could not be reached, or its engine, such as Prometheus, was not running. The request can safely
     /// go to another collector.
     NotDelivered,
-    /// The engine has timed out or crashed, possibly because of this request.
+    /// The collector has reported that its engine timed out or crashed, possibly because of this request.
     Aborted,
+    /// The collector has not answered in time, or has closed the connection. The cause is unknown: the collector may be
+    /// frozen, or busy with this request.
+    Unanswered,
 }
 
 /// A telemetry collector's response to a forwarded request, classified by whether the collector has marked it as
@@ -229,7 +232,7 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
     hosts.sort_by_cached_key(|host| failed.contains(host.name()));
 
     let mut incomplete = Vec::new();
-    let mut has_query_failed = false;
+    let mut query_failure = None;
     for host in hosts {
         // A possibly better response is not worth waiting for a collector that has just failed.
         if !incomplete.is_empty() && failed.contains(host.name()) {
@@ -249,11 +252,11 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
             Ok(CollectorResponse::Complete(response)) => return Ok(response),
             Ok(CollectorResponse::Incomplete(response)) => incomplete.push(response),
             Err(CollectorFailure::NotDelivered) => {}
-            Err(CollectorFailure::Aborted) => {
+            Err(failure) => {
                 failed.record(host.name());
                 tracing::warn!(%address, "telemetry collector failed or timed out");
-                has_query_failed = parts.uri.path().starts_with("/api/v1/");
-                if has_query_failed {
+                if parts.uri.path().starts_with("/api/v1/") {
+                    query_failure = Some(failure);
                     break;
                 }
             }
@@ -265,12 +268,14 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
         return Ok(response);
     }
 
-    if has_query_failed {
+    if let Some(failure) = query_failure {
+        let detail = if matches!(failure, CollectorFailure::Unanswered) {
+            "the telemetry collector did not answer; try again, and see `dujiang logs telemetry` if the error persists"
+        } else {
+            "Prometheus timed out or failed during the query; narrow the query, or try again later"
+        };
         // The status is not 503, at which clients would try the next control server.
-        return Err(ApiError::new(
-            Code::EngineFailed,
-            "Prometheus timed out or failed during the query; narrow the query, or try again later",
-        ));
+        return Err(ApiError::new(Code::EngineFailed, detail));
     }
 
     Err(ApiError::new(
@@ -288,7 +293,7 @@ async fn ask_collector(
             tracing::debug!(error = chain(&error), "telemetry collector unreachable");
             return Err(CollectorFailure::NotDelivered);
         }
-        Ok(Err(_)) | Err(_) => return Err(CollectorFailure::Aborted),
+        Ok(Err(_)) | Err(_) => return Err(CollectorFailure::Unanswered),
     };
 
     // Prometheus reports a query's timeout as 503 with plain JSON. A collector without Prometheus responds with problem

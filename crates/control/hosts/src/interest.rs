@@ -20,7 +20,8 @@ use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_assignment::UnitSummary;
 use dujiang_control_core::cache::{
-    Change, DATABASE_CERTIFICATES_PREFIX, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX, USERS_PREFIX,
+    Change, DATABASE_CERTIFICATES_PREFIX, DELETED_USERS_PREFIX, DELETION_SCAN_KEY, REVOKED_HOSTS,
+    ResourceCache, TASKS_PREFIX, USERS_PREFIX,
 };
 use dujiang_control_core::database_certificates::revocation_checksum;
 use dujiang_types::{AppId, HostId, UnitId};
@@ -102,9 +103,14 @@ impl Interest {
                     self.add_task(catalog, &key);
                 }
             }
-            _ if [USERS_PREFIX, DATABASE_CERTIFICATES_PREFIX]
-                .iter()
-                .any(|prefix| change.key.starts_with(prefix)) =>
+            _ if [
+                USERS_PREFIX,
+                DELETED_USERS_PREFIX,
+                DELETION_SCAN_KEY,
+                DATABASE_CERTIFICATES_PREFIX,
+            ]
+            .iter()
+            .any(|prefix| change.key.starts_with(prefix)) =>
             {
                 self.is_global |= revocation_checksum(old) != revocation_checksum(&catalog.cache);
             }

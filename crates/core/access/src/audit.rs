@@ -141,7 +141,8 @@ pub enum ChainError {
         /// The sequence number of the entry that was found in place of `after + 1`.
         found: u64,
     },
-    /// The entry's `previous` is not its predecessor's digest.
+    /// The audit entry with this sequence number does not link to the preceding entry: its `previous` differs from that
+    /// entry's digest. One of the two entries was replaced.
     #[error("entry {0} does not link to the preceding entry: one of the two was replaced")]
     Replaced(u64),
 }
@@ -262,7 +263,9 @@ pub fn verify(entries: &[Entry]) -> Result<Head, ChainError> {
 }
 
 impl Entry {
-    fn resumes_after(&self) -> Option<u64> {
+    /// For the entry that records a restore, the sequence number of the entry before it. The numbers in between were
+    /// skipped. `None` for every other entry.
+    pub fn resumes_after(&self) -> Option<u64> {
         if self.action != RESTORE {
             return None;
         }

@@ -32,6 +32,9 @@ pub struct Person {
     /// When an account with this name was last disabled, reset or deleted. All credentials and requests from before
     /// that time are void.
     pub revoked_at: Option<Timestamp>,
+    /// The end of the latest gap in the audit log. Until that time, version 0.1 may have deleted any account without a
+    /// trace. `None` if there has been no gap.
+    pub unknown_until: Option<Timestamp>,
 }
 
 /// The fields of a user's account that determine whether the user's credentials are valid.
@@ -57,6 +60,10 @@ pub enum AccessEnded {
     Disabled(String),
     #[error("the account of {0} has since been disabled, reset or deleted")]
     Revoked(String),
+    #[error(
+        "earlier credentials and requests of {0} are void, because a gap in the audit log could hide the deletion of an account with this name"
+    )]
+    AuditGap(String),
     #[error("the roles of {0} have changed since")]
     Demoted(String),
     #[error("{0} has no account, or only a more recent one")]
@@ -70,7 +77,8 @@ pub enum AccessEnded {
 impl Person {
     /// Checks that a credential issued at `issued_at` is still valid: the person is not disabled, and has not been
     /// revoked since. The loss of a role does not matter here, because the credential's roles are looked up at each
-    /// use.
+    /// use. A credential from before the end of a gap in the audit log also needs an account that is older than the
+    /// credential.
     pub fn check_present(&self, issued_at: Timestamp) -> Result<(), AccessEnded> {
         let name = || self.name.clone();
         if self.has(|account| account.is_disabled) {
@@ -84,6 +92,12 @@ impl Person {
         // A tenant's member cannot hold a break-glass certificate.
         if self.account.is_none() && member::tenant_of(&self.name).is_some() {
             return Err(AccessEnded::NoAccount(name()));
+        }
+
+        // Only an account that has existed since the time of issue proves that its owner was not deleted in the gap.
+        let is_before_gap_end = self.gap_end().is_some_and(|end| issued_at < end);
+        if is_before_gap_end && self.check_account(issued_at).is_err() {
+            return Err(AccessEnded::AuditGap(name()));
         }
 
         Ok(())
@@ -161,14 +175,23 @@ impl Person {
         Ok(roles)
     }
 
-    /// The latest time at which the person's account was created, lost a role or was revoked; `None` if none of these
-    /// events has happened.
+    /// The latest time at which the person's account was created, lost a role or was revoked. For a name without an
+    /// account, the end of a gap in the audit log counts as a revocation. `None` if none of these events has happened.
     pub fn changed_at(&self) -> Option<Timestamp> {
-        let of_account = self
-            .account
-            .as_ref()
-            .and_then(|account| account.demoted_at.max(Some(account.created_at)));
-        of_account.max(self.revoked_at)
+        let changed_at = match &self.account {
+            Some(account) => account.demoted_at.max(Some(account.created_at)),
+            None => self.gap_end(),
+        };
+        changed_at.max(self.revoked_at)
+    }
+
+    /// The end of the gap in the audit log, unless this is the [`SUPERVISOR`], which never had an account to delete.
+    fn gap_end(&self) -> Option<Timestamp> {
+        if self.name == SUPERVISOR {
+            return None;
+        }
+
+        self.unknown_until
     }
 
     /// Whether this person has an account, and the account meets `condition`.
@@ -196,6 +219,7 @@ mod tests {
             name: name.to_owned(),
             account: None,
             revoked_at: None,
+            unknown_until: None,
         }
     }
 
@@ -269,6 +293,30 @@ mod tests {
             assert!(check(&person, at(299)).is_err());
             assert_eq!(check(&person, at(301)), Ok(()));
             assert!(check(&without_account("li@emei"), at(301)).is_err());
+        }
+    }
+
+    #[test]
+    fn audit_gap_ends_what_no_current_account_covers() {
+        let gap = Err(AccessEnded::AuditGap("li".to_owned()));
+        for (person, issued, expected, changed) in [
+            (without_account("li"), 299, gap.clone(), Some(300)),
+            (without_account("li"), 301, Ok(()), Some(300)),
+            (without_account(SUPERVISOR), 299, Ok(()), None),
+            (li("administrator"), 200, Ok(()), Some(100)),
+            // An earlier Li may have been deleted before the current account was created.
+            (li("administrator"), 50, gap.clone(), Some(100)),
+        ] {
+            let person = Person {
+                unknown_until: Some(at(300)),
+                ..person
+            };
+            let roles = person.certificate_roles(at(issued), BREAK_GLASS_LIFETIME);
+
+            assert_eq!(roles.map(drop), expected, "{person:?} {issued}");
+            assert_eq!(person.check_request(at(issued)), expected);
+            assert_eq!(person.check_creator(at(issued)), expected);
+            assert_eq!(person.changed_at(), changed.map(at));
         }
     }
 

@@ -29,6 +29,10 @@ pub struct JoinToken {
     /// When and by which request a host redeemed the token; `None` while the token is unused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<TokenUse>,
+    /// Why the token no longer works although it is unused and has not expired, for example because its creator was
+    /// disabled. Only the list of tokens has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 /// The record that a host has redeemed a join token. A token can be used only once, but the same request may be
@@ -59,13 +63,13 @@ pub struct JoinTokenRequest {
 pub struct JoinTokenResponse {
     /// The record of the new join token, such as its identifier and expiry time.
     pub token: JoinToken,
-    /// The certificate for the token's key.
+    /// The certificate that was issued for the join token's key. The new host presents this certificate when it joins.
     pub certificate: Certificate,
     /// URLs of the control servers, for the agent's `--control` flag.
     pub control: Vec<String>,
 }
 
-/// All stored join tokens.
+/// The response that lists all stored join tokens, with which new hosts join the platform.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenList {
     /// The join tokens, newest first and without their secrets.

@@ -83,9 +83,15 @@ impl Options {
     }
 
     pub(crate) fn create_dirs(&self) -> Result<(), AgentError> {
-        for path in ["run", "log", "units", "gateway"].map(|name| self.dir().join(name)) {
+        for path in ["run", "units"].map(|name| self.dir().join(name)) {
             std::fs::create_dir_all(&path).map_err(|source| AgentError::Dir(path, source))?;
         }
+
+        // The logs and the gateway's response journal can contain users' data.
+        for path in ["log", "gateway"].map(|name| self.dir().join(name)) {
+            files::restrict_dir(&path).map_err(|source| AgentError::Dir(path, source))?;
+        }
+
         Ok(())
     }
 
@@ -93,8 +99,8 @@ impl Options {
         IdentityDir::of(&self.data).file(name)
     }
 
-    /// The path of the certificate bundle that this host's process with `role`, such as the gateway, uses for mutual
-    /// TLS.
+    /// The path of the bundle that this host's process with `role`, such as the gateway, uses for mutual TLS. The
+    /// bundle holds the certificate, the CA certificate and the private key.
     pub(crate) fn role_identity_file(&self, role: Role) -> PathBuf {
         self.identity_file(&SpiffeId::in_dc(
             self.identity.name().platform(),

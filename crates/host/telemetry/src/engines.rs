@@ -87,7 +87,8 @@ impl Engines {
     /// Alertmanager. Starts no process yet.
     pub(crate) fn prepare(options: &Options, dc_dir: &Path) -> Result<Self, TelemetryError> {
         let dir = dc_dir.join("telemetry");
-        let result = std::fs::create_dir_all(&dir);
+        // The directory holds the collected logs and metrics of all tenants.
+        let result = dujiang_service::files::restrict_dir(&dir);
         result.map_err(|source| TelemetryError::File {
             path: dir.clone(),
             source,
@@ -140,7 +141,8 @@ impl Engines {
         self.ca.connector.clone()
     }
 
-    /// Whether the scraping Prometheus is ready.
+    /// Whether the local Prometheus server that scrapes metrics, rather than the server for long-term metrics, is
+    /// ready.
     pub(crate) fn is_collecting(&self) -> bool {
         self.metrics.is_ready()
     }

@@ -49,7 +49,8 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 const PROXY_TIMEOUT: Duration = QUERY_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The path of the collector's endpoint at which other data centers deliver their metrics by Prometheus remote write.
 const WRITE: &str = "/api/v1/write";
-/// URL-encoded Alertmanager filter `severity!="heartbeat"`.
+/// The URL-encoded Alertmanager filter `severity!="heartbeat"`. The collector adds it to a query for alerts, so that
+/// the result omits heartbeat alerts.
 const NO_HEARTBEAT: &str = "filter=severity%21%3D%22heartbeat%22";
 /// Seconds of a day.
 const DAY: f64 = 24.0 * 60.0 * 60.0;
@@ -500,10 +501,13 @@ async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -
             // The query may be what has crashed this backend, so no other backend gets it.
             Err(error) if !error.is_connect() && parts.uri.path().starts_with("/api/v1/query") => {
                 tracing::warn!(%error, base, "the metrics backend failed during a query");
-                return problem_response(&Problem::new(
-                    Code::EngineFailed,
-                    "Prometheus timed out or failed during the query; narrow the query, or try again later",
-                ));
+                // A working Prometheus reports a slow query itself, before this timeout.
+                let detail = if error.is_timeout() {
+                    "Prometheus did not answer; try again, and see `dujiang logs prometheus` if the error persists"
+                } else {
+                    "Prometheus timed out or failed during the query; narrow the query, or try again later"
+                };
+                return problem_response(&Problem::new(Code::EngineFailed, detail));
             }
             Err(error) => tracing::warn!(%error, base, "the metrics backend is unreachable"),
         }

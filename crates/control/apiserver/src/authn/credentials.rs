@@ -21,13 +21,14 @@ use dujiang_service::http::ClientAddr;
 use dujiang_types::Code;
 use jiff::{SignedDuration, Timestamp};
 
-use super::deleted_users::DeletedUsers;
+use super::deleted_users;
 use super::limits::Limits;
 use super::sessions::{self, ActiveSession};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
-/// The credential that a user has presented.
+/// The credential with which a user has authenticated a request, such as a session cookie or an API token, and any
+/// reason why the credential is no longer accepted.
 #[derive(Debug)]
 struct Presented {
     proof: Proof,
@@ -283,7 +284,7 @@ impl Validity {
         name: &str,
     ) -> ApiResult<Result<BTreeSet<Grant>, AccessEnded>> {
         let person = persons::cached(&cluster.unguarded_snapshot(), name)?;
-        let person = cluster.extension::<Arc<DeletedUsers>>().complete(person)?;
+        let person = deleted_users::complete(cluster, person);
         Ok(person.certificate_roles(self.issued_at, self.lifetime))
     }
 }
@@ -292,6 +293,9 @@ impl Validity {
 pub(crate) fn certificate_refusal(ended: &AccessEnded) -> String {
     match ended {
         AccessEnded::Disabled(_) => ended.to_string(),
+        AccessEnded::AuditGap(_) => format!(
+            "the operator certificate is refused: {ended}; as root on a control host, issue a new one with `dujiang operator create`"
+        ),
         AccessEnded::NoAccount(name) => format!(
             "a certificate for more than one day needs an account that is older than the certificate; run `dujiang user create {name}` if there is none, and then `dujiang operator create {name}`"
         ),

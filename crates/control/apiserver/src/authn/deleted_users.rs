@@ -2,146 +2,207 @@
 //! certificate holder's (ADR 0137).
 //!
 //! Version 0.1 keeps no record of a deleted user, but commits an audit entry together with the deletion. Each server
-//! reads the audit log in the store before it serves requests. It then follows the log, because another server may still
-//! run version 0.1. For each deletion, the server writes the record that this version would have written, which all
-//! checks of credentials and requests consult. Certificates are also checked against the findings in memory, which
-//! cover the gaps in the log and the time until the next read.
+//! reads the new audit entries before it serves requests. It then follows the log, because another server may still run
+//! version 0.1. For each deletion, the server writes the record that this version would have written.
+//!
+//! The [`DeletionScan`] record says how far the log has been read. An entry that is archived or damaged before any
+//! server has read it could be the deletion of any user, so the record also says when the latest such gap ended.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_access::audit::{Entry, Head};
 use dujiang_access::member;
-use dujiang_access::person::{Person, SUPERVISOR};
-use dujiang_control_core::accounts::{persons, users};
+use dujiang_access::person::Person;
+use dujiang_control_core::accounts::persons::{self, DeletionScan};
+use dujiang_control_core::accounts::users;
 use dujiang_control_core::audit::{HEAD_KEY, PREFIX, key};
-use dujiang_control_core::cache::ResourceCache;
+use dujiang_control_core::cache::DELETION_SCAN_KEY;
+use dujiang_control_core::codec::{self, Stored};
 use dujiang_control_core::controller::Periodic;
-use dujiang_control_core::{Cluster, UnfencedStore, codec};
+use dujiang_control_core::{Cluster, UnfencedStore};
 use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, Txn};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::audit_history::COLLECTION;
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
+/// The stored position is updated when it is this many audit entries behind, or is behind and [`SAVE_INTERVAL`] old.
+/// Both limits are far below the archive's, so an entry is never archived before the stored position has passed it.
+const SAVE_ENTRIES: u64 = 200;
+const SAVE_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// The maximum number of new audit entries that are read one by one. For more entries, the whole log is listed.
-const SINGLE_READS_MAX: u64 = 1_000;
+const SINGLE_READS_MAX: u64 = 2 * SAVE_ENTRIES;
 /// With at least this many audit entries in the store, older entries may have left the store before their time.
 const FULL_LOG_ENTRIES: usize = COLLECTION.stored_max / 10 * 9;
 
-/// The deletions of users that this server has found in the audit log.
+/// This server's progress in the audit log, as far as the store does not have it yet.
 #[derive(Debug, Default)]
-pub(crate) struct DeletedUsers(Mutex<Findings>);
+pub(crate) struct DeletedUsers(Mutex<Progress>);
 
 #[derive(Debug, Default)]
+struct Progress {
+    /// The sequence number of the newest audit entry that has been read, and whose findings are in the store.
+    read_through: u64,
+    /// The time of the latest deletion or gap that could not be written, for example because the store is full.
+    unsaved_until: Option<Timestamp>,
+}
+
+/// What a search of the audit log has found about deleted users: the deletions that left no record, and the latest gap
+/// in the log.
+#[derive(Debug, Default)]
 struct Findings {
-    /// The sequence number of the newest audit entry that has been read.
-    seq: u64,
-    /// The time of the latest deletion, by user name.
-    deleted_at: BTreeMap<String, Timestamp>,
-    /// Audit entries up to this time could not be read, so any user may have been deleted until then.
+    /// The name and time of each deletion that left no record, oldest first.
+    deletions: Vec<(String, Timestamp)>,
+    /// The end of the latest gap in the range.
     unknown_until: Option<Timestamp>,
-    /// The cache from just before the audit log was last read.
-    cache: Option<Arc<ResourceCache>>,
 }
 
 impl DeletedUsers {
-    /// Reads the audit entries that are new since the last call.
-    pub(crate) async fn refresh(&self, cluster: &Cluster) -> Result<()> {
-        let cache = cluster.unguarded_snapshot();
-        self.read_log(&*cluster.extension::<UnfencedStore>().0)
-            .await?;
+    /// Reads the new audit entries, and writes the deletions and gaps among them to `store`. Returns false if a write
+    /// has failed, in which case the next call tries again. Fails if the store cannot be read.
+    ///
+    /// A server calls this before it fills its cache, so that the first request already sees the records.
+    pub(crate) async fn scan(&self, store: &dyn Store, now: Timestamp) -> Result<bool> {
+        loop {
+            let stored = read_scan(store).await?;
+            let newest = newest_seq(store).await?;
 
-        lock(&self.0).cache = Some(cache);
-        Ok(())
-    }
-
-    /// Reads the new audit entries, and records the deletions among them in `store`. A server calls this before it
-    /// fills its cache, so that the first request already sees the records.
-    pub(crate) async fn read_log(&self, store: &dyn Store) -> Result<()> {
-        let known = lock(&self.0).seq;
-        let (entries, mut read_through) = entries_after(store, known).await?;
-
-        for (index, stored) in entries.iter().enumerate() {
-            let Ok(decoded) = codec::decode::<Entry>(stored) else {
-                lock(&self.0).unknown_until = Some(Timestamp::now());
-                continue;
-            };
-
-            let entry = decoded.value;
-            if index == 0 && entry.seq > known + 1 && entries.len() >= FULL_LOG_ENTRIES {
-                let mut findings = lock(&self.0);
-                findings.unknown_until = findings.unknown_until.max(Some(entry.at));
+            // Without the stored record, the earlier gaps must be found again.
+            if stored.value == DeletionScan::default() {
+                lock(&self.0).read_through = 0;
             }
-            for name in unrecorded_deletions(&entry) {
-                lock(&self.0).note_deletion(name, entry.at);
 
+            // A position beyond the newest entry belongs to a log that has been replaced.
+            let positions = [stored.value.read_through, lock(&self.0).read_through];
+            let known = positions.into_iter().filter(|seq| *seq <= newest).max();
+            let known = known.unwrap_or_default();
+
+            let entries = entries_after(store, known, newest).await?;
+            let findings = Findings::of(&entries, known, newest, now);
+
+            match save(store, &stored, &findings, newest, now).await {
+                Ok(true) => {
+                    lock(&self.0).read_through = newest;
+                    return Ok(true);
+                }
+                // Another server has just stored its position, so fewer entries are left to read.
+                Ok(false) => {}
                 // A full store must not keep the server from starting, because only a running server can compact it.
-                if let Err(error) = record(store, name, entry.at).await {
-                    tracing::warn!(%error, user = name, "cannot record a deleted user; retrying");
-                    read_through = known;
+                Err(error) => {
+                    tracing::warn!(%error, "cannot record the deletions of users; retrying");
+                    let mut progress = lock(&self.0);
+                    // The first time is kept, so that a new break-glass certificate works, and can compact the store.
+                    progress.unsaved_until = progress.unsaved_until.or(findings.latest());
+                    return Ok(false);
                 }
             }
         }
-
-        lock(&self.0).seq = read_through;
-        Ok(())
     }
+}
 
-    /// Adds to `person` a deletion that has left no record of its own.
-    pub(crate) fn complete(&self, mut person: Person) -> Result<Person> {
-        let findings = lock(&self.0);
-        let mut deleted_at = findings.deleted_at.get(&person.name).copied();
-
-        if let Some(account) = &person.account {
-            // A restore can bring a deleted account back. That account is older than the deletion, and is valid.
-            deleted_at = deleted_at.filter(|at| *at < account.created_at);
-        } else if person.name != SUPERVISOR {
-            deleted_at = deleted_at.max(findings.unknown_until);
-
-            // The account may have disappeared so recently that the audit entry has not been read yet.
-            if let Some(cache) = &findings.cache
-                && let Some(account) = persons::cached(cache, &person.name)?.account
-                && person.revoked_at < Some(account.created_at)
-            {
-                deleted_at = Some(Timestamp::MAX);
-            }
-        }
-
-        person.revoked_at = person.revoked_at.max(deleted_at);
-        Ok(person)
-    }
+/// Adds to `person` the findings that this server could not write to the store. Until the write succeeds, they count as
+/// a gap in the audit log.
+pub(crate) fn complete(cluster: &Cluster, mut person: Person) -> Person {
+    let progress = lock(&cluster.extension::<Arc<DeletedUsers>>().0);
+    person.unknown_until = person.unknown_until.max(progress.unsaved_until);
+    person
 }
 
 impl Findings {
-    fn note_deletion(&mut self, name: &str, at: Timestamp) {
-        let latest = self.deleted_at.entry(name.to_owned()).or_insert(at);
-        *latest = at.max(*latest);
+    /// Examines the audit entries after the sequence number `known`, up to `newest`. `entries` is the result of
+    /// [`entries_after`].
+    fn of(entries: &[dujiang_store::Entry], known: u64, newest: u64, now: Timestamp) -> Self {
+        let mut findings = Self::default();
+        let mut position = known;
+
+        // The latest possible time of a missing entry. Unless the log is full, its start is archived only for its age.
+        let mut missing_until = if entries.len() < FULL_LOG_ENTRIES {
+            now - SignedDuration::from_hours(24 * i64::from(COLLECTION.stored_days))
+        } else {
+            now
+        };
+
+        for stored in entries {
+            if let Ok(Stored { value: entry, .. }) = codec::decode::<Entry>(stored)
+                && (position + 1..=newest).contains(&entry.seq)
+            {
+                if entry.resumes_after().unwrap_or(entry.seq - 1) > position {
+                    let gap_end = entry.at.min(missing_until);
+                    findings.unknown_until = findings.unknown_until.max(Some(gap_end));
+                }
+
+                for name in unrecorded_deletions(&entry) {
+                    findings.deletions.push((name.to_owned(), entry.at));
+                }
+                position = entry.seq;
+            }
+
+            missing_until = now;
+        }
+
+        if position < newest {
+            findings.unknown_until = Some(missing_until);
+        }
+        findings
+    }
+
+    /// The time of the latest deletion or gap; `None` if nothing was found.
+    fn latest(&self) -> Option<Timestamp> {
+        let deleted_at = self.deletions.iter().map(|(_, at)| *at).max();
+        deleted_at.max(self.unknown_until)
     }
 }
 
-/// Reads the audit entries after the sequence number `known`, and possibly older ones. Also returns the sequence number
-/// after which the next read starts.
-async fn entries_after(store: &dyn Store, known: u64) -> Result<(Vec<dujiang_store::Entry>, u64)> {
-    let newest = match codec::read::<Head>(store, HEAD_KEY).await {
-        Ok(head) => head.map_or(0, |head| head.value.seq),
-        // The server must start even if the newest sequence number is damaged, so that an operator can inspect the log.
-        Err(Error::Corrupt { .. }) => return Ok((store.list(PREFIX).await?.entries, known)),
-        Err(error) => return Err(error),
+/// Reads the stored result of earlier scans. If the record is missing or damaged, the whole log must be read again.
+async fn read_scan(store: &dyn Store) -> Result<Stored<DeletionScan>> {
+    let Some(entry) = store.get(DELETION_SCAN_KEY).await? else {
+        return Ok(Stored::default());
     };
 
-    let mut entries = Vec::new();
-    if known > 0 && (known..=known + SINGLE_READS_MAX).contains(&newest) {
-        for seq in known + 1..=newest {
-            entries.extend(store.get(&key(seq)).await?);
+    Ok(codec::decode(&entry).unwrap_or_else(|_| Stored {
+        value: DeletionScan::default(),
+        revision: entry.revision,
+    }))
+}
+
+/// Reads the sequence number of the newest audit entry; 0 if there is none.
+async fn newest_seq(store: &dyn Store) -> Result<u64> {
+    match codec::read::<Head>(store, HEAD_KEY).await {
+        Ok(head) => Ok(head.map_or(0, |head| head.value.seq)),
+        // The server must start even if the head is damaged, so that an operator can inspect the log.
+        Err(Error::Corrupt { .. }) => {
+            let entries = store.list(PREFIX).await?.entries;
+            let numbers = entries
+                .iter()
+                .filter_map(|entry| entry.key[PREFIX.len()..].parse::<u64>().ok());
+            Ok(numbers.max().unwrap_or_default())
         }
-    } else if newest > 0 {
-        entries.extend(store.list(PREFIX).await?.entries);
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the audit entries after the sequence number `known`, up to `newest`. If there are many, or one is missing,
+/// returns all entries in the store.
+async fn entries_after(
+    store: &dyn Store,
+    known: u64,
+    newest: u64,
+) -> Result<Vec<dujiang_store::Entry>> {
+    if newest - known > SINGLE_READS_MAX {
+        return Ok(store.list(PREFIX).await?.entries);
     }
 
-    Ok((entries, newest))
+    let mut entries = Vec::new();
+    for previous in known..newest {
+        match store.get(&key(previous + 1)).await? {
+            Some(entry) => entries.push(entry),
+            None => return Ok(store.list(PREFIX).await?.entries),
+        }
+    }
+
+    Ok(entries)
 }
 
 /// The names of the platform's users whose accounts `entry` deletes without writing a record of the deletion.
@@ -155,11 +216,51 @@ fn unrecorded_deletions(entry: &Entry) -> Vec<&str> {
         .collect()
 }
 
+/// Writes the `findings` in the audit entries up to `newest`, and then the position `newest` if an update is due.
+/// Returns false if another server has changed the `stored` record in the meantime.
+async fn save(
+    store: &dyn Store,
+    stored: &Stored<DeletionScan>,
+    findings: &Findings,
+    newest: u64,
+    now: Timestamp,
+) -> Result<bool> {
+    for (name, deleted_at) in &findings.deletions {
+        record_deletion(store, name, *deleted_at).await?;
+    }
+
+    let old = &stored.value;
+    let lag = newest.abs_diff(old.read_through);
+    let is_due = findings.latest().is_some()
+        || *old == DeletionScan::default()
+        || lag >= SAVE_ENTRIES
+        || (lag > 0 && now.duration_since(old.saved_at) >= SAVE_INTERVAL);
+    if !is_due {
+        return Ok(true);
+    }
+
+    let new = DeletionScan {
+        read_through: newest,
+        unknown_until: old.unknown_until.max(findings.unknown_until),
+        saved_at: now,
+    };
+    let txn = Txn::new()
+        .check(DELETION_SCAN_KEY, stored.revision)
+        .put(DELETION_SCAN_KEY, codec::encode(&new)?);
+    Ok(store.transact(txn).await?.committed().is_some())
+}
+
 /// Writes the record that the user `name` was deleted at `deleted_at`, unless the store already has a revocation from
 /// that time or later. The deletion's own audit entry explains the write.
-async fn record(store: &dyn Store, name: &str, deleted_at: Timestamp) -> Result<()> {
-    let person = persons::read(store, name).await?;
-    // A restore can bring a deleted account back. That account is older than the deletion, and is valid.
+async fn record_deletion(store: &dyn Store, name: &str, deleted_at: Timestamp) -> Result<()> {
+    let person = match persons::read(store, name).await {
+        // Every check of this name fails already, and the other deletions must still be recorded.
+        Err(Error::Corrupt { .. }) => return Ok(()),
+        person => person?,
+    };
+
+    // A restore keeps the audit log, but can bring a deleted account back. That account is older than the deletion, and
+    // is valid.
     let is_restored = person.has(|account| account.created_at <= deleted_at);
     if is_restored || person.revoked_at >= Some(deleted_at) {
         return Ok(());
@@ -176,92 +277,282 @@ pub(crate) fn follow(cluster: &Cluster) -> Periodic {
         let cluster = cluster.clone();
         Box::pin(async move {
             let deleted_users = cluster.extension::<Arc<DeletedUsers>>();
-            Ok(deleted_users.refresh(&cluster).await?)
+            let store = &*cluster.extension::<UnfencedStore>().0;
+
+            // Audit entries have the system's time, whatever the cluster's clock is.
+            let is_saved = deleted_users.scan(store, Timestamp::now()).await?;
+            if is_saved && lock(&deleted_users.0).unsaved_until.is_some() {
+                // Certificates are checked against the cache, so the cache must have the new records first.
+                cluster.cache.linearizable().await?;
+                lock(&deleted_users.0).unsaved_until = None;
+            }
+
+            Ok(())
         })
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use async_trait::async_trait;
     use dujiang_access::Action;
     use dujiang_access::audit::{AuditEvent, AuthMethod};
-    use dujiang_access::person::{AccessEnded, BREAK_GLASS_LIFETIME};
-    use dujiang_store::RedbStore;
+    use dujiang_access::person::AccessEnded;
+    use dujiang_api::status::Restored;
+    use dujiang_store::{Layered, RedbStore, StoreLayer, TxnOutcome};
+    use dujiang_types::Revision;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::audit::{self, AuditLog};
+    use crate::audit;
+
+    /// The number of seconds after which an audit entry is archived for its age.
+    const STORED_S: i64 = 35 * 24 * 60 * 60;
+    /// The second at which the tests scan the log.
+    const NOW: i64 = 1_000;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Audits a change of the account `name` at second 200, and writes no other record, as version 0.1 does.
-    async fn audit_change(log: &AuditLog, name: &str, after: Value) {
+    /// An audit event at `second` that changes the account `name`. If `after` is empty, the account is deleted.
+    fn change(name: &str, second: i64, after: Value) -> AuditEvent {
         let from = [127, 0, 0, 1].into();
-        let event = AuditEvent {
-            at: at(200),
+        let via = AuthMethod::Certificate;
+        AuditEvent {
+            at: at(second),
             before: json!({users::key(name): {"disabled": true}}),
             after,
-            ..audit::event(
-                "root",
-                AuthMethod::Certificate,
-                from,
-                Action::UsersWrite,
-                name,
-            )
-        };
-        let outcome = log.write(Txn::new(), event).await.unwrap();
-        assert!(outcome.committed().is_some());
+            ..audit::event("root", via, from, Action::UsersWrite, name)
+        }
+    }
+
+    /// A store whose audit log is written as version 0.1 writes it, without other records.
+    struct Fixture {
+        store: RedbStore,
+        head: Head,
+        _dir: tempfile::TempDir,
+    }
+
+    impl Fixture {
+        async fn new() -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let store = RedbStore::open(&dir.path().join("store.redb")).await;
+            Self {
+                store: store.unwrap(),
+                head: Head::default(),
+                _dir: dir,
+            }
+        }
+
+        async fn commit(&self, txn: Txn) {
+            let outcome = self.store.transact(txn).await.unwrap();
+            assert!(outcome.committed().is_some());
+        }
+
+        async fn append(&mut self, entry: &Entry) {
+            self.head = entry.head();
+            let txn = Txn::new()
+                .put(key(entry.seq), codec::encode(entry).unwrap())
+                .put(HEAD_KEY, codec::encode(&self.head).unwrap());
+            self.commit(txn).await;
+        }
+
+        async fn delete(&mut self, name: &str, second: i64) {
+            let entry = self.head.next(change(name, second, json!({})));
+            self.append(&entry).await;
+        }
+
+        /// Appends `count` entries that delete nobody.
+        async fn work(&mut self, count: usize, second: i64) {
+            let event = change("wang", second, json!({"users/wang": {"disabled": false}}));
+            let mut txn = Txn::new();
+            for index in 1..=count {
+                let entry = self.head.next(event.clone());
+                self.head = entry.head();
+                txn = txn.put(key(entry.seq), codec::encode(&entry).unwrap());
+
+                if index % 120 == 0 || index == count {
+                    let head = codec::encode(&self.head).unwrap();
+                    self.commit(std::mem::take(&mut txn).put(HEAD_KEY, head))
+                        .await;
+                }
+            }
+        }
+
+        /// Scans the log as a server does that has just started.
+        async fn start(&self, second: i64) {
+            let server = DeletedUsers::default();
+            assert!(server.scan(&self.store, at(second)).await.unwrap());
+        }
+
+        async fn person(&self, name: &str) -> Person {
+            persons::read(&self.store, name).await.unwrap()
+        }
+
+        async fn gap_end(&self) -> Option<Timestamp> {
+            self.person("anybody").await.unknown_until
+        }
     }
 
     #[tokio::test]
-    async fn certificate_of_a_user_deleted_without_a_record_is_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = RedbStore::open(&dir.path().join("store.redb")).await;
-        let log = AuditLog::new(Arc::new(store.unwrap()));
-        let deleted_users = DeletedUsers::default();
-        let role_count = |name: &str, issued: i64| {
-            let person = Person {
-                name: name.to_owned(),
-                account: None,
-                revoked_at: None,
-            };
-            let person = deleted_users.complete(person).unwrap();
-            let roles = person.certificate_roles(at(issued), BREAK_GLASS_LIFETIME);
-            roles.map(|roles| roles.len())
-        };
-        let revoked = |name: &str| Err(AccessEnded::Revoked(name.to_owned()));
+    async fn deletions_by_the_old_version_get_a_record() {
+        let mut log = Fixture::new().await;
+        let server = DeletedUsers::default();
+        log.delete("li", 200).await;
+        log.work(1, 200).await;
+        server.scan(&log.store, at(NOW)).await.unwrap();
 
-        // Before the upgrade, Li is deleted, and Wang is only changed.
-        audit_change(&log, "li", json!({})).await;
-        audit_change(&log, "wang", json!({"users/wang": {"disabled": false}})).await;
-        deleted_users.read_log(log.store()).await.unwrap();
-        assert_eq!(role_count("li", 100), revoked("li"));
-        assert_eq!(role_count("li", 300), Ok(3));
-        assert_eq!(role_count("wang", 100), Ok(3));
-
-        // Requests, join tokens and database certificates are checked against the store's records alone.
-        let li = persons::read(log.store(), "li").await.unwrap();
-        let ended = Err(AccessEnded::Revoked("li".to_owned()));
-        assert_eq!(li.check_request(at(100)), ended);
-        assert_eq!(li.check_creator(at(100)), ended);
-        let wang = persons::read(log.store(), "wang").await.unwrap();
-        assert_eq!(wang.check_request(at(100)), Ok(()));
+        let li = log.person("li").await;
+        let revoked = Err(AccessEnded::Revoked("li".to_owned()));
+        assert_eq!(li.check_request(at(100)), revoked);
+        assert_eq!(li.check_creator(at(100)), revoked);
+        assert_eq!(li.check_present(at(300)), Ok(()));
+        assert_eq!(log.person("wang").await.check_request(at(100)), Ok(()));
 
         // During the upgrade, an old server deletes Wang.
-        audit_change(&log, "wang", json!({})).await;
-        deleted_users.read_log(log.store()).await.unwrap();
-        assert_eq!(role_count("wang", 100), revoked("wang"));
-        assert_eq!(role_count("root", 100), Ok(3));
+        log.delete("wang", 400).await;
+        server.scan(&log.store, at(NOW)).await.unwrap();
+        assert_eq!(log.person("wang").await.revoked_at, Some(at(400)));
+        assert_eq!(log.gap_end().await, None);
+    }
 
-        // An unreadable entry could be the deletion of any user.
-        audit_change(&log, "zhao", json!({})).await;
-        let damage = Txn::new().put(key(4), codec::encode(&0).unwrap());
-        let outcome = log.store().transact(damage).await.unwrap();
-        assert!(outcome.committed().is_some());
-        deleted_users.read_log(log.store()).await.unwrap();
-        assert_eq!(role_count("zhao", 100), revoked("zhao"));
-        assert_eq!(role_count(SUPERVISOR, 100), Ok(3));
+    #[tokio::test]
+    async fn full_log_is_a_gap_only_if_unread_entries_have_left() {
+        let mut log = Fixture::new().await;
+        log.work(1, 100).await;
+        log.delete("li", 200).await;
+        log.work(FULL_LOG_ENTRIES, 300).await;
+        let unread = codec::encode(&DeletionScan {
+            read_through: 1,
+            unknown_until: None,
+            saved_at: at(100),
+        });
+
+        log.start(NOW).await;
+        log.commit(Txn::new().delete(key(1)).delete(key(2))).await;
+        log.start(NOW).await;
+        assert_eq!(log.gap_end().await, None);
+
+        // After a rollback that followed the first entry, no server would have read the second entry.
+        log.commit(Txn::new().put(DELETION_SCAN_KEY, unread.unwrap()))
+            .await;
+        log.start(NOW).await;
+        assert_eq!(log.gap_end().await, Some(at(300)));
+    }
+
+    #[tokio::test]
+    async fn entries_that_left_for_their_age_are_an_old_gap() {
+        let mut log = Fixture::new().await;
+        log.work(1, 100).await;
+        log.work(1, STORED_S + 400).await;
+        log.commit(Txn::new().delete(key(1))).await;
+
+        log.start(STORED_S + 500).await;
+        assert_eq!(log.gap_end().await, Some(at(500)));
+    }
+
+    #[tokio::test]
+    async fn damaged_entry_is_a_gap_that_does_not_move() {
+        let mut log = Fixture::new().await;
+        log.work(2, 100).await;
+        log.work(1, 200).await;
+        log.commit(Txn::new().put(key(2), "0")).await;
+        log.start(NOW).await;
+        assert_eq!(log.gap_end().await, Some(at(200)));
+
+        // A damaged result fails closed, until the next scan has found the gap again.
+        log.commit(Txn::new().put(DELETION_SCAN_KEY, "0")).await;
+        assert_eq!(log.gap_end().await, Some(Timestamp::MAX));
+        log.start(NOW).await;
+        assert_eq!(log.gap_end().await, Some(at(200)));
+
+        // No later entry limits the time of the newest one.
+        log.work(1, 300).await;
+        log.commit(Txn::new().put(key(4), "0")).await;
+        for second in [NOW, NOW + 1] {
+            log.start(second).await;
+            assert_eq!(log.gap_end().await, Some(at(NOW)));
+        }
+    }
+
+    #[tokio::test]
+    async fn position_is_written_rarely() {
+        let mut log = Fixture::new().await;
+        let day = SAVE_INTERVAL.as_secs();
+        log.start(1).await;
+
+        for (count, second, is_written) in [
+            (199, 1, false),
+            (1, 2, true),
+            (1, 3, false),
+            (0, day + 2, true),
+            (0, 9 * day, false),
+        ] {
+            log.work(count, second).await;
+            let before = log.store.revision().await.unwrap();
+            log.start(second).await;
+
+            let after = log.store.revision().await.unwrap();
+            assert_eq!(after != before, is_written, "second {second}");
+        }
+    }
+
+    #[tokio::test]
+    async fn restore_is_no_gap_and_brings_an_account_back() {
+        let mut log = Fixture::new().await;
+        log.delete("li", 200).await;
+        log.delete("li", 400).await;
+
+        // The backup has the second account named Li.
+        let account = json!({
+            "display": "", "roles": ["administrator"], "disabled": false, "password": "", "must_change": false,
+            "generation": uuid::Uuid::nil(), "created_at": at(300),
+        });
+        log.commit(Txn::new().put(users::key("li"), account.to_string()))
+            .await;
+        let restore = log.head.resume(&Restored {
+            at: at(500),
+            taken_at: at(350),
+            revision: Revision(1),
+            requested_by: "root".to_owned(),
+            approved_by: None,
+            lag: [].into(),
+        });
+        log.append(&restore).await;
+
+        log.start(NOW).await;
+        assert_eq!(log.gap_end().await, None);
+        assert_eq!(log.person("li").await.revoked_at, Some(at(200)));
+    }
+
+    /// A store that refuses every write.
+    #[derive(Debug)]
+    struct Full<'a>(&'a RedbStore);
+
+    #[async_trait]
+    impl StoreLayer for Full<'_> {
+        fn inner(&self) -> &dyn Store {
+            self.0
+        }
+
+        async fn intercept(&self, _: Txn) -> Result<TxnOutcome> {
+            let detail = "full".to_owned();
+            Err(Error::Invalid { detail })
+        }
+    }
+
+    #[tokio::test]
+    async fn deletion_that_cannot_be_written_is_kept_and_retried() {
+        let mut log = Fixture::new().await;
+        let server = DeletedUsers::default();
+        log.delete("li", 200).await;
+
+        let full = Layered(Full(&log.store));
+        assert!(!server.scan(&full, at(NOW)).await.unwrap());
+        assert_eq!(lock(&server.0).unsaved_until, Some(at(200)));
+
+        assert!(server.scan(&log.store, at(NOW)).await.unwrap());
+        assert_eq!(log.person("li").await.revoked_at, Some(at(200)));
     }
 }

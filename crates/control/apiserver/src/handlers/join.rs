@@ -11,7 +11,6 @@ use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenRes
 use dujiang_api::operation::Join;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
 use dujiang_api::{AuthzAttributes, Kind as _};
-use dujiang_control_core::accounts::persons;
 use dujiang_control_core::approval::works_alone;
 use dujiang_control_core::authz::UnauthorizedBody;
 use dujiang_control_core::body::Json;
@@ -33,7 +32,7 @@ use crate::{host_keys, operations};
 const TTL_S_MAX: u32 = 7 * 24 * 60 * 60;
 /// The maximum number of join tokens in the control store, including used and expired tokens.
 const TOKENS_MAX: usize = 1_000;
-/// Number of random characters in a token's ID.
+/// The number of random characters in the ID of a join token, with which a new host joins the platform.
 const ID_LEN: usize = 12;
 
 /// Creates a join token. If four-eyes approval applies, the token is unusable until approved.
@@ -109,6 +108,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
         expires_at,
         pending_approval,
         used: None,
+        refusal: None,
     };
 
     let txn = join_tokens::save(&token, Revision(0))?;
@@ -153,7 +153,7 @@ fn servers(app: &App, joining: &HostSpec) -> Vec<String> {
         .collect()
 }
 
-/// Lists join tokens.
+/// Lists the join tokens, with which new hosts join the platform.
 #[utoipa::path(get, path = "/v1/tokens", tag = "identities",
     responses((status = 200, body = JoinTokenList)))]
 pub(super) async fn list(
@@ -162,10 +162,19 @@ pub(super) async fn list(
 ) -> ApiResult<axum::Json<JoinTokenList>> {
     let mut items = read_all(&app).await?;
     items.sort_by_key(|token| std::cmp::Reverse(token.created_at));
+
+    let cache = app.cache.linearizable().await?;
+    let now = Timestamp::now();
+    for token in &mut items {
+        if token.used.is_none() && now < token.expires_at {
+            token.refusal = join_tokens::refusal(&app, &cache, token)?;
+        }
+    }
+
     Ok(axum::Json(JoinTokenList { items }))
 }
 
-/// Revokes a join token.
+/// Revokes a join token, so that no host can use the token to join the platform.
 #[utoipa::path(delete, path = "/v1/tokens/{id}", tag = "identities", params(("id" = String, Path,)),
     responses((status = 204)))]
 pub(super) async fn delete(
@@ -210,21 +219,10 @@ pub(super) async fn join(
         )));
     };
 
-    // A host that was deleted and added again may be a control host now.
-    if host.metadata.created_at > Some(token.created_at) {
-        return Err(forbidden(format!(
-            "token {id} is for an earlier host named {name}"
-        )));
+    let cache = app.cache.linearizable().await?;
+    if let Some(reason) = join_tokens::refusal(&app, &cache, &token)? {
+        return Err(forbidden(reason));
     }
-
-    persons::read(&**app.store(), &token.created_by)
-        .await?
-        .check_creator(token.created_at)
-        .map_err(|ended| {
-            forbidden(format!(
-                "token {id} ended with its creator's access: {ended}; create a new one with `dujiang token create`"
-            ))
-        })?;
 
     let now = Timestamp::now();
     let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);
@@ -266,7 +264,6 @@ pub(super) async fn join(
     }
 
     tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
-    let cache = app.unguarded_snapshot();
     Ok(axum::Json(JoinReply {
         certificate: Certificate {
             certificate,

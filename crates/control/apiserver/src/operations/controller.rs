@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::accounts::{persons, users};
+use dujiang_control_core::cache::DELETION_SCAN_KEY;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::operations::{Execution, lookup};
@@ -17,7 +18,7 @@ use dujiang_workflow::Driver as _;
 
 use super::runner::{ServerDriver, StepError};
 
-/// The name of the operations controller.
+/// The name of the controller that runs the workflow steps of operations.
 pub const CONTROLLER: &str = "operations";
 /// The delay between an event and the next attempt of waiting steps. Steps do not declare what they wait for, so any
 /// event wakes them, and this delay bounds their rate in a large fleet.
@@ -122,7 +123,8 @@ fn failure(driver: &ServerDriver, error: &StepError) -> ApiError {
 
 impl Controller for Runner {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
-        if event.affects(&[users::PREFIX.trim_end_matches('/')]) {
+        let of_persons = [users::PREFIX, persons::DELETED_PREFIX, DELETION_SCAN_KEY];
+        if event.affects(&of_persons.map(|prefix| prefix.trim_end_matches('/'))) {
             queue.add_all(cluster.unguarded_snapshot().operations.keys());
         }
         queue.add_all(event.changed::<OperationSpec>());

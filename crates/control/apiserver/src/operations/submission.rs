@@ -16,13 +16,16 @@ use dujiang_workflow::Progress;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::authn::deleted_users;
+
 /// Maximum number of operations awaiting approval, for the platform and for each tenant.
 const AWAITING_MAX: usize = 100;
 /// The maximum encoded size of an operation that awaits approval, including its diff. The limit is 64 KiB below the
 /// store's limit for one value, which leaves room for the operation's later events.
 const REQUEST_BYTES_MAX: usize = dujiang_store::limits::VALUE_BYTES_MAX - (64 << 10);
 
-/// An admitted operation that is not yet stored.
+/// A requested operation that has passed admission, but is not yet in the control store. [`Self::commit`] stores the
+/// operation.
 pub struct Submitted {
     /// Further writes that commit in the same transaction as the operation.
     pub txn: Txn,
@@ -150,7 +153,10 @@ pub(super) async fn approve(
 ) -> ApiResult<OperationResponse> {
     require_person(caller)?;
     dujiang_workflow::approve(&mut operation, &caller.name, cluster.now())?;
-    if let Some(ended) = persons::ended_request(&**cluster.store(), &operation).await? {
+
+    let requester = persons::read(&**cluster.store(), &operation.spec.requested_by).await?;
+    let requester = deleted_users::complete(cluster, requester);
+    if let Err(ended) = requester.check_request(persons::requested_at(&operation)) {
         let name = operation.name();
         let detail = format!("{name} ended with its requester's access: {ended}; request it again");
         return Err(ApiError::new(Code::Rejected, detail));

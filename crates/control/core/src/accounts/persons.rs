@@ -1,14 +1,14 @@
 //! Looks up the [`Person`] whom a credential or a request names, and remembers deleted users.
 
 use dujiang_access::member;
-use dujiang_access::person::{AccessEnded, Account, Person};
+use dujiang_access::person::{Account, Person};
 use dujiang_api::operation::Operation;
 use dujiang_store::{Entry, Result, Store, Txn};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::users::{self, User};
-use crate::cache::ResourceCache;
+use crate::cache::{DELETION_SCAN_KEY, ResourceCache};
 use crate::codec;
 
 /// Key prefix of [`DeletedUser`] records.
@@ -26,6 +26,19 @@ pub struct DeletedUser {
     at: Timestamp,
 }
 
+/// The result of searching the audit log for the users that version 0.1 deleted without a [`DeletedUser`] record. The
+/// store has one such record, under [`DELETION_SCAN_KEY`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionScan {
+    /// The sequence number of an audit entry. Each deletion up to that entry has a record, or lies in a gap.
+    pub read_through: u64,
+    /// The end of the latest gap: a period whose audit entries had left the store, or were damaged, before any server
+    /// read them. `None` if there has been no gap.
+    pub unknown_until: Option<Timestamp>,
+    /// When this record was written.
+    pub saved_at: Timestamp,
+}
+
 fn deleted_key(name: &str) -> String {
     format!("{DELETED_PREFIX}{name}")
 }
@@ -36,24 +49,40 @@ pub async fn read(store: &dyn Store, name: &str) -> Result<Person> {
     // In this order, a concurrent deletion is seen in at least one of the two records.
     let user = store.get(&users::key(name)).await?;
     let deleted = store.get(&deleted_key(name)).await?;
-    decode(name, user.as_ref(), deleted.as_ref())
+    let scan = store.get(DELETION_SCAN_KEY).await?;
+    decode(name, user.as_ref(), deleted.as_ref(), scan.as_ref())
 }
 
 /// Like [`read`], looks up a person's account and last revocation, but in the cache. This also works while the store is
 /// unavailable.
 pub fn cached(cache: &ResourceCache, name: &str) -> Result<Person> {
-    let entry = |key: String| cache.record(&key).map(|record| &record.entry);
-    decode(name, entry(users::key(name)), entry(deleted_key(name)))
+    let entry = |key: &str| cache.record(key).map(|record| &record.entry);
+    let user = entry(&users::key(name));
+    let deleted = entry(&deleted_key(name));
+    decode(name, user, deleted, entry(DELETION_SCAN_KEY))
 }
 
-fn decode(name: &str, user: Option<&Entry>, deleted: Option<&Entry>) -> Result<Person> {
+fn decode(
+    name: &str,
+    user: Option<&Entry>,
+    deleted: Option<&Entry>,
+    scan: Option<&Entry>,
+) -> Result<Person> {
     let user = user.map(codec::decode::<User>).transpose()?;
     let user = user.map(|stored| stored.value);
     let deleted = deleted.map(codec::decode::<DeletedUser>).transpose()?;
     let deleted_at = deleted.map(|stored| stored.value.at);
 
+    // A damaged record could hide any gap, but must not lock out the users who have accounts. The next scan replaces it.
+    let unknown_until = match scan.map(codec::decode::<DeletionScan>) {
+        None => None,
+        Some(Ok(scan)) => scan.value.unknown_until,
+        Some(Err(_)) => Some(Timestamp::MAX),
+    };
+
     Ok(Person {
         name: name.to_owned(),
+        unknown_until,
         revoked_at: deleted_at.max(user.as_ref().and_then(|user| user.revoked_at)),
         account: user.map(|user| Account {
             roles: user.roles,
@@ -69,16 +98,6 @@ fn decode(name: &str, user: Option<&Entry>, deleted: Option<&Entry>) -> Result<P
 pub fn requested_at(operation: &Operation) -> Timestamp {
     let first = operation.status.events.first();
     first.map(|event| event.at).unwrap_or_default()
-}
-
-/// Returns the reason why an operation's request is void, because its requester has lost access since making the
-/// request. Returns `None` if the request is still valid.
-pub async fn ended_request(
-    store: &dyn Store,
-    operation: &Operation,
-) -> Result<Option<AccessEnded>> {
-    let requester = read(store, &operation.spec.requested_by).await?;
-    Ok(requester.check_request(requested_at(operation)).err())
 }
 
 /// Adds a record to `txn` that remembers the deletion of the user `name`, so that the user's certificates do not pass

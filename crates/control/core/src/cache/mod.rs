@@ -23,9 +23,9 @@ pub use reader::Reader;
 pub use record::{Change, Record};
 pub use shared_map::SharedMap;
 pub use snapshot::{
-    APPLIED_MIGRATIONS_PREFIX, DATABASE_CERTIFICATES_PREFIX, DELETED_USERS_PREFIX, Documents,
-    Objects, RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS, ROOT_KEYS_KEY, ResourceCache,
-    SEEDED_STANDARDS_KEY, TASKS_PREFIX, USERS_PREFIX,
+    APPLIED_MIGRATIONS_PREFIX, DATABASE_CERTIFICATES_PREFIX, DELETED_USERS_PREFIX,
+    DELETION_SCAN_KEY, Documents, Objects, RESTORE_KEY, REVOKED_HOST_KEYS, REVOKED_HOSTS,
+    ROOT_KEYS_KEY, ResourceCache, SEEDED_STANDARDS_KEY, TASKS_PREFIX, USERS_PREFIX,
 };
 pub use store::TransactionalStore;
 pub use subscription::Subscription;

@@ -43,6 +43,8 @@ pub const TASKS_PREFIX: &str = "tasks/";
 pub const USERS_PREFIX: &str = "users/";
 /// Key prefix of the records of deleted users.
 pub const DELETED_USERS_PREFIX: &str = "deleted-users/";
+/// The store key of the record that says how far the audit log has been searched for deletions of users.
+pub const DELETION_SCAN_KEY: &str = "user-deletion-scan";
 /// Key prefix of the records of the database certificates that users hold.
 pub const DATABASE_CERTIFICATES_PREFIX: &str = "database-certificates/";
 /// The store key of the list of built-in standards that the platform has already created as resources.
@@ -57,6 +59,7 @@ const RECORD_PREFIXES: &[&str] = &[
     APPLIED_MIGRATIONS_PREFIX,
     DATABASE_CERTIFICATES_PREFIX,
     DELETED_USERS_PREFIX,
+    DELETION_SCAN_KEY,
     PLATFORM_VERSION_KEY,
     RESTORE_KEY,
     REVOKED_HOSTS,

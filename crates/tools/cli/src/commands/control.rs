@@ -45,10 +45,11 @@ pub struct Args {
     store: Option<String>,
 }
 
-/// Returns the URL of the redb store in the data directory, after making the store's directory private.
+/// Returns the URL of the redb store in the data directory, after making the store's directory private, because the
+/// store holds password hashes.
 fn default_store(context: &Context) -> Result<String, Failure> {
     let file = context.data().join(REDB_FILE);
-    dujiang_install::store::make_private_dir(dujiang_service::files::parent(&file))
+    dujiang_service::files::restrict_dir(dujiang_service::files::parent(&file))
         .map_err(Failure::file("create", &file))?;
     Ok(format!("redb:{}", file.display()))
 }

@@ -87,7 +87,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             match args.output {
                 Format::Json => output::json(&list),
                 Format::Table if list.items.is_empty() => output::line("no join tokens"),
-                Format::Table => table(&list.items, Timestamp::now()).print(),
+                Format::Table => {
+                    for refusal in list.items.iter().filter_map(|token| token.refusal.as_ref()) {
+                        eprintln!("warning: {refusal}");
+                    }
+                    table(&list.items, Timestamp::now()).print()
+                }
             }
         }
         Command::Delete(args) => {
@@ -153,6 +158,7 @@ fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
         let used = match &token.used {
             Some(used) => Cell::new(format!("{:.0}", used.at), Tone::Good),
             None if token.expires_at <= now => Cell::new("expired", Tone::Plain),
+            None if token.refusal.is_some() => Cell::new("void", Tone::Bad),
             None if token.pending_approval.is_some() => {
                 Cell::new("awaiting approval", Tone::Warning)
             }

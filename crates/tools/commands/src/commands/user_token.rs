@@ -10,7 +10,7 @@ use dujiang_types::Failure;
 
 use crate::format::{join, parse_duration};
 use crate::output::{self, Format};
-use crate::table::Table;
+use crate::table::{Cell, Table, Tone};
 
 /// Manage the API tokens of service accounts, and your own
 #[derive(Debug, clap::Args)]
@@ -145,6 +145,11 @@ fn table(list: &AccessTokenList) -> Table {
 
     for token in &list.items {
         let used = token.used_at > token.created_at;
+        let expires = if token.refusal.is_some() {
+            Cell::new("void", Tone::Bad)
+        } else {
+            format!("{:.0}", token.expires_at).into()
+        };
         table.row([
             token.id.as_str().into(),
             token.label.as_str().into(),
@@ -156,7 +161,7 @@ fn table(list: &AccessTokenList) -> Table {
                 "never".to_owned()
             }
             .into(),
-            format!("{:.0}", token.expires_at).into(),
+            expires,
         ]);
     }
 

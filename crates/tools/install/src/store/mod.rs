@@ -5,7 +5,6 @@
 
 mod authn;
 mod control_host;
-mod directory;
 mod etcd;
 mod records;
 pub mod recovery;
@@ -13,6 +12,5 @@ mod restore;
 
 pub use authn::authenticate;
 pub use control_host::ControlHost;
-pub use directory::make_private_dir;
 pub use records::Replacement;
 pub use restore::{RestoreOptions, reinstall, restore};

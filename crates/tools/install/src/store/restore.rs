@@ -233,7 +233,7 @@ async fn replace_redb(
     let file = data.join(REDB_FILE);
     let dir = files::parent(&file);
     let staged = file.with_extension("next");
-    super::make_private_dir(dir)
+    files::restrict_dir(dir)
         .and_then(|()| files::remove_file(&staged))
         .map_err(Failure::file("create", &staged))?;
     RedbStore::create_with(&staged, generation, entries)
