@@ -30,7 +30,8 @@ const COUNT: &str = "SELECT count(DISTINCT account) AS accounts FROM skipped_acc
 /// Selects the next set-aside account whose retry is due. The oldest skipped day comes first, so that all accounts
 /// catch up together, in the order of the days and of each day's steps.
 const NEXT_RETRY: &str = "
-    SELECT account, step, since, next_day FROM skipped_accounts WHERE retried_on IS NULL OR retried_on < (SELECT day FROM business_day)
+    SELECT account, step, since, next_day, xmin::text::bigint AS row_version FROM set_aside_accounts
+    WHERE caught_up_on IS NULL AND (retried_on IS NULL OR retried_on < (SELECT day FROM business_day))
     ORDER BY next_day, step <> 'loans', step = 'dormancy', step, account LIMIT 1";
 /// Marks a set-aside account as caught up and advances its next day, so that the step's queries select the account
 /// again.
@@ -38,9 +39,13 @@ const ADMIT: &str = "
     UPDATE set_aside_accounts SET caught_up_on = $4, next_day = next_day + 1
     WHERE account = $1 AND step = $2 AND next_day = $3 AND caught_up_on IS NULL RETURNING 1";
 const KEEP_ASIDE: &str = "UPDATE set_aside_accounts SET caught_up_on = NULL WHERE account = $1 AND step = $2 AND since = $3";
+/// Stores the cause of a failed retry, and postpones the next retry until after the next closing.
+///
+/// The statement changes nothing if the row has changed since the retry began. An operator has then requested another
+/// retry, perhaps after a repair that came too late for this one, so the retry stays due.
 const RECORD_FAILURE: &str = "
     UPDATE set_aside_accounts SET error = left($3, 1000), retried_on = (SELECT day FROM business_day)
-    WHERE account = $1 AND step = $2 AND caught_up_on IS NULL";
+    WHERE account = $1 AND step = $2 AND caught_up_on IS NULL AND xmin::text::bigint = $4";
 
 /// True if repeating the transaction would fail again, as opposed to a timeout, a lost race or an unavailable database.
 pub(super) fn is_permanent(failure: &Failure) -> bool {
@@ -135,6 +140,8 @@ struct Skipped {
     step: Step,
     since: Date,
     next_day: Date,
+    /// PostgreSQL's `xmin` of the row in `set_aside_accounts`, which changes with every update of the row.
+    row_version: i64,
 }
 
 struct NextRetry;
@@ -151,6 +158,7 @@ impl TransactionBody for NextRetry {
             step: enum_from_text(row.try_get("step")?)?,
             since: row.try_get("since")?,
             next_day: row.try_get("next_day")?,
+            row_version: row.try_get("row_version")?,
         }))
     }
 }
@@ -172,6 +180,7 @@ impl TransactionBody for CatchUp<'_> {
             step,
             since,
             next_day,
+            ..
         } = self.skipped;
 
         // Holding the day open excludes a cut-off until this transaction ends.
@@ -209,10 +218,11 @@ struct RecordFailure<'a> {
 impl TransactionBody for RecordFailure<'_> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let Skipped { account, step, .. } = self.skipped;
+        let account = self.skipped.account.to_string();
+        let step = step_name(self.skipped.step);
         tx.query(
             RECORD_FAILURE,
-            &[&account.to_string(), &step_name(step), &self.cause],
+            &[&account, &step, &self.cause, &self.skipped.row_version],
         )
         .await
         .map(drop)

@@ -42,7 +42,6 @@ pub(super) async fn await_gauge(world: &World, accounts: usize) {
 }
 
 #[tokio::test]
-#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn closes_the_day_without_a_failing_account() {
     let (world, admin) = start(date(2026, 3, 19)).await;
     let damaged = world.account(0, 9_000_000, 0).await;
@@ -84,6 +83,42 @@ async fn closes_the_day_without_a_failing_account() {
     repair(&world, &admin, &["deposit_state"], &healthy).await;
     assert_eq!(world.balance(&damaged).await, world.balance(&healthy).await);
     until_open(&world, &admin, date(2026, 3, 24)).await;
+    clean_audit(&admin).await;
+}
+
+/// The retry that follows a closing has met the damage, but has not yet recorded its failure. Now the operator repairs
+/// the damage, and requests another retry.
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn a_retry_that_is_requested_during_a_failing_retry_is_not_lost() {
+    let (world, admin) = start(date(2026, 3, 19)).await;
+    let account = world.account(0, 9_000_000, 0).await;
+    damage(&admin, "deposit_state", &account).await;
+
+    // Only the statement that records a failure sets the column `error`. The trigger holds that statement back, before
+    // the statement locks the row, for as long as this session holds the advisory lock.
+    let hold_back_failures = "
+        CREATE FUNCTION hold_back() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN PERFORM pg_advisory_xact_lock(4711); RETURN NULL; END';
+        CREATE TRIGGER hold_back BEFORE UPDATE OF error ON set_aside_accounts EXECUTE FUNCTION hold_back();
+        SELECT pg_advisory_lock(4711)";
+    admin.batch_execute(hold_back_failures).await.unwrap();
+
+    until_open(&world, &admin, date(2026, 3, 20)).await;
+    wait_for("the retry has failed", || async {
+        let waiting =
+            "SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 4711 AND NOT granted";
+        admin.query_opt(waiting, &[]).await.unwrap()
+    })
+    .await;
+
+    let remove_damage = "ALTER TABLE deposit_state DROP CONSTRAINT damaged";
+    admin.batch_execute(remove_damage).await.unwrap();
+    create(&world, &account, "business-day/retry", json!({})).await;
+
+    let release = "SELECT pg_advisory_unlock(4711)";
+    admin.batch_execute(release).await.unwrap();
+    await_gauge(&world, 0).await;
     clean_audit(&admin).await;
 }
 
