@@ -35,7 +35,8 @@ impl Role {
     ];
 }
 
-/// Channel through which an instruction arrives.
+/// The way in which an instruction reaches an officer: at the counter, through the back office or by telephone.
+/// Officers' limits are set per channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Channel {
@@ -47,7 +48,7 @@ pub enum Channel {
     Telephone,
 }
 
-/// Transaction type that a limit applies to.
+/// The type of transaction that an officers' limit rule applies to, such as a cash withdrawal or a reversal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransactionType {
@@ -59,13 +60,15 @@ pub enum TransactionType {
     Transfer,
     /// Reversal of a posting.
     Reversal,
-    /// Refund of a fee or interest.
+    /// A waiver of a fee or interest. New rules of this type are refused, and stored rules have no effect, because
+    /// waivers use the duty `WriteOffs`.
     Waiver,
     /// Placing or lifting an account block, by blocked amount.
     Block,
     /// Granting a loan, credit limit or overdraft.
     Credit,
-    /// Manual journal voucher, by total debits.
+    /// A manual posting to the general ledger (a voucher). The officer's limit applies to the sum of the voucher's
+    /// debits.
     Voucher,
 }
 
@@ -97,7 +100,8 @@ pub struct Tier {
     pub checker: Role,
 }
 
-/// Limits for one transaction type, channel and currency.
+/// The officers' limits for one transaction type, channel and currency: which roles may submit and approve a
+/// transaction, depending on its amount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
@@ -134,7 +138,7 @@ pub struct InvalidRule {
 /// perform it at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
-    /// Allowed without approval.
+    /// The officer may perform the operation alone, without a second officer's approval.
     Allowed,
     /// Requires approval by another officer of at least this role.
     NeedsChecker(Role),
@@ -145,7 +149,8 @@ pub enum Decision {
 /// The reason why an officer may not submit a request, even with another officer's approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MakerDenial {
-    /// No rule matches (default deny).
+    /// No limit rule exists for the request's transaction type, channel and currency, so the request is denied by
+    /// default.
     #[error("no limit rule allows this transaction type, channel and currency")]
     NoRule,
     /// The amount is not positive.
@@ -154,10 +159,10 @@ pub enum MakerDenial {
     /// The amount exceeds the highest tier of the limit rule, so no officer may submit the transaction.
     #[error("the amount exceeds the highest limit; head office must raise it first")]
     AboveLimit,
-    /// The role is below the minimum maker role.
+    /// The officer's role ranks below the lowest role that may submit this request.
     #[error("the officer's role is not authorized to submit this request")]
     RoleTooLow,
-    /// The transaction belongs to another member.
+    /// The transaction belongs to a different member credit union than the one that employs the officer.
     #[error("officers can only act for their own member")]
     OtherMember,
 }
@@ -180,7 +185,8 @@ pub enum CheckerDenial {
     OtherBranch,
 }
 
-/// A transaction to authorize.
+/// A transaction that an officer wants to submit, described by the attributes that the officers' limits check: type,
+/// channel, amount and member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LimitRequest {
     /// The type of the transaction, which selects the limit rule together with the channel and the currency.
@@ -189,7 +195,7 @@ pub struct LimitRequest {
     pub channel: Channel,
     /// The transaction's amount, which selects the tier of the limit rule. It must be positive.
     pub amount: Money,
-    /// Member that books the transaction.
+    /// The member credit union that books the transaction. Only its own officers may submit the transaction.
     pub member: MemberId,
 }
 

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_bank_domain::controls::limits::Role;
+use dujiang_bank_domain::controls::limits::{Role, Rule, TransactionType};
 use dujiang_bank_domain::parties::BranchId;
 use dujiang_sdk::{Code, Failure, Rejection, Reply, Transaction, TransactionBody, Write};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub(super) struct OfficerRequest {
     /// The officer's branch: 1 to 32 of a-z, 0-9 and '-'.
     #[schema(example = "0001", pattern = "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$")]
     branch: String,
-    /// False once the officer has left.
+    /// Whether the officer still works for the member credit union. Set it to false when the officer has left.
     #[serde(default = "default_active")]
     #[schema(default = true)]
     active: bool,
@@ -127,6 +127,14 @@ pub(super) async fn put_limits(
     write: Write<LimitsRequest>,
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
+
+    let limits_waivers = |rule: &Rule| rule.business == TransactionType::Waiver;
+    if write.body.rules.iter().any(limits_waivers) {
+        let detail = "a rule for `waiver` would have no effect, because every waiver needs the approval of the head \
+                      office; remove the rule";
+        return Err(Failure::rejected(Code::RequestInvalid, detail).into());
+    }
+
     Ok(access
         .execute(
             &write.key,
@@ -149,7 +157,8 @@ impl TransactionBody for GetLimits<'_> {
     }
 }
 
-/// Returns a member's authorization limits.
+/// Returns the limits of a member credit union's officers: which roles may submit and approve transactions, depending
+/// on the amount.
 #[utoipa::path(
     get, path = "/v1/members/{member}/limits", tag = "officers",
     params(("member" = String, Path, description = "The member")),

@@ -159,6 +159,12 @@ pub(crate) async fn staff(world: &World) {
         "voucher",
     ];
 
+    let ineffective = json!({"rules": [rule("waiver")]});
+    let refusal = world
+        .put("/v1/members/0001/limits", &fresh_key(), ineffective)
+        .await;
+    assert_eq!(refusal.brief(), (400, "request.invalid"));
+
     let rules: Vec<_> = businesses.map(rule).into();
     let limits = json!({"rules": rules});
     assert_eq!(
