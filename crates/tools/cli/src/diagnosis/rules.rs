@@ -312,7 +312,7 @@ pub(super) fn check_postgres_versions(
         .values()
         .any(|view| view.unit.version().is_none());
     let detail = format!("the hosts default to {}", join(&releases));
-    let remedy = "install the same release on all hosts, and give each unit a spec.version";
+    let remedy = "install the same release on all hosts, and pin each unit to its release with `dujiang db upgrade`";
 
     if majors.len() > 1 && has_unpinned_unit {
         POSTGRES_VERSIONS.failed(detail, remedy)

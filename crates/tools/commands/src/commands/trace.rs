@@ -21,7 +21,7 @@ const WIDTH: u64 = 32;
 /// Show the trace of a request, or list the slowest traces
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Spans are recorded for 1% of requests, and for every request whose W3C traceparent has the sampled flag.
+Spans are recorded for a few requests per second, and for every request whose W3C traceparent has the sampled flag.
 Every request has a trace ID; `dujiang logs --trace ID` shows its log lines.
 
 Examples:

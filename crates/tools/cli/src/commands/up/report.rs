@@ -77,7 +77,8 @@ pub(super) enum Message {
     Note(String),
     Ready(Box<Summary>),
     /// The platform did not become ready, for the given reason: the wait for its units timed out, or a schema migration
-    /// failed. The supervisor keeps running, and startup continues.
+    /// failed. The supervisor keeps the processes running, so the units may still begin to serve. The supervisor does
+    /// not try the schema migrations afterwards, and sends no `Ready` message.
     NotReady(String),
     /// The background supervisor has ended. `Ok(true)` means that it ran the platform and stopped it, and `Ok(false)`
     /// that another supervisor was already running the platform.
@@ -157,7 +158,11 @@ impl Output {
         match message {
             Message::Note(line) => drop(writeln!(io::stderr(), "{}", wrap(line))),
             Message::NotReady(reason) => {
-                self.note(&format!("not ready yet: {reason}; startup continues"));
+                self.note(&format!("not ready: {reason}"));
+                self.note(
+                    "The processes keep running, but the remaining steps of the start are skipped. \
+                     Remove the cause, stop the platform, and start it again.",
+                );
             }
             Message::Ready(summary) if terminal.format == Format::Json => {
                 drop(output::json(summary));
