@@ -55,7 +55,7 @@
           <div class="text">
             <StatusLabel {tone}><a {href}>{withNames(subject.name === 'alert' ? serverText(subject.summary) : t().notice(subject))}</a></StatusLabel>
             {#if scope && !operation && !('scope' in subject)}<span class="tag">{scope}</span>{/if}
-            <p class="muted">{operation ? operationTitle(operation) : withNames(serverText(detail))}</p>
+            <p class="muted">{operation ? operationTitle(operation) : serverText(detail)}</p>
           </div>
           {#await remedies then { default: Remedy }}
             <Remedy {notice} {href} {operation} onreview={() => (reviewing = operation ?? null)} />

@@ -73,7 +73,7 @@ export const messages = {
       lost: 'Payments lost',
       clean: 'Every acknowledged payment of this and earlier drills is booked exactly once.',
     },
-    held: 'Requests held, then served',
+    held: 'Requests held',
     longestGap: 'Longest pause of a unit’s writes',
     promoted: (primaries: [unit: string, dc: string][]) => `New primaries: ${primaries.map(([unit, dc]) => `${unit} in ${dc}`).join(', ')}.`,
     overLimit: (ms: number) => `The pause exceeded its target of ${duration(ms)}.`,

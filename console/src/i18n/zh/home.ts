@@ -73,7 +73,7 @@ export const messages = {
       lost: '丢失的支付交易',
       clean: '本次及以往演练中已确认的每笔支付交易都已入账，且没有重复。',
     },
-    held: '暂存后得到处理的请求',
+    held: '暂存的请求',
     longestGap: '单元写入的最长中断',
     promoted: (primaries: [unit: string, dc: string][]) => `新主库：${primaries.map(([unit, dc]) => `${unit} 在 ${dc}`).join('，')}。`,
     overLimit: (ms: number) => `中断时间超过了 ${duration(ms)} 的目标。`,
