@@ -68,7 +68,6 @@ class Catalog:
         document = tomllib.loads((root / PATH).read_text())
         self.outside_build = document["outside_build"]
         self.inputs_by_kind = document.get("inputs", {})
-        self.slow_invariant_tests = document.get("slow_invariant_tests", [])
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}
         self.parts = {}
 

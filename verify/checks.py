@@ -85,18 +85,11 @@ def check_guide_needs(root, catalog, guides):
 
 def check_invariants(catalog, cited_tests):
     """Each invariant needs a test in `make test`. One that needs root has a test in `make test-engines` instead."""
-    unused = set(catalog.slow_invariant_tests)
     for text, tests in cited_tests.items():
-        exempt = {test.name.rpartition("::")[2] for test in tests} & set(catalog.slow_invariant_tests)
         if not any(part.selects(test) for test in tests for part in catalog.parts.values()):
             yield f'the invariant "{text}" belongs to no part; cite a test that exists'
         elif not any(test.tier in (DEFAULT, "engines") for test in tests):
-            unused -= exempt
-            if not exempt:
-                yield f'the invariant "{text}" has no test in `make test`; cite one, or see slow_invariant_tests in {PATH}'
-
-    for name in sorted(unused):
-        yield f"no invariant depends on {name} alone; remove it from slow_invariant_tests in {PATH}"
+            yield f'the invariant "{text}" has no test in `make test`; write a quick one, and cite it'
 
 
 def check_measurements(root, catalog, record):

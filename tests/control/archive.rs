@@ -171,7 +171,6 @@ fn this_month(server: &TestServer) -> Month {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: starts a control plane"]
 async fn five_years_leave_the_store_flat() {
     let (server, repository) = start().await;
     let month = this_month(&server);

@@ -36,6 +36,7 @@ async fn removal_after_a_quiet_period_is_billed_to_the_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn finished_month_is_invoiced_once() {
     let mut server = TestServer::paused().await;
     make_cloud(&server).await;

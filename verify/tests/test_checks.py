@@ -58,9 +58,6 @@ class Checks(RepositoryTest):
 
         slow = inventory.Test(SIMULATOR, "seeds::stalls", "full", "many seeds")
         self.assert_problem(problems(slow, inventory.Test(SIMULATOR, "other::stalls")), "has no test in `make test`")
-        catalog.slow_invariant_tests = ["stalls"]
-        self.assertEqual(problems(slow), [])
-        self.assert_problem(problems(STALLS), "remove it from slow_invariant_tests")
 
     def test_rejects_a_long_or_misspelled_part(self):
         for old, new in [("minutes = 1", "minutes = 11"), ("tiers", "tier"), ("minutes", 'needs = ["rot"]\nminutes')]:

@@ -345,6 +345,7 @@ async fn expire_approvals(server: &mut TestServer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn unapproved_request_expires() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -157,7 +157,6 @@ async fn quota_prevents_log_flooding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "extended: exhausts a quota"]
 async fn invented_names_hide_no_guess_at_a_real_password() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;

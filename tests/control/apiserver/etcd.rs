@@ -259,6 +259,7 @@ async fn follower_takes_over_from_dead_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts etcd"]
 async fn routing_table_reaches_version_of_later_server() {
     let etcd = Etcd::start().await;
     let first = etcd.server().await;

@@ -87,6 +87,7 @@ async fn unknown_fields_are_ignored_and_survive_a_rewrite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn unreadable_record_removes_nothing_even_after_a_restart() {
     let mut server = TestServer::paused().await;
     drop(fake_hosts::with_unit(&server).await);

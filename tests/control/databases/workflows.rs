@@ -440,6 +440,7 @@ impl DatabaseCase {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts a control plane"]
 async fn damage_fails_a_test_restore_and_a_failed_restore_verifies_the_repository() {
     let case = setup("verify-backup").await;
     let unit = json!({"database": UNIT});

@@ -226,6 +226,7 @@ async fn member_of_one_environment_deploys_and_rolls_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn others_can_neither_upload_nor_promote() {
     let platform = Box::pin(Platform::start("127.0.11.212")).await;
     let release = platform.build(None, DEV, &project()).await;

@@ -361,10 +361,16 @@ async fn rejected_move_names_the_rule() {
     assert!(send(UNIT, "z").await.detail.contains("no replica"));
 
     fleet.in_flight = 1;
-    let name = request_move(&server, "b").await;
+    request_move(&server, "b").await;
+    fleet
+        .until(&server, "holding", |unit| {
+            matches!(unit.status.phase, Phase::Holding { .. })
+        })
+        .await;
+
     let second = send(UNIT, "c").await;
     assert!(
-        second.code == Code::Rejected && second.detail.contains(&name),
+        second.code == Code::Rejected && second.detail.contains("holding for b"),
         "{second}"
     );
     let failover = json!({"type": "failover", "params": {"unit": UNIT, "from": "a"}});
@@ -563,6 +569,34 @@ async fn restart_waits_one_lease_before_electing() {
         "{:?}",
         server.clock.since(started)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outage_of_many_leases_raises_no_epoch() {
+    let lease = Duration::from_millis(Timing::FAST.lease_ms);
+    let mut server = TestServer::paused_with(TimingProfile::Fast).await;
+    let mut fleet = serving(&server).await;
+
+    server.kill();
+    server.clock.advance(lease * 100);
+    server.restart().await;
+
+    // The standbys reach the new server first. The home has been silent for long, but only because nobody listened.
+    fleet.leases.clear();
+    fleet.alive.remove(&dc("a"));
+    fleet.tick(&server).await;
+    server.advance(TIME_STEP).await;
+    fleet.alive.insert(dc("a"));
+
+    let returned_at = server.clock.instant();
+    let unit = fleet
+        .until(&server, "two leases later", |_| {
+            server.clock.since(returned_at) > lease * 2
+        })
+        .await;
+    assert_eq!(unit.status.epoch, Epoch(1));
+    assert_eq!(unit.status.phase, Phase::Serving);
+    assert_eq!(fleet.leases.get(&dc("a")), Some(&Epoch(1)));
 }
 
 #[tokio::test]

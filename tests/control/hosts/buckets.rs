@@ -99,6 +99,7 @@ async fn bucket_is_limited_billed_and_purged_with_its_application() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn deleted_bucket_is_restored_by_declaring_it() {
     let (server, hosts) = start().await;
     let uid = server.get(BUCKET).await["metadata"]["uid"].take();

@@ -155,6 +155,7 @@ async fn populate(server: &TestServer, operation: &Value) -> BTreeMap<String, St
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: attacks every kind or workflow"]
 async fn no_kind_is_open_to_another_tenant() {
     let attack = Attack::start().await;
     let body = &json!({"spec": {}});
@@ -254,6 +255,7 @@ async fn no_endpoint_is_open_to_another_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: attacks every kind or workflow"]
 async fn no_workflow_reaches_another_tenant() {
     let attack = Attack::start().await;
     let workflows = attack.server.get("/v1/workflows").await;

@@ -58,6 +58,7 @@ fn api(application: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: starts a control plane"]
 async fn each_tenant_sees_its_own_application() {
     let (server, li, wang) = start().await;
 

@@ -1,5 +1,7 @@
 //! Integration tests of the list-append API and its serializability, against PostgreSQL.
 
+use std::ops::Range;
+use std::path::Path;
 use std::time::Instant;
 
 use dujiang_platform::lists::server::{InjectedBug, Lists};
@@ -17,48 +19,68 @@ const TRANSACTIONS_PER_CLIENT: u64 = 12;
 struct Instance {
     url: String,
     http: reqwest::Client,
-    _dir: TempDir,
-    _postgres: Postgres,
+    /// The epoch that requests name, as a gateway's requests do.
+    epoch: i64,
+    /// The zero of the clock that dates transactions.
+    started_at: Instant,
+    dir: TempDir,
+    postgres: Postgres,
+}
+
+/// Starts a server for the database on `port`, with its files in `dir`. Returns the URL of its lists.
+async fn serve(dir: &Path, port: u16, bugs: &[InjectedBug]) -> String {
+    let units = dir.join(format!("units-{port}.json"));
+    let file = json!({"dc": "a", "mesh": "https://127.0.0.1:9", "units": [{
+        "unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": port,
+        "database": "app", "role": "app", "slots": ["0-16383"]}]});
+    std::fs::write(&units, file.to_string()).unwrap();
+    secret(dir);
+
+    let options = Options {
+        listen: "127.0.0.1:0".parse().unwrap(),
+        units,
+        secret: dir.join("secret"),
+        identity: instance_identity(dir, "app"),
+    };
+    let server = Server::bind(Lists::with_bugs(bugs), &options)
+        .await
+        .unwrap();
+    let url = format!("https://{}/v1/lists", server.address());
+
+    tokio::spawn(server.run(std::future::pending()));
+    url
 }
 
 impl Instance {
     async fn start(bugs: &[InjectedBug]) -> Self {
-        let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
+        Self::start_with(bugs, false).await
+    }
+
+    async fn start_with(bugs: &[InjectedBug], has_standby: bool) -> Self {
+        let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", has_standby).await;
         let dir = tempfile::tempdir().unwrap();
-        let units = dir.path().join("units.json");
-        let file = json!({"dc": "a", "mesh": "https://127.0.0.1:9", "units": [{
-            "unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": postgres.port(),
-            "database": "app", "role": "app", "slots": ["0-16383"]}]});
-        std::fs::write(&units, file.to_string()).unwrap();
-        secret(dir.path());
-
-        let identity = instance_identity(dir.path(), "app");
-        let secret = dir.path().join("secret");
-        let options = Options {
-            listen: "127.0.0.1:0".parse().unwrap(),
-            units,
-            secret,
-            identity,
-        };
-        let server = Server::bind(Lists::with_bugs(bugs), &options)
-            .await
-            .unwrap();
-        let url = format!("https://{}/v1/lists", server.address());
-
-        tokio::spawn(server.run(std::future::pending()));
         Self {
-            url,
+            url: serve(dir.path(), postgres.port(), bugs).await,
             http: gateway_client(),
-            _dir: dir,
-            _postgres: postgres,
+            epoch: 1,
+            started_at: Instant::now(),
+            dir,
+            postgres,
         }
+    }
+
+    /// Crashes the primary, promotes the standby, and sends further requests to a server beside the new primary.
+    async fn fail_over(&mut self) {
+        self.epoch += 1;
+        self.postgres.fail_over(self.epoch).await;
+        self.url = serve(self.dir.path(), self.postgres.standby_port(), &[]).await;
     }
 
     /// Sends the request, retrying on 503.
     async fn call(&self, request: reqwest::RequestBuilder) -> (u16, Value) {
         let request = request
             .header("dujiang-unit", "unit-1")
-            .header("dujiang-epoch", 1);
+            .header("dujiang-epoch", self.epoch);
         wait_for("a response", || async {
             let response = request.try_clone().unwrap().send().await.unwrap();
             let status = response.status().as_u16();
@@ -83,9 +105,13 @@ impl Instance {
 
     /// Runs concurrent clients and returns the observed history.
     async fn history(&self) -> Vec<Transaction> {
-        let start = Instant::now();
-        let now_us = || u64::try_from(start.elapsed().as_micros()).unwrap();
-        let clients = (0..CLIENTS).map(|client| async move {
+        self.history_of(0..CLIENTS).await
+    }
+
+    /// Like [`Self::history`], with the clients of the given numbers. Each client appends its own elements.
+    async fn history_of(&self, clients: Range<u64>) -> Vec<Transaction> {
+        let now_us = || u64::try_from(self.started_at.elapsed().as_micros()).unwrap();
+        let clients = clients.map(|client| async move {
             let mut history = Vec::new();
             for number in 0..TRANSACTIONS_PER_CLIENT {
                 let (list, other) = if (client + number) % 2 == 0 { (10, 11) } else { (11, 10) };
@@ -144,6 +170,19 @@ async fn appends_are_idempotent_and_serializable() {
     }
 
     let history = lists.history().await;
+    let report = check(&history).unwrap();
+    assert!(report.is_clean(), "{:#?}", report.findings);
+    assert_eq!(report.committed, history.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_stays_serializable_across_a_promotion() {
+    let mut lists = Instance::start_with(&[], true).await;
+    let mut history = lists.history_of(0..3).await;
+
+    lists.fail_over().await;
+    history.extend(lists.history_of(3..6).await);
+
     let report = check(&history).unwrap();
     assert!(report.is_clean(), "{:#?}", report.findings);
     assert_eq!(report.committed, history.len());

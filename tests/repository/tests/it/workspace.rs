@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
@@ -73,6 +74,12 @@ pub(crate) fn metadata(args: &[&str]) -> Value {
 
 /// Returns the normal dependencies on this platform. Workspace members are named by their directory.
 pub(crate) fn dependencies() -> Graph {
+    // Cargo needs seconds to resolve the graph, so the tests of one process share the result.
+    static GRAPH: LazyLock<Graph> = LazyLock::new(resolve_dependencies);
+    GRAPH.clone()
+}
+
+fn resolve_dependencies() -> Graph {
     let metadata = metadata(&[
         "--filter-platform",
         run("rustc", &["--print", "host-tuple"]).trim(),

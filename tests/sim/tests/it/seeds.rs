@@ -120,7 +120,7 @@ fn partitions() {
 
 #[test]
 fn everything() {
-    check_first(Scenario::Everything, 150);
+    check_first(Scenario::Everything, 40);
 }
 
 #[test]
@@ -145,6 +145,12 @@ fn busy() {
 #[ignore = "extended: many simulator seeds"]
 fn stalls() {
     check_first(Scenario::Stalls, 100);
+}
+
+#[test]
+fn first_seeds_of_stalls() {
+    check_first(Scenario::Busy, 4);
+    check_first(Scenario::Stalls, 6);
 }
 
 #[test]

@@ -4,12 +4,26 @@ use dujiang_sim::transfer::{TransferBug, run};
 
 const SEEDS: u64 = 100;
 
-#[test]
-fn each_slot_has_one_writer_and_every_commit() {
-    let switches: u32 = (0..SEEDS)
+/// Runs the first `seeds` seeds, which must complete more than five cutovers each on average.
+fn check_first(seeds: u64) {
+    let switches: u32 = (0..seeds)
         .map(|seed| run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}")))
         .sum();
-    assert!(switches > 500, "only {switches} cutovers completed");
+    assert!(
+        u64::from(switches) > 5 * seeds,
+        "only {switches} cutovers completed"
+    );
+}
+
+#[test]
+fn each_slot_has_one_writer_and_every_commit() {
+    check_first(20);
+}
+
+#[test]
+#[ignore = "extended: many simulator seeds"]
+fn all_seeds_keep_one_writer_and_every_commit() {
+    check_first(SEEDS);
 }
 
 #[test]

@@ -196,33 +196,42 @@ async fn locks(admin: &Client) -> i64 {
         .get(0)
 }
 
+/// Compares the costs of a young and an old ledger, with `mode` as PostgreSQL's `plan_cache_mode`.
+#[expect(clippy::print_stdout, reason = "the counts explain a failure")]
+async fn assert_age_costs_nothing(mode: &str) {
+    let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));
+    assert_eq!(old.locks, young.locks);
+    assert!(
+        old.buffers
+            .keys()
+            .filter(|sql| sql.contains("entries"))
+            .count()
+            >= 15
+    );
+
+    let grown = old.buffers.iter().filter_map(|(sql, after)| {
+        // A background job may not have had its turn in both runs.
+        let before = young.buffers.get(sql)?;
+        println!(
+            "{before} -> {after}: {:.100}",
+            sql.trim().replace('\n', " ")
+        );
+        (*after > before * GROWTH_MAX + BUFFERS_IGNORED)
+            .then(|| format!("{before} -> {after} buffers: {sql}"))
+    });
+    let grown: Vec<_> = grown.collect();
+    assert!(grown.is_empty(), "{mode}:\n{}", grown.join("\n"));
+}
+
+#[tokio::test]
+async fn ten_years_cost_as_much_as_two_months() {
+    assert_age_costs_nothing("force_generic_plan").await;
+}
+
 #[tokio::test]
 #[ignore = "extended: starts the bank and PostgreSQL"]
-async fn ten_years_cost_as_much_as_two_months() {
-    for mode in ["force_custom_plan", "force_generic_plan"] {
-        let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));
-        assert_eq!(old.locks, young.locks);
-        assert!(
-            old.buffers
-                .keys()
-                .filter(|sql| sql.contains("entries"))
-                .count()
-                >= 15
-        );
-
-        let grown = old.buffers.iter().filter_map(|(sql, after)| {
-            // A background job may not have had its turn in both runs.
-            let before = young.buffers.get(sql)?;
-            println!(
-                "{before} -> {after}: {:.100}",
-                sql.trim().replace('\n', " ")
-            );
-            (*after > before * GROWTH_MAX + BUFFERS_IGNORED)
-                .then(|| format!("{before} -> {after} buffers: {sql}"))
-        });
-        let grown: Vec<_> = grown.collect();
-        assert!(grown.is_empty(), "{mode}:\n{}", grown.join("\n"));
-    }
+async fn ten_years_cost_as_much_as_two_months_with_custom_plans() {
+    assert_age_costs_nothing("force_custom_plan").await;
 }
 
 #[tokio::test]

@@ -138,6 +138,7 @@ async fn overridden_sync_set_blocks_acks() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn terminated_commit_is_unacknowledged() {
     check_local_commit_unacknowledged("pg_terminate_backend").await;
 }

@@ -7,6 +7,7 @@ use crate::end_of_day::{await_closed, cut_off};
 use crate::support::World;
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn first_day_applies_only_once() {
     let mut world = World::beginning_on(1, "2025-12-19").await;
     let account = world.account(0, 36_000_000, 0).await;

@@ -753,6 +753,7 @@ async fn promotion_replays_transfers_and_lets_no_money_leave() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn promotion_raises_a_mismatch_if_a_fast_clock_hides_lost_transfers() {
     for is_lost in [false, true] {
         let mut world = World::new(2).await;

@@ -176,6 +176,7 @@ async fn freezes_apply_until_expiry() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn closure_conserves_concurrent_credits() {
     let world = World::new(1).await;
     let a = world.account(0, 500, 0).await;
@@ -310,6 +311,7 @@ async fn closure_pays_interest_and_returns_use_suspense() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn dormancy_blocks_debits_until_reactivation() {
     let world = World::new(1).await;
     let a = world.account(0, 100, 0).await;

@@ -17,6 +17,7 @@ fn sign(world: &World, sender: &str, body: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn money_arrives_once() {
     let world = World::new(2).await;
     let a = world.account(0, 100, 0).await;
@@ -164,6 +165,7 @@ async fn recall_requires_available_funds() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn returns_rejected_transfer() {
     let world = World::new(2).await;
     let a = world.account(0, 100, 0).await;

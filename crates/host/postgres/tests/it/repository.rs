@@ -161,7 +161,6 @@ impl Unit {
 }
 
 #[tokio::test]
-#[ignore = "extended: a backup and three restores"]
 async fn clean_stop_archives_every_commit_or_says_that_it_could_not() {
     let mut unit = Box::pin(Unit::start()).await;
     unit.back_up(BackupType::Full).await;

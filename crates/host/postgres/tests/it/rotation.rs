@@ -78,7 +78,6 @@ async fn standby_follows_a_primary_with_other_passwords() {
 }
 
 #[tokio::test]
-#[ignore = "full: several backups and restores"]
 async fn every_time_stays_restorable_and_old_key_opens_nothing_new() {
     let dir = temp_dir();
     let (primary, _renewal) = start_primary(dir.path()).await;

@@ -639,6 +639,7 @@ async fn active_slot_does_not_block_follow() {
 /// Tests that a follow is completed if it was interrupted between persisting the state and the reload. The standby
 /// would otherwise never stream.
 #[tokio::test]
+#[ignore = "extended: starts PostgreSQL"]
 async fn resumes_interrupted_follow() {
     let dir = temp_dir();
     let (a, _lease) = primary(dir.path(), "a", &set(0, &[])).await;

@@ -137,7 +137,8 @@ mod tests {
         let start = Instant::now();
         let mut limiter = ResponseRateLimiter::new(start);
         let mut sent = 0_u32;
-        for index in 0..20_000_u32 {
+        // The networks that do not fit into the table share one bucket, and ask for twice its burst.
+        for index in 0..u32::try_from(NETWORKS_MAX).unwrap() + 2 * BURST {
             let client_ip = IpAddr::V4((0x0100_0000 + index * 256).into());
             sent += u32::from(limiter.take(client_ip, start) == Verdict::Send);
         }

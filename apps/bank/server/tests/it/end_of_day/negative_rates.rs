@@ -162,6 +162,7 @@ async fn negative_rates_get_no_new_accounts_and_end_after_the_upgrade() {
 }
 
 #[tokio::test]
+#[ignore = "extended: closes several business days"]
 async fn negative_interest_that_was_settled_before_the_migration_stays() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -181,6 +182,7 @@ async fn negative_interest_that_was_settled_before_the_migration_stays() {
 }
 
 #[tokio::test]
+#[ignore = "extended: closes several business days"]
 async fn negative_interest_that_was_settled_after_the_migration_is_refunded() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -212,6 +214,7 @@ async fn negative_interest_that_was_settled_after_the_migration_is_refunded() {
 }
 
 #[tokio::test]
+#[ignore = "extended: closes several business days"]
 async fn a_spread_below_zero_is_refunded_long_after_the_migration_and_after_a_rollback() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -245,6 +248,7 @@ async fn a_spread_below_zero_is_refunded_long_after_the_migration_and_after_a_ro
 }
 
 #[tokio::test]
+#[ignore = "extended: closes several business days"]
 async fn only_affected_accounts_are_recomputed_and_only_once() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -265,6 +269,7 @@ async fn only_affected_accounts_are_recomputed_and_only_once() {
 }
 
 #[tokio::test]
+#[ignore = "extended: closes several business days"]
 async fn an_account_that_is_set_aside_at_the_upgrade_is_refunded_when_it_catches_up() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -49,7 +49,6 @@ async fn open_with_three_notices(world: &World, current: &str) -> String {
 }
 
 #[tokio::test]
-#[ignore = "extended: closes twelve business days"]
 async fn corrects_forfeitures_that_were_accrued_twice() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -52,6 +52,7 @@ async fn restore_lets_no_cash_be_paid_again() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn restore_suspends_the_units_that_funded_a_payout() {
     let mut world = World::new(2).await;
     let empty = world.account(0, 0, 0).await;
@@ -130,6 +131,7 @@ async fn overdrafts_and_encumbered_funds_secure_no_payout() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn restore_replays_cash_vouchers() {
     let mut world = World::new(1).await;
     let vouchers = "/v1/members/0001/vouchers";
