@@ -38,15 +38,22 @@ pub fn open(lab: &Lab, cluster: &Cluster) {
 }
 
 async fn relay(listener: TcpListener, host: String, port: u16) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let host = host.clone();
-        tokio::spawn(async move {
-            // An error closes the connection, which the checker reports.
-            if let Ok(mut database) = TcpStream::connect((host, port)).await {
-                let _ = copy_bidirectional(&mut client, &mut database).await;
-            }
-        });
+    while let Ok((client, _)) = listener.accept().await {
+        // An error closes the connection, which the checker reports.
+        tokio::spawn(forward(client, host.clone(), port));
     }
+}
+
+async fn forward(mut client: TcpStream, host: String, port: u16) -> std::io::Result<()> {
+    let mut database = TcpStream::connect((host, port)).await?;
+
+    // PostgreSQL often answers with two small segments. Nagle's algorithm would hold the second segment until the client
+    // acknowledges the first, and the client delays that acknowledgment by 40 ms.
+    client.set_nodelay(true)?;
+    database.set_nodelay(true)?;
+
+    copy_bidirectional(&mut client, &mut database).await?;
+    Ok(())
 }
 
 /// The bank's environment with database ports redirected to the tunnels.

@@ -24,13 +24,14 @@ const EXIT_NOT_RUN: u8 = 77;
 /// The number of sequences after which the platform is replaced, because checking its complete history gets slower as
 /// the history grows.
 const SEQUENCES_PER_PLATFORM: u32 = 20;
-/// The order in which the cells of a row run.
+/// The order in which the cells of a row run. The move is last, because any later cell would first have to move the
+/// units back.
 const PHASES: [Activity; 5] = [
     Activity::Load,
     Activity::Failover,
-    Activity::Move,
     Activity::Rebuild,
     Activity::Idle,
+    Activity::Move,
 ];
 
 /// Inject faults into a complete platform and verify the ledger after each
