@@ -93,7 +93,8 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     }
 }
 
-/// Transaction counters and expected fees of one account.
+/// Tracks one account's transactions during the audit, to recompute the fees that the bank should have charged and to
+/// check the daily debit limit.
 #[derive(Default)]
 struct FeeTracker<'b> {
     /// The number of chargeable transactions so far, by (year, month, kind). It shows when the free transactions are
@@ -109,7 +110,8 @@ struct FeeTracker<'b> {
 }
 
 impl<'b> FeeTracker<'b> {
-    /// Returns the monthly counter for the transaction's kind.
+    /// Returns the counter of transactions that have the same kind and booking month as `order`. The counter shows when
+    /// the month's free transactions are used up.
     fn count(&mut self, order: &Entry) -> &mut u32 {
         let day = order.booked_on;
         self.counts

@@ -15,7 +15,8 @@ use crate::ledger::ExpectedBalances;
 /// An interest rate and the spread that is added to it, as unparsed percentages such as `("0.35%", "-0.1%")`.
 pub(crate) type RateText<'b> = (&'b str, &'b str);
 
-/// Published rates by name and effective date.
+/// The interest rates that the bank has published, indexed so that the auditor can look up a rate by its name and a
+/// date.
 pub(crate) struct Rates<'b> {
     named: HashMap<&'b str, BTreeMap<Date, &'b str>>,
     floor_from: Option<Date>,
@@ -139,7 +140,8 @@ pub(crate) fn parse_rate((rate, spread): RateText<'_>) -> Option<Fraction> {
 
 /// The interest, tax and overdraft interest that the auditor expects for one settlement period of a deposit.
 struct Settlement {
-    /// Settlement or closure date.
+    /// The day on which the period's interest is settled: a regular settlement day, or the day of the account's
+    /// closure.
     settled_on: Date,
     /// The day on which the interest should be paid: the day after the settlement, or the day of the account's closure.
     paid_on: Date,
@@ -149,7 +151,8 @@ struct Settlement {
     overdraft_minor: i128,
 }
 
-/// Unsettled credit interest and overdraft interest.
+/// A deposit's interest that has accrued but is not yet settled, as the pair (interest on credit balances, overdraft
+/// interest).
 type Accrued<T> = (T, T);
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {

@@ -30,14 +30,16 @@ impl fmt::Display for Finding {
 pub struct Report {
     /// Findings, at most [`FINDINGS_PER_RULE_MAX`] per rule.
     pub findings: Vec<Finding>,
-    /// Total findings per rule.
+    /// The total number of findings for each rule ID, including the findings that exceed the limit of the `findings`
+    /// list.
     pub counts: BTreeMap<String, u64>,
     /// How many items of each kind were audited. The counts distinguish a clean audit from an audit that examined
     /// nothing.
     pub coverage: Coverage,
 }
 
-/// Counts of audited items.
+/// The numbers of entries, accounts, loans and other items that an audit has checked. They show how much an audit
+/// without findings has covered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
     /// The number of entries audited.
@@ -46,13 +48,13 @@ pub struct Coverage {
     pub postings: u64,
     /// The number of accounts whose balance was audited.
     pub balances: u64,
-    /// Deposits whose interest was recomputed.
+    /// The number of deposits whose interest the audit has recomputed.
     pub deposits: u64,
-    /// Settlements of interest that were recomputed.
+    /// The number of interest settlements that the audit has recomputed.
     pub settlements: u64,
-    /// Time deposits that were recomputed.
+    /// The number of time deposits that the audit has recomputed.
     pub time_deposits: u64,
-    /// Loans that were recomputed.
+    /// The number of loans that the audit has recomputed.
     pub loans: u64,
     /// The number of overdrawn accounts audited.
     pub overdrafts: u64,
@@ -60,9 +62,9 @@ pub struct Coverage {
     pub fees: u64,
     /// The number of customer receivables audited.
     pub receivables: u64,
-    /// Payments to and from other banks.
+    /// The number of audited payments to and from other banks.
     pub payments: u64,
-    /// Exchanges between currencies.
+    /// The number of audited currency exchanges.
     pub exchanges: u64,
     /// The number of general ledger lines whose year-end closing was audited.
     pub closed_results: u64,

@@ -31,20 +31,22 @@ pub struct AuditInput {
     pub entries: Vec<Entry>,
     /// Fees and limits per account. Unlisted accounts have none.
     pub conditions: Vec<Conditions>,
-    /// Published rates.
+    /// The values of the bank's published interest rates, each with its name and first day. Contract terms refer to
+    /// these rates by name.
     pub rates: Vec<PostedRate>,
     /// The parameters by which overdue loans are classified and their losses provisioned, oldest version first.
     pub risk: Vec<Risk>,
     /// Holiday calendars, oldest first.
     pub holidays: Vec<Holidays>,
-    /// Last entry number of each closed day.
+    /// The closed business days, each with the highest entry number at the time of its closing.
     pub closings: Vec<Closing>,
     /// Internal clearing configuration. If `None`, every posting must balance per booking entity.
     pub clearing: Option<Clearing>,
     /// The input for auditing receivables, which are amounts such as unpaid fees that customers owe; `None` if there is
     /// no such input.
     pub receivables: Option<Receivables>,
-    /// Interbank payments, if any.
+    /// The general ledger codes and the clearing system's records for auditing payments to and from other banks; `None`
+    /// if there is no such input.
     pub interbank: Option<Interbank>,
     /// The general ledger code of the allowance for losses on overdrafts; `None` if overdrafts are not provisioned.
     pub overdraft_allowance: Option<String>,
@@ -60,7 +62,8 @@ pub struct AuditInput {
     pub servicing: Servicing,
     /// Reported account balances as of the last entry.
     pub balances: Vec<ReportedBalance>,
-    /// Reported trial balance at the end of `closed_through`.
+    /// The trial balance that the bank reports for the end of the day `closed_through`. The auditor compares it with
+    /// its own totals.
     pub trial: Vec<ReportedLine>,
 }
 
@@ -80,7 +83,8 @@ pub struct BookingEntity {
 pub struct Clearing {
     /// The member that acts as the clearing centre.
     pub centre: String,
-    /// Branch ID of every member's clearing desk.
+    /// The branch ID of the clearing desk, the branch through which a member credit union's other branches clear. The
+    /// ID is the same in every member.
     pub desk: String,
     /// The general ledger code that holds what the branches of one member credit union owe each other.
     pub branches: String,
@@ -88,11 +92,12 @@ pub struct Clearing {
     pub members: String,
 }
 
-/// Interbank payment accounts and clearing records.
+/// The input for auditing payments to and from other banks: the general ledger codes on which they are booked, and the
+/// clearing system's records of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Interbank {
-    /// GL code of outbound payments in transit.
+    /// The general ledger code that holds payments to other banks until the clearing system settles or rejects them.
     pub in_transit: String,
     /// GL code of the bank's settlement account at the clearing system.
     pub nostro: String,
@@ -114,11 +119,13 @@ pub struct ClearingRecord {
     pub outcome: ClearingOutcome,
 }
 
-/// Foreign exchange rates and deals.
+/// The input for auditing currency exchanges: the exchange rates that the bank published, and the rates that it applied
+/// to each exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exchanges {
-    /// Published rates.
+    /// The buying and selling rates that the bank has published for foreign currencies, each with the time from which
+    /// it applies.
     pub rates: Vec<ExchangeRate>,
     /// Rates applied to each exchange posting.
     pub deals: Vec<Exchange>,
@@ -132,13 +139,14 @@ pub struct ExchangeRate {
     pub currency: Currency,
     /// The time from which these rates apply.
     pub since: Timestamp,
-    /// Bank's buying rate, such as `7.1234`.
+    /// The price in CNY at which the bank buys one unit of the currency, as a decimal such as `7.1234`.
     pub buying: String,
     /// The price in CNY at which the bank sells one unit of the currency, as a decimal.
     pub selling: String,
 }
 
-/// Rates applied to an exchange posting.
+/// One currency exchange of a customer, with the buying and selling rates that the bank applied. The auditor checks
+/// them against the published rates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exchange {
@@ -168,7 +176,7 @@ pub enum PaymentDirection {
 pub enum ClearingOutcome {
     /// Credited to the beneficiary.
     Settled,
-    /// Rejected.
+    /// The interbank payment was rejected, so the beneficiary was not credited.
     Rejected,
 }
 
@@ -188,7 +196,7 @@ pub struct Account {
     pub closed: Option<Date>,
     /// The lowest permitted balance, in minor units; ignored for loans.
     pub limit_minor: i64,
-    /// GL code of the principal.
+    /// The general ledger code on which the account's balance, or a loan's principal, is booked.
     pub principal: String,
     /// The kind of account, with the contract terms from which its interest is recomputed.
     pub product: Product,
@@ -218,7 +226,8 @@ pub struct Entry {
     pub booked_on: Date,
     /// The day from which the entry counts for interest, which can differ from the booking date.
     pub value_on: Date,
-    /// Sender's ID of the related interbank payment.
+    /// The ID that the sending bank gave to the interbank payment to which this entry belongs; `None` for other
+    /// entries.
     pub payment: Option<String>,
     /// ID of the posting that this one refunds: a returned payment or its fee.
     pub refund_of: Option<String>,
@@ -228,9 +237,9 @@ pub struct Entry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Interest payment.
+    /// A posting that settles interest with a customer.
     Interest,
-    /// Withholding tax.
+    /// A posting that withholds tax from a customer's interest.
     Tax,
     /// Loan repayment, other than a collection at end of day.
     Repayment,
@@ -252,11 +261,11 @@ pub enum Kind {
     Payment,
     /// A transfer or payment that was booked again after a restore had discarded the original. No fee or limit applies.
     Replayed,
-    /// Transaction fee.
+    /// A posting of a fee for a customer's transaction.
     Fee,
     /// Currency exchange.
     Exchange,
-    /// Year-end closing entry.
+    /// A posting that transfers the year's income and expenses to retained earnings.
     YearEnd,
     /// The import of a balance from a legacy system. It can precede the day on which the account is taken over.
     Migration,
@@ -271,7 +280,7 @@ impl Kind {
     }
 }
 
-/// A published rate.
+/// One value of an interest rate that the bank publishes under a name, with the day from which the value applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PostedRate {
@@ -283,17 +292,20 @@ pub struct PostedRate {
     pub rate: String,
 }
 
-/// Loan classification and provisioning parameters.
+/// One version of the parameters that determine a loan's risk class from its days overdue, and the loss allowance for
+/// each class.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Risk {
     /// The first day on which this version of the parameters applies.
     pub from: Date,
-    /// Days overdue after which a loan is non-accrual.
+    /// The number of days overdue after which the bank stops booking a loan's accrued interest as income (non-accrual
+    /// status).
     pub suspended_after_days: u32,
     /// Days-overdue thresholds for special mention, substandard, doubtful and loss.
     pub class_after_days: [u32; 4],
-    /// Provision rate per class, such as `2%`.
+    /// The share of a debt that is set aside as loss allowance, such as `2%`, for each of the five risk classes from
+    /// normal to loss.
     pub provision_rates: [String; 5],
 }
 
@@ -305,7 +317,7 @@ pub struct Holidays {
     pub from: Date,
     /// Public holidays.
     pub closed: BTreeSet<Date>,
-    /// Working weekend days.
+    /// The Saturdays and Sundays that count as business days.
     pub worked: BTreeSet<Date>,
 }
 
@@ -336,13 +348,14 @@ pub struct ReportedLine {
     pub currency: Currency,
     /// GL code.
     pub code: String,
-    /// Sum of debits.
+    /// The reported sum of the line's debits, in minor units.
     pub debits_minor: i128,
-    /// Sum of credits.
+    /// The reported sum of the line's credits, in minor units.
     pub credits_minor: i128,
 }
 
-/// Effective-dated fees and limits of an account.
+/// The fees and limits that apply to one account from a certain day. The auditor checks the account's transactions
+/// against them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Conditions {
@@ -350,11 +363,11 @@ pub struct Conditions {
     pub account: String,
     /// The first day on which this version of the fees and limits applies.
     pub from: Date,
-    /// GL code of fee income.
+    /// The general ledger code to which the account's fees are credited as income.
     pub income: String,
     /// Opening fee, for accounts opened on or after `from`.
     pub opening_minor: i64,
-    /// Month-end maintenance fee.
+    /// The account maintenance fee that is charged at the end of each month, in minor units.
     pub month_minor: i64,
     /// Transaction fees, at most one per kind.
     pub fees: Vec<Fee>,
@@ -376,7 +389,7 @@ pub struct Fee {
     /// The kind of transaction that the fee applies to: [`Kind::Deposit`], [`Kind::Withdrawal`], [`Kind::Transfer`] or
     /// [`Kind::Payment`]. Free transactions are counted separately for each kind.
     pub kind: Kind,
-    /// Free transactions per calendar month.
+    /// The number of transactions of this kind per calendar month for which no fee is charged.
     pub free: u32,
     /// The fee as a percentage of the transaction's amount, such as `0.1%`.
     pub rate: String,

@@ -44,7 +44,7 @@ impl ExpectedBalances {
     }
 }
 
-/// Sums of debits and credits.
+/// The sum of the debits and the sum of the credits on one general ledger line, in minor units.
 #[derive(Debug, Clone, Copy, Default)]
 struct Turnover {
     debits: i128,

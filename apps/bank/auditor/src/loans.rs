@@ -130,7 +130,7 @@ struct LoanReplay<'b> {
     loan: &'b Loan,
     rates: &'b Rates<'b>,
     rows: Vec<Row>,
-    /// Total disbursed principal.
+    /// The total principal that has been paid out to the borrower, in minor units.
     disbursed: i128,
     unbilled: UnbilledInterest,
     /// The penalty interest accrued so far, paid or not, in unrounded minor units. Penalty interest that is still

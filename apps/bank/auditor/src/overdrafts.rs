@@ -10,7 +10,8 @@ use crate::input::{Account, AuditInput, Product};
 use crate::ledger::ExpectedBalances;
 use crate::loans::provision;
 
-/// Days before an overdraft counts as overdue.
+/// The number of days for which an account may be overdrawn before the overdraft counts as overdue for its risk class
+/// and loss allowance.
 const GRACE_DAYS: u32 = 7;
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {

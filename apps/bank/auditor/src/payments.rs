@@ -8,10 +8,12 @@ use crate::input::{
 };
 use crate::ledger::ExpectedBalances;
 
-/// Posted totals of one payment, positive for credit.
+/// The amounts that the bank has booked for one interbank payment on the in-transit account and on the settlement
+/// account, in minor units, positive for credit.
 #[derive(Default)]
 struct PaymentTotals<'b> {
-    /// Amount debited from the customer.
+    /// The amount that was debited from the customer and credited to the in-transit account when the payment was sent,
+    /// in minor units.
     sent: i128,
     in_transit: i128,
     nostro: i128,

@@ -9,7 +9,8 @@ use crate::calendar::next_day;
 use crate::input::{AuditInput, Entry, Kind, Line};
 use crate::ledger::{ExpectedBalances, line_label};
 
-/// First digit of profit and loss GL codes.
+/// The first digit of the general ledger codes for income and expenses, whose balances must move to retained earnings
+/// at year end.
 const PROFIT_AND_LOSS_PREFIX: char = '6';
 
 fn line(entry: &Entry) -> Line {

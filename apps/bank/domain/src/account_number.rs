@@ -11,10 +11,12 @@ use dujiang_types::routing_key::mod11_10;
 use serde::{Deserialize, Serialize};
 
 const LEN: usize = 18;
-/// Exclusive upper bound of serial numbers.
+/// The exclusive upper bound of the 12-digit serial number, the part of an account number that distinguishes the
+/// accounts within a unit.
 pub const SERIAL_LIMIT: u64 = 1_000_000_000_000;
 
-/// A well-formed account number.
+/// A validated account number of 18 digits: 5 for the customer's routing slot, 12 for a serial number, and a check
+/// digit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct AccountNumber(u64);
@@ -28,7 +30,7 @@ pub enum AccountNumberError {
     /// The check digit does not match.
     #[error("the check digit of the account number is wrong; was it mistyped?")]
     CheckDigit,
-    /// The first five digits are not a slot.
+    /// The first five digits of the account number are not the number of one of the 16,384 routing slots.
     #[error("the account number belongs to no slot")]
     Slot,
 }

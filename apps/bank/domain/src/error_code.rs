@@ -27,7 +27,8 @@ dujiang_types::error_codes! {
         CustomerNotFound = "customer.not_found", 404, "Customer not found";
         /// The debit exceeds the available balance.
         InsufficientFunds = "account.insufficient_funds", 422, "Insufficient funds";
-        /// The operation breaches a product limit.
+        /// The operation would violate a limit of the account's product, such as the maximum balance or the daily debit
+        /// limit.
         LimitExceeded = "account.limit_exceeded", 422, "Limit exceeded";
         /// The posting's type or state does not allow a reversal.
         NotReversible = "posting.not_reversible", 409, "Posting not reversible";

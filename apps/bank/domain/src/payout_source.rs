@@ -7,11 +7,12 @@
 /// remove a variant while a backup from the variant's time can still be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PayoutSource {
-    /// The counter system, for all tills and officers.
+    /// The system of the branch counters, which records the cash that all tills and officers pay out.
     Counter,
-    /// The switch of all ATMs and other terminals.
+    /// The ATM switch: the system that connects all ATMs and other terminals to the bank, and records what they pay
+    /// out.
     Atm,
-    /// The load generator of drills.
+    /// The load generator that sends test requests to the bank during failure drills, and keeps its own record of them.
     Drill,
     /// The clearing system, for payments to other banks.
     Clearing,

@@ -21,11 +21,11 @@ use crate::{audit, gaps, losses, smoke_test};
 /// postings and run a smoke test.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Hook {
-    /// Payments, with end-of-day processing during the fault
+    /// Send payments during a drill, and run end-of-day processing during the fault
     Workload,
-    /// The ledger checker and the auditor
+    /// Check the bank's data with the ledger checker and the auditor
     Checker,
-    /// Lost postings and their corrections
+    /// Decode lost commits into postings and their corrections
     LossDecoder,
     /// Make one transfer to show that the bank works
     SmokeTest,

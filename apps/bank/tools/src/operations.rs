@@ -14,9 +14,9 @@ use crate::request::Request;
 /// idempotency key.
 #[derive(Debug, Clone)]
 pub struct Operation<R: HttpRequest = Request> {
-    /// The request that the attempts sent.
+    /// The request that the load generator sent in each attempt. The verification compares it with the ledger.
     pub request: R,
-    /// The unit that owned the request's slot.
+    /// The unit that owned the request's slot. The verification names this unit in a violation.
     pub unit: UnitId,
     /// When the first attempt was sent, in microseconds of the host's monotonic clock.
     pub first_sent_us: u64,

@@ -23,16 +23,16 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use uuid::Uuid;
 
-/// Transfers per bulk request.
+/// The number of transfers that the benchmark sends in each bulk request.
 const BULK: usize = 1_000;
 /// The initial deposit, in minor units, of the hot account: the one account that takes part in every transfer of a
 /// contention benchmark. The amount is so large that no transfer lacks funds.
 const FUNDS_MINOR: i64 = 100_000_000_000_000;
 
-/// Arguments of `saturate`.
+/// The arguments of the command `saturate`, a load generator for benchmarks that checks only response statuses.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The workload
+    /// The kind of requests to send
     kind: Kind,
     /// Gateway URLs, comma-separated, one for each file of accounts
     urls: String,
@@ -54,7 +54,7 @@ enum Kind {
     Transfers,
     /// Transfers from and to the first account
     Hot,
-    /// 1,000 transfers per request, each counted
+    /// Bulk requests of 1,000 transfers, with each transfer counted separately
     Bulk,
     /// Bulk transfers from the first account
     HotBulk,
@@ -73,7 +73,7 @@ struct Stats {
     served: LatencyHistogram,
 }
 
-/// The gateway under load.
+/// One gateway to which the benchmark sends requests, with the credentials and the accounts for those requests.
 #[derive(Debug, Clone)]
 struct Target {
     address: SocketAddr,

@@ -13,7 +13,7 @@ pub(crate) fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error
     }
 }
 
-/// Why a JUnit report cannot be counted.
+/// Why the test results in a JUnit report cannot be counted: the XML is invalid or truncated, or has no test case.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum JunitError {

@@ -235,7 +235,7 @@ impl Metadata {
         Ok((SBOM_FILE.to_owned(), self.file(SBOM_FILE)?.to_owned()))
     }
 
-    /// The number of top-level components in the SBOM.
+    /// The number of top-level components, such as libraries, in the software bill of materials (SBOM).
     pub fn components(&self) -> Result<usize, ArtifactError> {
         /// Parses only enough of the SBOM to count its components. A full tree of JSON values could take thirty times
         /// the memory of the text.

@@ -269,7 +269,7 @@ impl Bucket {
         }
     }
 
-    /// The ids of a key's versions, newest first.
+    /// Lists the IDs of the stored versions of the S3 object `key`, newest first.
     pub(crate) async fn versions(&self, key: &str) -> Result<Vec<String>, Error> {
         let key = format!("{}{key}", self.prefix);
         let listing = self.list_versions(&key).await?;

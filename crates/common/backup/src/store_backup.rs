@@ -18,7 +18,7 @@ const FORMAT: &[u8] = b"dujiang-store-backup 1\n";
 pub struct StoreBackup {
     /// The contents of the control store.
     pub records: Backup,
-    /// The root keys, from `RootKeys::export`.
+    /// The platform's root keys, such as its CAs and signing keys, as `RootKeys::export` serializes them.
     pub keys: Secret,
 }
 

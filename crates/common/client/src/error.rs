@@ -40,7 +40,7 @@ pub enum Error {
         /// The backend's message, or a description of the status.
         message: String,
     },
-    /// A response or event has an unexpected shape.
+    /// The JSON of a response or an event cannot be decoded into the expected type.
     #[error("cannot decode the control plane's response")]
     Decode(#[from] serde_json::Error),
     /// An event stream closed, timed out or was malformed.

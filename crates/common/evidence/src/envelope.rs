@@ -13,7 +13,7 @@ const PAYLOAD_TYPE: &str = "application/vnd.dujiang.evidence+json";
 /// countersignatures.
 const SIGNATURES_MAX: usize = 8;
 
-/// A serialized report with its signatures.
+/// A signed evidence report in a DSSE (Dead Simple Signing Envelope): the report's serialized JSON with its signatures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Envelope {
@@ -37,7 +37,7 @@ pub struct Signature {
 }
 
 type SignerError = Box<dyn std::error::Error + Send + Sync>;
-/// Returns the signature of a message.
+/// The type of a function that signs the bytes of a message, and returns the signature.
 type SignFn<'a> = dyn Fn(&[u8]) -> Result<Vec<u8>, SignerError> + 'a;
 
 /// A failure to sign, parse or verify an envelope.
@@ -46,7 +46,8 @@ pub enum EnvelopeError {
     /// The envelope or its report is malformed, or has another format version.
     #[error("not a valid {FORMAT} report: {0}")]
     Format(String),
-    /// No signature matches a trusted key.
+    /// None of the envelope's signatures is valid for a trusted key, so the report was modified or was signed by
+    /// another platform.
     #[error(
         "the signature matches none of the given keys: the report was modified or signed by another platform ({0})"
     )]
@@ -57,7 +58,7 @@ pub enum EnvelopeError {
         "the report is dated after the retirement of its key {0}, of which a removed host has a copy"
     )]
     Revoked(String),
-    /// The private key cannot be used.
+    /// The report could not be signed, because the private key cannot be used.
     #[error("cannot sign the report: {0}")]
     Signer(SignerError),
     /// The report, or the envelope that holds it, could not be serialized as JSON.
@@ -164,7 +165,8 @@ impl Envelope {
     }
 }
 
-/// DSSE's pre-authentication encoding (PAE): length-prefixed type and payload.
+/// Builds the bytes that an envelope's signature covers: the payload type and the payload, each preceded by its length.
+/// This is DSSE's pre-authentication encoding (PAE).
 fn pre_auth_encoding(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     let mut message = format!(
         "DSSEv1 {} {payload_type} {} ",

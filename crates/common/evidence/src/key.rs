@@ -10,7 +10,8 @@ use jiff::Timestamp;
 
 use crate::{Digest, SignatureAlgorithm};
 
-/// The default SM2 distinguishing identifier from GM/T 0009-2012.
+/// The signer's identifier that the SM2 algorithm includes in the hash of each signed message. The value is the default
+/// distinguishing identifier from GM/T 0009-2012.
 const DISTID: &str = "1234567812345678";
 
 /// A failure to decode or encode a key.
@@ -22,7 +23,7 @@ pub enum KeyError {
         /// Which kind of key was expected: `private` or `public`.
         kind: &'static str,
     },
-    /// PEM encoding failed.
+    /// The key could not be encoded as PEM.
     #[error("the key cannot be written as PEM")]
     Unwritable,
 }

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 /// The `sub` claim of the access tokens that hooks use. Idempotency keys are scoped to the subject, so this value must
 /// never change.
 pub const SUBJECT: &str = "dujiang-load";
-/// The database role that can read every table.
+/// The name of the PostgreSQL superuser role, which hooks use because it can read every table.
 const SUPERUSER: &str = "dujiang";
 /// How long the HTTP client keeps an idle connection. A gateway closes idle connections after 75 s; closing earlier
 /// ensures that no request is sent just as the gateway closes (RFC 9112, section 9.5).
@@ -37,7 +37,7 @@ pub struct Environment {
     pub cli: PathBuf,
     /// The directory for journals and evidence: the data directory of a local platform.
     pub data: PathBuf,
-    /// Client credentials for the gateways.
+    /// The CA certificate and access token with which the hook calls the gateways as a client.
     pub credentials: Credentials,
     /// The gateways through which a hook sends requests to the application, one per host.
     pub gateways: Vec<Gateway>,
@@ -88,7 +88,7 @@ pub struct ReplicaEndpoint {
     pub database: String,
     /// The PostgreSQL role as which the hook logs in.
     pub user: String,
-    /// The role's password.
+    /// The password of the database role with which the hook connects to the replica.
     pub password: Secret,
     /// PEM file with the client certificate, its key and the CA.
     pub certificate: PathBuf,

@@ -17,7 +17,8 @@ use nix::time::ClockId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Version of the journal's format, written in its header lines.
+/// The version of the file format of the workload journal, in which drills and loads record their requests. Each header
+/// line of the journal has this version.
 pub const FORMAT: u32 = 2;
 
 /// The journal that drills and loads of an application append to by default.
@@ -40,13 +41,13 @@ pub fn now_us() -> u64 {
     u64::try_from(now.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// One line of a journal.
+/// One line of a workload's journal, the file in which clients record every attempt to send a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub enum Line {
-    /// Starts the lines of one run.
+    /// The first line that one run of a workload writes. The attempts of that run follow this line.
     Header(Header),
-    /// An attempt is about to be sent.
+    /// The line that is written just before a client makes an attempt to send a request.
     Sent(Sent),
     /// An attempt has ended, possibly with an unknown outcome.
     Ended(Ended),
@@ -116,7 +117,7 @@ pub struct Ended {
 pub enum Outcome<R = Value> {
     /// The application confirmed success, with a receipt that it defines.
     Acknowledged(R),
-    /// This attempt definitely had no effect.
+    /// The request was rejected, so this attempt definitely had no effect.
     Rejected {
         /// The error code in the problem details with which the request was rejected.
         code: String,

@@ -124,7 +124,7 @@ impl Environment {
         })
     }
 
-    /// Like [`Self::fetch`], for the application that owns `unit`.
+    /// Fetches from the control plane what a hook needs to reach the application that owns `unit`. See [`Self::fetch`].
     pub async fn fetch_for(client: &Client, data: &Path, unit: &UnitId) -> Result<Self, Failure> {
         let resource = client.get_opt::<Unit>(&format!("/v1/units/{unit}")).await?;
         let resource = resource.ok_or_else(|| not_found(format_args!("unit {unit}")))?;

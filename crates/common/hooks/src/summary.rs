@@ -68,7 +68,7 @@ pub struct Latency {
     pub max_ms: f64,
 }
 
-/// Records latencies with three significant digits.
+/// A histogram that records request latencies with three significant digits, from which percentiles are computed.
 #[derive(Debug, Clone)]
 pub struct LatencyHistogram(Histogram<u64>);
 
@@ -80,7 +80,7 @@ impl Default for LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    /// Records one latency, clamped to a day.
+    /// Adds one latency to the histogram. A latency of more than a day is recorded as one day.
     pub fn record(&mut self, latency: Duration) {
         self.0
             .saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An interval without an acknowledged write, in microseconds.
+/// A period in which a workload's clients had no write acknowledged. Its start and end are in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteGap {
     /// The start of the gap, in microseconds: the time of the previous acknowledged write, or of the first request if

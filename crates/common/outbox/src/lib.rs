@@ -48,7 +48,7 @@ pub use relay::{Backend, RelayError, relay};
 /// SQL that creates the schema `outbox`.
 pub const SCHEMA: &str = include_str!("schema.sql");
 
-/// The relations and functions that [`SCHEMA`] creates.
+/// The schema-qualified names of the relations and functions that the outbox's SQL script, [`SCHEMA`], creates.
 pub const OBJECTS: [&str; 18] = [
     "outbox.advance",
     "outbox.check_positions",

@@ -75,7 +75,8 @@ impl Peer {
     }
 }
 
-/// Accepts mutual TLS connections from allowed peers.
+/// Performs the server's side of mutual TLS handshakes, and accepts only peers whose certificate has an allowed
+/// identity.
 #[derive(Clone)]
 pub struct Acceptor {
     tls: TlsAcceptor,

@@ -38,7 +38,8 @@ impl fmt::Debug for Bundle {
     }
 }
 
-/// Parsed fields of a platform certificate.
+/// The parsed fields of a certificate that the platform has issued: its SPIFFE ID, DNS names, key and issuer
+/// fingerprints, and validity period.
 #[derive(Debug, Clone)]
 pub(crate) struct CertificateInfo {
     pub(crate) name: SpiffeId,

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::identity::Identity;
 use crate::spiffe::Role;
 
-/// Establishes TLS on outgoing connections.
+/// Performs the client's side of the TLS handshake on outgoing connections.
 #[derive(Clone)]
 pub struct Connector(pub(crate) TlsConnector);
 
@@ -111,7 +111,8 @@ impl Connector {
         Ok(self.connect_identified(address, stream).await?.1)
     }
 
-    /// Like [`Self::connect`], and also returns the server's identity.
+    /// Performs the client's TLS handshake on `stream`, as [`Self::connect`] does, and also returns the identity in the
+    /// server's certificate.
     pub async fn connect_identified<S>(
         &self,
         address: IpAddr,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
-    /// A file cannot be read or written.
+    /// A file, such as a certificate or key file, cannot be read or written.
     #[error("cannot {operation} {}", path.display())]
     File {
         /// What was attempted on the file, as a verb for the error message, such as `read` or `write`.
@@ -16,7 +16,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// A file has invalid content.
+    /// A file, such as a certificate or key file, has invalid content.
     #[error("{} is not usable: {reason}", path.display())]
     Unusable {
         path: PathBuf,

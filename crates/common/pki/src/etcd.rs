@@ -20,11 +20,12 @@ pub struct EtcdFiles {
 /// rotation of the store CA, until etcd restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadedTrust {
-    /// etcd trusts exactly the CAs in its bundle.
+    /// The running etcd member trusts exactly the CAs that its certificate bundle now lists, so it needs no restart.
     Current,
     /// etcd trusts the active CA version, but lacks a pending version or still trusts a retired version.
     Outdated,
-    /// etcd does not trust the active CA version.
+    /// The running etcd member does not trust the active version of the store CA, so it rejects newly issued
+    /// certificates until it restarts.
     Obsolete,
 }
 

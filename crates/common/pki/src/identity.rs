@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::key_store::KeyStore;
 use crate::spiffe::SpiffeId;
 
-/// Minimum time between checks for a renewed certificate.
+/// The minimum time between two routine checks of whether a process's TLS certificate must be reloaded or renewed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A process's TLS credentials. Each new connection uses the most recent certificate.

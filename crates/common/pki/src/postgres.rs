@@ -23,7 +23,8 @@ use crate::error::Error;
 use crate::identity::Identity;
 use crate::postgres_frames::FrameCheck;
 
-/// The future that drives a database connection.
+/// The future that performs the IO of a TLS connection to PostgreSQL. It must be polled, or the client's queries make
+/// no progress.
 pub type Connection<S = Socket> = tokio_postgres::Connection<S, Stream<S>>;
 
 /// TLS connector for the databases of one data center. Cheap to clone; always presents the current
@@ -42,7 +43,7 @@ impl Tls {
     }
 
     /// Creates a TLS connector for a PostgreSQL server outside the platform. It presents no client certificate, and
-    /// accepts a server that one of these CAs (PEM) has certified.
+    /// accepts a server whose certificate names the requested host and was issued by one of these CAs (PEM).
     pub fn external(ca_certificates: &str) -> Result<Self, Error> {
         Connector::anonymous(ca_certificates).map(Self::unlimited)
     }

@@ -15,7 +15,7 @@ use crate::issuer::TokenIssuer;
 use crate::key_store::KeyStore;
 use crate::spiffe::{Role, SpiffeId};
 
-/// A CA that issues any identity for 127.0.0.1.
+/// A certificate authority for tests, which issues a certificate for any identity with the address 127.0.0.1.
 #[derive(Debug, Clone)]
 pub struct TestCa(KeyStore);
 

@@ -48,7 +48,8 @@ impl UdsListener {
         UnixListener::bind(name(address)).map(Self)
     }
 
-    /// Accepts a connection, which must then pass [`accept_uds`].
+    /// Accepts a connection on the Unix domain socket, without checking the client. The caller must pass the connection
+    /// to [`accept_uds`], which checks the client's user.
     pub async fn accept(&self) -> io::Result<UnixStream> {
         self.0.accept().await.map(|(stream, _)| stream)
     }

@@ -58,8 +58,9 @@ impl fmt::Debug for Relay {
 struct Link {
     connection: Connection,
     route: CacheRoute,
-    /// The time at which the relay abandons this connection. Set once another primary is known, or after sending has
-    /// failed.
+    /// The time at which the relay abandons this connection; `None` while the connection is in normal use. Once another
+    /// primary is known, commands in flight get up to `DRAIN_TIMEOUT` for their replies. After sending has failed, only
+    /// the replies that have already arrived are read.
     deadline: Option<Instant>,
 }
 

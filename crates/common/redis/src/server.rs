@@ -159,7 +159,8 @@ struct Process {
     history: OffsetHistory,
     upstream: Option<CacheRoute>,
     configure_at_ms: u64,
-    /// Whether the append-only file has exceeded [`Directive::aof_growth_bytes_max`].
+    /// Whether the server's append-only file has grown by more than [`Directive::aof_growth_bytes_max`]. While this is
+    /// true, the server is configured to refuse writes.
     is_aof_full: bool,
 }
 

@@ -107,7 +107,7 @@ impl Session {
         self.is_authenticated
     }
 
-    /// The bytes that the session buffers.
+    /// The bytes of memory that one cache client's session holds in its backlog, its unsent output and its saved state.
     pub(crate) fn size(&self) -> usize {
         self.backlog_bytes + self.output.len() + self.state.size()
     }

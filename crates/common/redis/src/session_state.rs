@@ -32,7 +32,8 @@ pub(crate) struct SessionState {
     is_resp3: bool,
     scripts: BTreeSet<Vec<u8>>,
     script_bytes: usize,
-    /// Pairs of a [`subscription_kind`] and a channel.
+    /// The client's current Pub/Sub subscriptions. Each is a pair of the subscribe command (see [`subscription_kind`])
+    /// and the channel or pattern.
     subscriptions: BTreeSet<(&'static str, Vec<u8>)>,
     subscription_bytes: usize,
     is_watching: bool,

@@ -71,7 +71,7 @@ fn states_too_many_entries(bytes: &[u8]) -> bool {
         .any(|entries| entries > ENTRIES_MAX)
 }
 
-/// The little-endian number of `width` bytes at `offset`.
+/// Reads an unsigned little-endian integer of `width` bytes at `offset`. Returns `None` if `bytes` is too short.
 fn number(bytes: &[u8], offset: usize, width: usize) -> Option<usize> {
     let mut padded = [0; 8];
     padded[..width].copy_from_slice(bytes.get(offset..)?.get(..width)?);

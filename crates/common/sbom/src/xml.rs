@@ -65,7 +65,7 @@ impl Element {
         }
     }
 
-    /// The descendants at a path such as `licenses/license`.
+    /// Returns all XML elements below this element that match a path of element names, such as `licenses/license`.
     pub(crate) fn all(&self, path: &str) -> Vec<&Self> {
         let mut found = vec![self];
         for name in path.split('/') {

@@ -78,7 +78,8 @@ impl Disconnect {
     }
 }
 
-/// A bidirectional byte stream.
+/// Any asynchronous byte stream that can be read and written, such as a TCP or TLS connection, over which HTTP is
+/// served.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}

@@ -24,7 +24,8 @@ pub fn handle() -> &'static Handle {
     RUNTIME.handle()
 }
 
-/// Whether the caller runs on the lease thread.
+/// Whether the calling code runs on the lease thread, the dedicated thread on which this process renews or grants
+/// leases.
 pub(crate) fn is_current() -> bool {
     std::thread::current().name() == Some(NAME)
 }

@@ -46,7 +46,8 @@ impl Write for Stderr {
     }
 }
 
-/// Logs to standard error, filtered by `DUJIANG_LOG`.
+/// Sets up the process's logging to standard error. The environment variable `DUJIANG_LOG` selects which messages are
+/// logged.
 pub fn to_stderr() {
     init(
         filter(ENV_FILTER),

@@ -9,7 +9,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Registry;
 
-/// Media type of the output of [`encode_text`].
+/// The `Content-Type` of the OpenMetrics text that [`encode_text`] produces for a Prometheus scrape.
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The label names and values that distinguish one time series of a Prometheus metric from the others.

@@ -34,7 +34,7 @@ fn lock(port: u16) -> io::Result<()> {
     Ok(())
 }
 
-/// Like [`reserve`], but panics on failure. For tests.
+/// Reserves an unused TCP and UDP port for a test until the process exits, as [`reserve`] does, but panics on failure.
 pub fn free_port() -> u16 {
     reserve().expect("reserve a port")
 }

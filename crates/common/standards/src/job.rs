@@ -24,7 +24,7 @@ const PLAIN_SPEC_BYTES_MAX: usize = 16 << 10;
 /// job within limits.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Job {
-    /// Checks inputs against standards.
+    /// A job that checks resources or files against the standards of a rulebook.
     Check {
         /// The standards that the inputs must meet, and the waivers that excuse violations.
         rulebook: Rulebook,

@@ -28,7 +28,8 @@ pub fn register(registry: &mut Registry) {
     registry.register::<WaiverSpec>();
 }
 
-/// An architecture standard of the whole group.
+/// An architecture standard that applies to the whole banking group: a rule against which resources or the files of
+/// releases are checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StandardSpec {
@@ -116,7 +117,7 @@ pub enum Enforcement {
     Audit,
     /// A violation appears in the scan, and pipelines and admission warn of it but let the change pass.
     Warn,
-    /// Pipelines fail, and admission rejects the change.
+    /// A violation makes the pipeline fail, and makes admission reject the change.
     Enforce,
 }
 

@@ -18,7 +18,7 @@ const FORBIDDEN: [&str; 5] = [
     "units.parse",
 ];
 
-/// Rego syntax that a rule must not use.
+/// The error for a standard's Rego rule that contains a forbidden token.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
     #[error("`{token}` is not allowed in a rule; amounts are integers of minor units")]
@@ -114,7 +114,8 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, TokenEr
 }
 
 /// Whether a rule's input `value` has a field at `path` that is not null. A step `*` requires the rest of the path in
-/// every element of a collection.
+/// every element of a collection, so an empty collection passes. A rule's evaluation fails if a required field is
+/// missing, because the rule could otherwise overlook a violation.
 pub(crate) fn exists(value: &Value, path: &[String]) -> bool {
     match (path.split_first(), value) {
         (None, _) => !value.is_null(),

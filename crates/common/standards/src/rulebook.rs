@@ -26,7 +26,8 @@ const TENANT_TIME_MAX: Duration = Duration::from_millis(200);
 const VIOLATIONS_MAX: usize = 100;
 const MESSAGE_CHARS_MAX: usize = 500;
 
-/// The standards and waivers in force.
+/// Everything that resources and files are checked against: the group's standards, the tenants' standards, and the
+/// waivers that excuse violations.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Rulebook {
     /// The group's standards by ID.
@@ -68,7 +69,7 @@ pub struct Finding {
     pub message: String,
     /// What the team must change to resolve this finding, in English and in Chinese.
     pub remedy: LocalizedText,
-    /// True if the rule could not be evaluated.
+    /// Whether this finding reports that the standard's rule could not be evaluated, instead of reporting a violation.
     pub is_error: bool,
     /// True if compliance is unknown: after an error, or for a part that the rule does not understand.
     pub not_examined: bool,
@@ -147,7 +148,7 @@ pub struct Report {
     pub without_input: Vec<String>,
     /// Descriptions of facts that the project's files do not reveal, such as transitive dependencies.
     pub gaps: BTreeSet<String>,
-    /// The findings, in the order of their subjects.
+    /// The violations and errors that were found, in the order of the checked resources and files.
     pub findings: Vec<Finding>,
     #[serde(skip)]
     pub(crate) marks: Marks,

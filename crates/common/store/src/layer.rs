@@ -13,7 +13,8 @@ pub trait StoreLayer: Send + Sync + std::fmt::Debug {
     /// The store that this layer wraps, to which all requests other than transactions go unchanged.
     fn inner(&self) -> &dyn Store;
 
-    /// Executes a transaction in place of [`Store::transact`].
+    /// Handles a transaction that a caller has passed to [`Store::transact`]. The layer decides whether and how the
+    /// transaction reaches the wrapped store.
     async fn intercept(&self, txn: Txn) -> Result<TxnOutcome>;
 }
 

@@ -40,7 +40,7 @@ pub struct Listing {
     pub revision: Revision,
 }
 
-/// One change of one key.
+/// A change of one key in the control store, as a watch reports it: the key was written or deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The key was created or overwritten. The entry has its new value and revision.
@@ -189,7 +189,7 @@ impl Txn {
     }
 }
 
-/// How a transaction ended.
+/// How a transaction of the control store ended: it was committed, or a revision check failed and nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "a conflict means that nothing was written"]
 pub enum TxnOutcome {

@@ -21,7 +21,7 @@ const INDEX: &str = "index.html";
 /// The directory of the console's files whose names contain a hash of their content, and which browsers may therefore
 /// cache for a year.
 const HASHED: &str = "assets/";
-/// Suffix of the precompressed files.
+/// The file name suffix of the console's static files that are already compressed with gzip.
 const GZIP_SUFFIX: &str = ".gz";
 const NOT_BUILT: &str = "<!doctype html><title>Dujiang</title><h1>Dujiang</h1><p>The console is not part of this \
     build: <code>make build</code> builds it. The API is served under <code>/v1/</code>.</p>";

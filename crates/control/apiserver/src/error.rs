@@ -17,7 +17,7 @@ pub enum Error {
     /// The control server cannot open or access the control store.
     #[error("cannot access the store")]
     Store(#[from] dujiang_store::Error),
-    /// The server's certificate is unusable.
+    /// The control server's TLS certificate or key cannot be loaded or used.
     #[error("cannot load the server's certificate")]
     Identity(#[from] dujiang_pki::Error),
     /// The control server cannot create an HTTP client for its outgoing requests.

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::audit::AuditLog;
 use crate::authn::{factors, passwords};
 
-/// Maximum number of members of one tenant.
+/// The maximum number of user accounts that one tenant may own.
 const MEMBERS_MAX: usize = 200;
 /// Maximum number of users that belong to no tenant.
 const USERS_MAX: usize = 1_000;

@@ -89,8 +89,8 @@ impl Workflow for RestartWorkflow {
         }
     }
 
-    /// Undoes a restart by making the previous revisions acceptable again, so that the application returns to its old
-    /// instances if any still run.
+    /// Undoes a failed or cancelled restart by resetting `retired_revision`, so that the controller no longer replaces
+    /// the previous revisions. The application returns to its old instances if any still run.
     async fn undo(
         ctx: &mut Context,
         params: &RestartApplication,

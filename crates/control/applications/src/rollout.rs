@@ -27,7 +27,8 @@ use jiff::{SignedDuration, Timestamp};
 /// Instances that are not ready this long after their start are reported as failed. The rollout continues if they become ready.
 const READINESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
-/// What a host last reported about one application.
+/// What one host last reported about an application's instances, and whether the host's gateway has the current routing
+/// table.
 #[derive(Debug)]
 pub(crate) struct HostState {
     pub(crate) name: HostId,

@@ -43,7 +43,8 @@ impl StoreBackupKeys {
     }
 }
 
-/// The root keys and the recipients with which one store backup is encrypted.
+/// Creates one encrypted backup of the control store. The root keys are part of the backup's content, and the backup is
+/// encrypted for the recipients, so that only they can open it.
 pub(crate) struct Sealer {
     keys: Arc<RootKeys>,
     recipients: Vec<Recipient>,

@@ -26,7 +26,7 @@ pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The length at which an Incus error message is truncated. Incus can quote the whole output of a program in an error.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 
-/// An error from a call to Incus.
+/// Why a request to Incus, the engine that runs machines, has failed: there was no response, or there was an error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// Incus or a member of its cluster did not respond, so nothing is known about the state of its objects.

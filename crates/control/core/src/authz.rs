@@ -207,7 +207,7 @@ fn concerns_tenants(kind: &DynKind) -> bool {
         || defines_scope(&kind.info.plural)
 }
 
-/// The caller's grants that apply in `scope`.
+/// Returns the caller's role grants that apply in `scope`, including grants for an enclosing scope.
 fn grants_in(caller: &Caller, scope: &Scope) -> BTreeSet<Grant> {
     caller
         .grants

@@ -162,7 +162,8 @@ impl<S: Sync> FromRequestParts<S> for Operator {
     }
 }
 
-/// Extractor that denies callers without an operator certificate.
+/// An axum extractor that a handler takes as an argument to deny all callers who did not authenticate with an operator
+/// certificate.
 #[derive(Debug, Clone, Copy)]
 pub struct OperatorCertificate;
 

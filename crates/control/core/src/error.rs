@@ -15,7 +15,7 @@ pub struct ApiError(pub Problem);
 #[derive(Clone)]
 pub struct ProblemCode(pub String);
 
-/// The result of a handler.
+/// The result type of API handlers and the functions that they call. The error becomes a response with problem details.
 pub type ApiResult<T> = Result<T, ApiError>;
 
 impl ApiError {

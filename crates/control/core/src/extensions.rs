@@ -27,7 +27,7 @@ pub struct Extensions {
     /// The types of the durable records that are not resources, by store key prefix. They are listed so that these
     /// records are versioned like resources, because later versions of Dujiang must be able to read them.
     pub records: BTreeMap<&'static str, KnownPart>,
-    /// The HTTP routes of services.
+    /// The HTTP routes that services add to the control API.
     pub routes: Routes,
     /// The admission steps of services. They run in this order, after validation and before the check for approval.
     pub admission: Vec<Box<dyn DynAdmissionStep>>,

@@ -10,19 +10,21 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use crate::Cluster;
 
-/// How a route is authorized.
+/// The authorization settings of one API route: the action that a caller needs, and where a request names the object
+/// that it acts on.
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint {
     /// The action under which a request is authorized and audited.
     pub action: Action,
-    /// Where a request names its target.
+    /// Whether a request names the object that it acts on in its path, in its body, or not at all.
     pub mode: Mode,
 }
 
-/// Where the target of a request is named.
+/// Where an API request names the object that it acts on, which determines how the request is authorized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The request's path names the target.
+    /// The request's URL path names the object that the request acts on, so the request can be authorized before its
+    /// handler runs.
     Path,
     /// The request's body names the target, so the handler completes the authorization.
     Deferred,

@@ -37,7 +37,7 @@ pub enum Activity {
     TelemetryQuery,
     /// Streaming new log lines to a client that follows the logs.
     LogTail,
-    /// Fetching an application's report.
+    /// Fetching one of the reports that an application declares, from that application.
     Report,
 }
 
@@ -114,7 +114,8 @@ impl Activity {
     }
 }
 
-/// The metric that counts refused requests by tenant.
+/// The metric that counts, for each tenant, the requests that this server refused because the tenant exceeded its
+/// share.
 #[derive(Debug, Clone, Default)]
 pub struct Refusals(pub Family<Vec<(&'static str, String)>, Counter>);
 

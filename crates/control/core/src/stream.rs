@@ -26,7 +26,8 @@ const STREAMS_MAX: usize = 256;
 const MACHINE_STREAMS_MAX: usize = 4_096;
 /// Interval of keep-alive comments, by which clients detect a dead connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// Events buffered per stream before backpressure applies.
+/// The maximum number of events that one event stream buffers for its client. When the buffer is full, the sender
+/// waits.
 const EVENTS_MAX: usize = 64;
 /// A client that reads nothing for this long is disconnected. It can resume.
 const STALL_MAX: Duration = Duration::from_secs(10);

@@ -70,7 +70,8 @@ pub(crate) async fn poll<T: DeserializeOwned>(
     )
 }
 
-/// Sends a short command that is safe to repeat, and waits for it; see [`tasks::call`]. Fails with the command's error.
+/// Runs a short command that is safe to repeat on the unit's replica in `dc`; see [`tasks::call`]. Fails with the
+/// command's error. A timeout is no error, and returns `Running`. An unreachable replica returns `Unreachable`.
 pub(crate) async fn try_call<T: DeserializeOwned>(
     cluster: &Cluster,
     unit: &Unit,

@@ -17,7 +17,7 @@ use dujiang_store::Txn;
 /// The maximum number of leftover migration records of removed units that are deleted together with one new record.
 const PRUNED_MAX: usize = 16;
 
-/// The SHA-256 of each applied migration, by version.
+/// The SHA-256 of each schema migration that was applied to a database, keyed by the migration's version.
 pub(crate) type Checksums = BTreeMap<i32, String>;
 
 fn key(unit: &Unit) -> String {

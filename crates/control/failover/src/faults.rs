@@ -31,7 +31,11 @@ pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::OperationsCreate, routes!(inject, heal));
 }
 
-/// Injects the fault of a running drill, at most once. A power failure ends by itself. Requires an operator certificate.
+/// Injects the fault of a running drill, at most once. Requires an operator certificate.
+///
+/// A drill of a unit kills the unit's primary PostgreSQL server once. A drill of a data center or a region simulates a
+/// power failure, which ends by itself after the drill's `seconds`, plus 20 minutes for a region. Neither fault needs a
+/// second call to end it.
 #[utoipa::path(post, path = "/v1/operations/{name}/fault", tag = "operations", params(("name" = String, Path,)),
     responses((status = 204), (status = 409, description = "Not a running drill, already injected, or an agent failed")))]
 async fn inject(
@@ -99,7 +103,7 @@ async fn inject(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the power failure of a drill. Requires an operator certificate.
+/// Ends a drill's simulated power failure now, before it would end by itself. Requires an operator certificate.
 #[utoipa::path(delete, path = "/v1/operations/{name}/fault", tag = "operations", operation_id = "heal_fault",
     params(("name" = String, Path,)), responses((status = 204), (status = 409, description = "Not a drill")))]
 async fn heal(

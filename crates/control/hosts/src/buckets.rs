@@ -170,7 +170,8 @@ impl Observation {
     }
 }
 
-/// The status of a condition, and its reason.
+/// The status of one condition of object storage, such as `Ready` or `Replicated`, with a short text that explains the
+/// status.
 type Verdict = (ConditionStatus, &'static str);
 
 fn conditions(

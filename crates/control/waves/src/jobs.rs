@@ -28,7 +28,8 @@ pub(crate) struct Outcome {
     pub(crate) progress: WaveProgress,
     pub(crate) summary: String,
     pub(crate) verdicts: Vec<Verdict>,
-    /// Whether the operation must abort; the summary gives the reason.
+    /// Whether the step's reconciliation found an unexplained break, so that the wave's operation must abort. The field
+    /// `summary` then gives the reason.
     pub(crate) is_failure: bool,
 }
 

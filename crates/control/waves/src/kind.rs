@@ -37,7 +37,7 @@ pub enum WavePhase {
     Planned,
     /// A `migrate-wave` operation is moving the wave from the legacy system to the application.
     Migrating,
-    /// The application serves the wave.
+    /// The wave's customers have been migrated, so the application serves them instead of the legacy system.
     Migrated,
     /// A `fall-back` operation is returning the wave from the application to the legacy system.
     FallingBack,
@@ -178,7 +178,7 @@ params! {
     /// Cuts a wave over from the legacy system to the application. The operation requires approval, and aborts if the
     /// reconciliation finds an unexplained break.
     MigrateWave = "migrate-wave", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
-        /// The name of the wave.
+        /// The name of the wave that is cut over from the legacy system to the application.
         pub wave: String,
         /// The wave's `metadata.uid`. It binds the approval to this wave, and not to a later wave of the same name.
         pub uid: String,
@@ -188,7 +188,7 @@ params! {
     /// Exports a wave's changes to the legacy system, and routes the wave back to that system. The operation requires
     /// approval.
     FallBack = "fall-back", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
-        /// The name of the wave.
+        /// The name of the wave that is routed back to the legacy system.
         pub wave: String,
         /// The wave's `metadata.uid`. It binds the approval to this wave, and not to a later wave of the same name.
         pub uid: String,
@@ -198,7 +198,7 @@ params! {
     /// Ends an interrupted cutover, so that the system with the wave's latest data serves the wave. The operation
     /// requires approval.
     ResolveWave = "recover-wave", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
-        /// The name of the wave.
+        /// The name of the wave whose interrupted cutover is ended.
         pub wave: String,
         /// The wave's `metadata.uid`, which binds the approval to this wave.
         pub uid: String,

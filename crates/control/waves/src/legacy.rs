@@ -15,7 +15,8 @@ pub(crate) struct Legacy {
     pub(crate) selector: String,
 }
 
-/// Whether the legacy system serves a wave.
+/// Whether the legacy system still serves a wave's customers (`Open`), or has stopped their writes for a cutover
+/// (`Sealed`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LegacyState {

@@ -18,7 +18,8 @@ pub enum AuditLevel {
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $name:ident = $text:literal, $level:ident;)*) => {
-        /// The permission that a request requires.
+        /// The permission that a request to the control API requires, such as `resources.write`. Authorization policies
+        /// and the audit log name these actions.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Action {
             $($(#[$doc])* $name,)*
@@ -42,9 +43,9 @@ macro_rules! actions {
 }
 
 actions! {
-    /// Read liveness and readiness.
+    /// Call a control server's liveness and readiness probes.
     HealthRead = "health.read", None;
-    /// Read API discovery and the OpenAPI document.
+    /// Read the list of resource kinds that the API offers (discovery), and the OpenAPI document.
     DiscoveryRead = "discovery.read", None;
     /// Query metrics and alerts.
     MetricsRead = "metrics.read", Denied;
@@ -104,15 +105,15 @@ actions! {
     PlatformUpgrade = "platform.upgrade", Change;
     /// Run a command in a machine.
     MachinesExec = "machines.exec", Start;
-    /// Restore a snapshot, or cancel a deletion.
+    /// Restore a snapshot, or undelete a deleted resource.
     WorkloadsRestore = "workloads.restore", Change;
     /// Read costs and cost estimates.
     BillingRead = "billing.read", Denied;
     /// Read whether the platform is ready to fail over.
     ReadinessRead = "readiness.read", Denied;
-    /// Run a preflight check, including a test promotion.
+    /// Run a preflight check of whether a failover would succeed, including a test promotion.
     PreflightChecksCreate = "preflight-checks.create", Start;
-    /// Read signed evidence.
+    /// Read evidence: the signed reports of operations and drills.
     EvidenceRead = "evidence.read", Denied;
     /// Submit the report of a drill, to be kept as evidence.
     EvidenceCreate = "evidence.create", Change;
@@ -122,11 +123,11 @@ actions! {
     ControllersRead = "controllers.read", Denied;
     /// Run a host's diagnostic checks.
     HostsDiagnose = "hosts.diagnose", Denied;
-    /// Compact the control store.
+    /// Compact the control store, which discards the history of its old revisions.
     StoreCompact = "store.compact", Start;
     /// Replace a host's etcd member.
     StoreRepair = "store.repair", Change;
-    /// List join tokens.
+    /// List the join tokens, with which new hosts join the platform.
     TokensRead = "tokens.read", Denied;
     /// Create or revoke a join token.
     TokensWrite = "tokens.write", Change;
@@ -142,7 +143,7 @@ actions! {
     KeysRead = "keys.read", Denied;
     /// Rotate root keys, or revoke a host key.
     KeysRotate = "keys.rotate", Change;
-    /// Submit an agent report and renew leases.
+    /// Submit the status report of a host's agent, and renew the leases of the host's primaries.
     AgentsReport = "agents.report", None;
     /// Submit a gateway's report of its state to the control plane.
     GatewaysReport = "gateways.report", None;
@@ -168,7 +169,7 @@ actions! {
     UsersRead = "users.read", Denied;
     /// Create, update, disable, reset or delete users.
     UsersWrite = "users.write", Change;
-    /// List a tenant's members.
+    /// List the user accounts that a tenant owns.
     MembersRead = "members.read", Denied;
     /// Add, update, disable, reset or remove a tenant's members.
     MembersWrite = "members.write", Change;

@@ -45,7 +45,7 @@ pub struct User {
     /// Whether this is a service account, which has tokens and no password.
     #[serde(default)]
     pub service: bool,
-    /// Whether the password is still a one-time password.
+    /// Whether the user still has a one-time password, and must replace it before doing anything else.
     pub must_change_password: bool,
     /// Whether login requires a TOTP code.
     #[serde(default)]
@@ -69,7 +69,8 @@ pub struct UserList {
     pub items: Vec<User>,
 }
 
-/// The caller's identity and permissions.
+/// Describes the current caller of the control API: the user's name, roles and permissions, and the state of the login
+/// session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Session {
     /// The name of the authenticated user who made the request.
@@ -113,7 +114,7 @@ pub struct RecoveryCodes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessTokenRequest {
-    /// The token's purpose.
+    /// A text that says what the token is used for, to tell a user's tokens apart.
     #[serde(default)]
     pub label: String,
     /// The roles that the new token gets, which must be a subset of the user's roles. Empty means all of the user's
@@ -129,7 +130,7 @@ pub struct AccessTokenRequest {
 pub struct AccessToken {
     /// The identifier of the access token, which is not secret.
     pub id: String,
-    /// The token's purpose.
+    /// A text that says what the token is used for, to tell a user's tokens apart.
     pub label: String,
     /// The token's roles, effective only while its user has them.
     pub roles: BTreeSet<Grant>,

@@ -51,7 +51,7 @@ pub fn line(entry: &Entry, host: &str, version: &str) -> String {
     )
 }
 
-/// Escapes line breaks and the `special` characters.
+/// Escapes line breaks and the `special` characters with backslashes, for a field of a Common Event Format (CEF) line.
 fn escaped(value: &str, special: &[char]) -> String {
     let mut out = String::new();
     for character in value.chars() {

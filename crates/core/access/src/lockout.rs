@@ -3,7 +3,8 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// First lockout duration; doubles with each further failure.
+/// How long a user name is locked when repeated failed logins first cause a lockout. The duration doubles with each
+/// further failure.
 const LOCKOUT_MIN: SignedDuration = SignedDuration::from_secs(15);
 /// The longest lockout. This duration allows about 100 guesses per day, and keeps an attacker from locking an account
 /// permanently.
@@ -14,7 +15,8 @@ const RESET_AFTER: SignedDuration = SignedDuration::from_hours(24);
 /// The number of consecutive failed logins that cause no lockout. The next failure locks the account.
 const FREE_ATTEMPTS: u32 = 4;
 
-/// Consecutive failed logins for one user name.
+/// The number of consecutive failed logins for one user name, and the time of the last failure. They determine how long
+/// the name is locked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginFailures {
     /// The number of consecutive failed logins, which determines the length of the lockout.

@@ -40,8 +40,9 @@ pub fn tenant_of(user: &str) -> Option<&str> {
     user.split_once(SEPARATOR).map(|(_, tenant)| tenant)
 }
 
-/// The key under which a user's quotas are counted: `@TENANT` for a member, and otherwise the user's name. A tenant thus
-/// gains nothing by creating more accounts.
+/// The key under which a user's audit entries count toward the audit quotas: `@TENANT` for a member, and otherwise the
+/// user's name. A tenant thus cannot write more entries by creating more accounts. Request rate limits do not use this
+/// key.
 pub fn quota_holder(user: &str) -> &str {
     user.find(SEPARATOR).map_or(user, |index| &user[index..])
 }

@@ -2,7 +2,7 @@
 
 use crate::member;
 
-/// Shortest password, in characters.
+/// The minimum length of a user's password, in characters.
 pub const CHARACTERS_MIN: usize = 12;
 /// Longest password, in bytes. Bounds the cost of hashing.
 pub const BYTES_MAX: usize = 256;

@@ -21,7 +21,8 @@ pub use self::schema::Object;
 use self::schema::RequestContext;
 use crate::{Action, Grant, Role};
 
-/// The built-in policies, named by their `@id`.
+/// The platform's built-in Cedar authorization policies, parsed from `policies.cedar`. Each policy is named by its
+/// `@id` annotation.
 static BUILT_IN: LazyLock<PolicySet> = LazyLock::new(|| {
     parser::parse(include_str!("policies.cedar"), |_, id| id.to_owned())
         .expect("built-in policies are valid")
@@ -65,7 +66,7 @@ pub enum Denial {
     Indeterminate {
         /// The action for which no decision could be made.
         action: Action,
-        /// The parse or evaluation error.
+        /// The error that occurred when a policy was parsed or evaluated.
         reason: String,
     },
 }

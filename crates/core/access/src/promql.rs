@@ -33,7 +33,7 @@ pub enum PromqlError {
     /// The expression ends where more text is required, for example after an operator or within a string.
     #[error("the expression is incomplete")]
     Incomplete,
-    /// The restricted expression exceeds 512 KiB.
+    /// The PromQL expression exceeds 512 KiB after it was rewritten to select only the series that the user may see.
     #[error("the expression has too many selectors; split it, or choose a narrower scope")]
     TooLarge,
 }

@@ -36,7 +36,7 @@ const UNITS: [(&str, f64); 7] = [
     ("y", 31_536_000.0),
 ];
 
-/// Why a query is not sent to Prometheus.
+/// Why a PromQL query is refused as too expensive, before it is sent to Prometheus.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum CostError {
@@ -150,7 +150,8 @@ struct Estimate<'a> {
 /// the whole expression.
 #[derive(Default)]
 struct Group<'a> {
-    /// The token before the opening parenthesis.
+    /// The token before the group's opening parenthesis. If the group is a call, this is the name of the PromQL
+    /// function.
     function: &'a str,
     /// The steps of the group's subqueries if the group is evaluated at one instant.
     steps: f64,

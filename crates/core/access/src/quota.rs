@@ -33,9 +33,11 @@ const OTHERS: &str = "others";
 /// Whether a change may use the account's reserve of audit entries when the normal quota is exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// The change waits when the quota is exhausted.
+    /// An ordinary change, which may not use the account's reserve. When the audit quota is exhausted, the change is
+    /// refused until the quota refills.
     Routine,
-    /// The change is needed to stop an attack, as a sign-in is. It may use the account's reserve.
+    /// A change that a user needs in order to stop an attack, such as signing in, revoking a token or disabling a user.
+    /// When the audit quota is exhausted, the change may use the account's reserve of audit entries.
     Urgent,
 }
 
@@ -58,7 +60,7 @@ pub struct AuditQuotas {
     denials: BTreeMap<Source, Denials>,
 }
 
-/// The senders whose denials share a quota.
+/// A group of senders whose denied requests count against one shared quota of audit log entries.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     /// Failed logins that prove nothing about the sender, who can invent any number of names.

@@ -16,10 +16,11 @@ pub const SECRET_BYTES: usize = 20;
 const PERIOD_S: i64 = 30;
 /// The number of decimal digits in a TOTP code.
 const DIGITS: usize = 6;
-/// Accepted clock skew in either direction, in periods.
+/// The number of 30-second periods by which a TOTP code may be early or late and still be accepted. This allows for
+/// clock skew.
 const SKEW: u64 = 1;
 
-/// The secret shared with an authenticator app.
+/// The secret from which both the platform and a user's authenticator app compute time-based one-time passwords (TOTP).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Secret([u8; SECRET_BYTES]);

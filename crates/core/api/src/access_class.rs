@@ -3,7 +3,7 @@
 /// Who can read and write the resources of a kind: `resource.class` in Cedar.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AccessClass {
-    /// Only administrators have access.
+    /// Only administrators can read or write the resources of this kind.
     #[default]
     Restricted,
     /// Staff and the users of the owning scope read; the platform's administrators write.
@@ -22,7 +22,7 @@ pub enum AccessClass {
 }
 
 impl AccessClass {
-    /// The name used in policies.
+    /// The name of the access class as Cedar policies write it, such as `tenant-account`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Restricted => "restricted",

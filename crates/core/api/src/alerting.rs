@@ -72,7 +72,7 @@ pub struct MailSpec {
     pub password_file: Option<String>,
 }
 
-/// Why alerts cannot be sent to a receiver.
+/// Why the settings of an alert receiver are invalid, such as an unknown severity or a malformed email address.
 #[derive(Debug, thiserror::Error)]
 enum ReceiverError {
     #[error("unknown severity, expected one of {known}{suggestion}")]
@@ -89,7 +89,8 @@ enum ReceiverError {
     Url(#[from] UrlError),
 }
 
-/// Why a webhook's template cannot be rendered.
+/// Why the template for an alert webhook's body is invalid, for example because it uses an unknown variable or is not
+/// JSON.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum TemplateError {
@@ -128,7 +129,7 @@ pub fn render(template: &str, values: [&str; 5]) -> Result<String, TemplateError
 }
 
 impl ReceiverSpec {
-    /// Validates the entry `name` of `telemetry.receivers`.
+    /// Validates the settings of the alert receiver `name` in `telemetry.receivers`, and adds each problem to `errors`.
     pub(crate) fn validate(&self, name: &str, has_mail_server: bool, errors: &mut FieldErrors) {
         let path = format!("spec.telemetry.receivers.{name}");
         let field = |field: &str| format!("{path}.{field}");

@@ -81,7 +81,7 @@ pub struct StoreBackupInfo {
     pub entries: usize,
 }
 
-/// Text that is not a [`Period`].
+/// The error for a text that is not a [`Period`]: neither a month such as `2026-11`, nor a day such as `2026-11-05`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is neither a month such as 2026-11 nor a day such as 2026-11-05")]
 pub struct PeriodError(String);
@@ -94,7 +94,7 @@ pub struct Period(String);
 impl Period {
     const MONTH_LENGTH: usize = "YYYY-MM".len();
 
-    /// The day that contains a time.
+    /// Returns the period of one UTC day that contains the time `at`.
     pub fn day_of(at: Timestamp) -> Self {
         Self(at.strftime("%Y-%m-%d").to_string())
     }

@@ -63,7 +63,7 @@ pub struct Bindings {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub s3_gateways: Vec<SocketAddr>,
-    /// Scheduled jobs.
+    /// The application's scheduled jobs.
     pub jobs: Vec<JobSpec>,
 }
 
@@ -127,18 +127,19 @@ pub fn cache_generation<'a>(
     })
 }
 
-/// The loopback ports of one instance.
+/// The ports on the loopback interface that one application instance uses: the port of its program, and the ports of
+/// its sidecar's endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ports {
     /// The port on which the application's program listens.
     pub program: u16,
-    /// The sidecar's PostgreSQL endpoint.
+    /// The loopback port on which the sidecar accepts the application's PostgreSQL connections.
     pub database: u16,
-    /// The sidecar's cache endpoint.
+    /// The loopback port on which the sidecar accepts the application's connections to its cache.
     pub cache: u16,
-    /// The sidecar's endpoint for service calls.
+    /// The loopback port on which the sidecar accepts the application's calls to other services.
     pub services: u16,
-    /// The sidecar's S3 endpoint.
+    /// The loopback port on which the sidecar accepts the application's S3 requests.
     pub bucket: u16,
 }
 

@@ -30,7 +30,7 @@ pub struct DurableCacheSpec {
     pub application_uid: String,
 }
 
-/// Status of a durable cache.
+/// The status of a durable (replicated and persisted) cache: its epoch, its primary, its servers and its conditions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct CacheStatus {
@@ -38,7 +38,7 @@ pub struct CacheStatus {
     pub epoch: Epoch,
     /// The last epoch whose primary was seen to accept commands.
     pub confirmed_epoch: Epoch,
-    /// The host of the primary.
+    /// The host that runs the cache's primary server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary: Option<HostId>,
     /// The Redis `run_id` of the elected server process. A restarted server has a different `run_id`, and must be
@@ -100,7 +100,7 @@ impl CacheStatus {
             .filter(|(host, member)| member.is_in_sync() && !self.is_primary(host))
     }
 
-    /// Whether the condition [`READY`] or [`REPLICATED`] is true.
+    /// Whether the cache's condition named `kind`, which is [`READY`] or [`REPLICATED`], has the status `True`.
     pub fn meets(&self, kind: &str) -> bool {
         self.conditions
             .iter()
@@ -111,7 +111,7 @@ impl CacheStatus {
 /// The location of a durable cache's primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CacheRoute {
-    /// The cache primary's epoch, which determines the credentials.
+    /// The epoch of the cache's primary. The credentials for connecting to the primary depend on the epoch.
     pub epoch: Epoch,
     /// The address at which the cache's primary accepts connections.
     #[schema(value_type = String)]
@@ -134,7 +134,7 @@ pub struct EpochMarker {
 pub struct CacheReport {
     /// The Redis `run_id`, which identifies the server process.
     pub run_id: String,
-    /// The epoch marker in the server's data.
+    /// The marker in this server's data that the cache's primary writes when its epoch begins and ends.
     pub marker: EpochMarker,
     /// The server's replication offset in bytes; 0 if the server has not replicated since it started.
     pub offset: u64,

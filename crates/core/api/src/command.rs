@@ -91,7 +91,8 @@ impl CommandOutput {
     }
 }
 
-/// What an operation records about its command.
+/// The result of an operation that runs a one-off command for an application: the host that runs the command, and the
+/// command's output.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CommandResult {

@@ -28,7 +28,8 @@ pub struct SettingsSpec {
     /// Marks a platform whose data and traffic are made up. `dujiang up --demo` sets it. Refused in production.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub demonstration: bool,
-    /// Whether planned moves need approval.
+    /// Whether a planned move of a unit, and similar planned changes of a serving database, need approval by a second
+    /// person.
     pub approve_moves: bool,
     /// Whether a manifest may have addresses outside 127.0.0.0/8.
     pub allow_non_loopback: bool,

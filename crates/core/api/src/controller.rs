@@ -25,7 +25,7 @@ pub struct ControllerView {
     pub failures: Vec<Reconciliation>,
 }
 
-/// The result of reconciling one object.
+/// The result of one run of a controller for one object: the object's key, when the run finished, and any error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Reconciliation {
     /// The queue key that was reconciled: usually the object's id, or `*` for work that concerns no single object.

@@ -110,7 +110,8 @@ pub struct DatabaseImport {
     pub stage: DatabaseImportStage,
 }
 
-/// Which side of an import accepts writes.
+/// The stage of an online import from an external PostgreSQL database, which determines whether the source database or
+/// the unit accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DatabaseImportStage {

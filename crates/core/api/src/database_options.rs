@@ -42,7 +42,7 @@ pub const SIZE_MIB_DEFAULT: u32 = 1024;
 /// The smallest size limit of a database, in MiB. PostgreSQL's own catalogs take about 30 MiB.
 const SIZE_MIB_MIN: u32 = 64;
 
-/// The options of every database of an application.
+/// The options that apply to every database of an application, such as the locale, extensions, roles and size limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseOptions {

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 const OFFSET_WARNING: SignedDuration = SignedDuration::from_secs(1);
 /// The clock offset that fails the check: one time step of a second factor (RFC 6238).
 const OFFSET_FAILURE: SignedDuration = SignedDuration::from_secs(30);
-/// The remedy for any finding about a clock.
+/// The advice that `dujiang doctor` gives with any finding about a host's clock.
 pub const CLOCK_REMEDY: &str = "install chrony, and give all hosts the same NTP servers";
 
 /// The outcome of a check, from best to worst.
@@ -56,7 +56,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Attributes the finding to a host.
+    /// Returns this finding with `host` set as the host that the finding concerns.
     #[must_use]
     pub fn on(self, host: &str) -> Self {
         Self {

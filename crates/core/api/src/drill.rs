@@ -12,10 +12,10 @@ use crate::operation::{Params, Target};
 use crate::platform::DataCenterSpec;
 use crate::unit::UnitSpec;
 
-/// The kind of object that a drill targets.
+/// The kind of object that a drill acts on, such as a data center, a unit or a region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum DrillTarget {
-    /// A data center, which is powered off.
+    /// The drill powers off a whole data center.
     #[serde(rename = "datacenters")]
     DataCenter,
     /// A unit, which is moved or whose primary is killed.

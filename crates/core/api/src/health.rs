@@ -66,7 +66,7 @@ pub enum RepairStep {
     /// Connecting to the primary, or saving the WAL that has diverged.
     #[default]
     Prepare,
-    /// Replaying the replica's own WAL after a crash.
+    /// The replica replays its own WAL after a crash (PostgreSQL's crash recovery).
     Recover,
     /// Fetching the WAL that the primary no longer retains.
     FetchWal,
@@ -89,11 +89,12 @@ impl fmt::Display for RepairStep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Stall {
-    /// The postmaster accepts no new connection.
+    /// The postmaster is stopped, or does not respond to a new connection in time. Open sessions may still work. A
+    /// server that has only reached `max_connections` does not count as hung.
     Connections,
     /// The primary does not answer the agent's query of its state, so its standbys are unknown.
     Queries,
-    /// The primary does not complete the write probe.
+    /// The primary does not complete the agent's periodic test write (the write probe) in time.
     Writes,
 }
 
@@ -148,7 +149,7 @@ pub struct RebuildRequest {
     pub requested_at: Timestamp,
 }
 
-/// How a [`RebuildRequest`] ended.
+/// The result of an operator's [`RebuildRequest`] to replace a standby's data with a fresh copy: success, or the error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildOutcome {
     /// The time at which the rebuild request was accepted, which identifies the request that this outcome belongs to.

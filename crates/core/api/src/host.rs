@@ -18,7 +18,8 @@ use crate::Resource;
 use crate::instances::InstanceSet;
 use crate::platform::{Application, DMZ, DmzGatewaySpec, GatewaySpec};
 
-/// The reason why a port cannot be assigned.
+/// Why a configured port number cannot be used on a host: the port is too low, or is reserved for a part of the
+/// platform.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PortError {
     #[error("{port} is not between {min} and 65535")]
@@ -114,7 +115,8 @@ pub struct HostStatus {
     pub store_resumed_at: Option<Timestamp>,
 }
 
-/// Maintenance phase of a host.
+/// The maintenance phase of a host, such as active, cordoned or drained. The phase determines whether the host accepts
+/// and keeps replicas and instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HostPhase {
@@ -145,11 +147,11 @@ impl fmt::Display for HostPhase {
 impl HostSpec {
     /// Port of the control server in a replicated control plane.
     pub const PORT_CONTROL: u16 = 7000;
-    /// Port of the console.
+    /// The default TCP port on which a host serves the web console.
     pub const PORT_CONSOLE: u16 = 7080;
-    /// Client port of the etcd member.
+    /// The TCP port on which a host's etcd member accepts clients.
     pub const PORT_ETCD: u16 = 2379;
-    /// Peer port of the etcd member.
+    /// The TCP port on which a host's etcd member accepts connections from the other members.
     pub const PORT_ETCD_PEER: u16 = 2380;
     /// The port of a host's telemetry collector. Prometheus and Alertmanager use the next four ports.
     pub const PORT_TELEMETRY: u16 = 7300;
@@ -227,7 +229,8 @@ impl HostSpec {
         Some(SocketAddr::new(address, Self::PORT_CONSOLE))
     }
 
-    /// Address of the agent's promise and metrics endpoints.
+    /// The address at which the host's agent serves its metrics, and answers other agents' requests for a promise not
+    /// to promote its replica.
     pub fn agent_address(&self) -> SocketAddr {
         self.socket(Self::PORT_AGENT)
     }

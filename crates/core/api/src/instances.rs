@@ -150,7 +150,7 @@ impl InstanceSet {
 /// revision during an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DataCenterInstances {
-    /// The set that receives requests.
+    /// The set of instances that currently receives the application's requests in this data center.
     pub serving: InstanceSet,
     /// A second set: one that is starting, a canary, or one that was just replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -217,7 +217,7 @@ pub struct Endpoint {
 pub struct ApplicationStatus {
     /// The generation of the spec that the conditions describe.
     pub observed_generation: u64,
-    /// The revisions that run or are about to.
+    /// The application's revisions whose instances are running or are about to start.
     pub revisions: Vec<InstanceRevision>,
     /// The highest revision so far. A number is never reused, because stopping instances still report it.
     pub last_revision: u64,
@@ -240,7 +240,8 @@ pub struct ApplicationStatus {
     pub placement_error: Option<String>,
     /// For each data center, the set of instances that serves requests, and any second set during an update.
     pub data_centers: BTreeMap<DcId, DataCenterInstances>,
-    /// The revision that a rollout is evaluating.
+    /// The new revision that runs beside the stable revision while a rollout evaluates it; absent if there is no
+    /// canary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
     /// The application's ready Kubernetes Pods. They are listed because a Pod's address cannot be derived from the

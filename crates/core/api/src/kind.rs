@@ -27,10 +27,10 @@ pub type Object<K> = Resource<K, <K as Kind>::Status>;
 
 /// A type of resource, implemented by its spec. The spec must deny unknown fields, and its doc comment describes the kind.
 pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static {
-    /// The status that controllers write.
+    /// The type of the resource's `status`, which controllers write.
     type Status: Serialize + DeserializeOwned + ToSchema + Send + Sync;
 
-    /// The `kind` field, such as `DataCenter`.
+    /// The name of the resource kind, as the `kind` field of its documents has it, such as `DataCenter`.
     const KIND: &'static str;
     /// The URL path segment and store key prefix, such as `datacenters`.
     const PLURAL: &'static str;
@@ -163,9 +163,9 @@ pub fn qualify<T: AsRef<str> + FromStr>(
 pub struct Reference {
     /// The path of the field that holds the reference, such as `spec.application`, for error messages.
     pub field: &'static str,
-    /// The target's kind.
+    /// The kind of the resource that is referred to.
     pub kind: &'static str,
-    /// The target's id.
+    /// The id of the resource that is referred to.
     pub name: String,
 }
 
@@ -206,7 +206,7 @@ pub struct AuthzAttributes {
     /// The store key of another resource whose labels and data centers also apply. A request with a target also has the
     /// target's scope.
     pub target: Option<String>,
-    /// The user who may withdraw the request.
+    /// The user who requested the operation, and who may therefore withdraw the request.
     pub requested_by: Option<String>,
 }
 

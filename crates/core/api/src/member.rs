@@ -13,7 +13,8 @@ use utoipa::ToSchema;
 
 use crate::host::HostSpec;
 
-/// The state of a host's etcd member.
+/// The state of a host's member of the etcd cluster that holds the control store, such as voting, joining or
+/// unavailable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberState {
@@ -62,7 +63,7 @@ pub struct MemberReport {
 /// control hosts have not confirmed that its data is current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resumption {
-    /// The name in the operator's certificate.
+    /// The name of the operator who ran `dujiang store resume`, as the operator's certificate gives it.
     pub operator: String,
     /// When the agent acted on the command.
     #[schema(value_type = String, format = DateTime)]

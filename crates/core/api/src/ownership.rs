@@ -21,7 +21,8 @@ pub struct Ownership {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub changed_at: Option<Timestamp>,
-    /// The logical replication with another unit.
+    /// The logical replication between this unit and another unit, which transfers the data in a major upgrade or a
+    /// split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<ReplicationLink>,
     /// The cutover in progress, during which gateways hold the unit's requests.
@@ -30,7 +31,7 @@ pub struct Ownership {
     /// The last cutover of a major upgrade or its rollback, in which this unit and its shadow traded databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exchange: Option<Exchange>,
-    /// The online import that is not finalized.
+    /// The online import of an external database into this unit, until the import is finalized.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Box<DatabaseImport>>,
     /// For each unit that has discarded commits, the first epoch whose messages this unit accepts.

@@ -48,7 +48,7 @@ pub struct Drained {
     pub at: Timestamp,
 }
 
-/// The status of a kind that stores none.
+/// The empty status of a resource kind that stores no status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Empty {}
 

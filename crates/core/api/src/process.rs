@@ -15,7 +15,7 @@ pub const RELEASE: &str = "release";
 pub const GRACE_PERIOD_S_DEFAULT: u32 = 30;
 /// The default timeout of a command, in seconds, after which the command is stopped.
 pub const TIMEOUT_S_DEFAULT: u32 = 3_600;
-/// The longest timeout of a command, in seconds.
+/// The largest `timeout_s`, in seconds, that an application may set for its release command or a scheduled command.
 pub const TIMEOUT_S_MAX: u32 = 86_400;
 /// The time for which a worker must have run to count as ready, as with Kubernetes' `minReadySeconds`. A worker has no
 /// readiness probe.
@@ -28,7 +28,7 @@ pub const WORKER_MIN_READY: std::time::Duration = std::time::Duration::from_secs
 pub struct ProcessSpec {
     /// The program and its arguments, in which `$(NAME)` is replaced by a variable.
     pub command: Vec<String>,
-    /// A worker's instances per host; 1 by default.
+    /// The number of instances of a worker process on each host. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u16>,
     /// A cron expression in UTC: five fields, or six that start with the second.
@@ -40,7 +40,8 @@ pub struct ProcessSpec {
 }
 
 impl ProcessSpec {
-    /// Whether the process with this name runs permanently.
+    /// Whether the process with this name is a worker, which runs permanently: it is not the release command, and has
+    /// no schedule.
     pub fn is_worker(&self, name: &str) -> bool {
         name != RELEASE && self.schedule.is_none()
     }

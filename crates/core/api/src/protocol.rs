@@ -33,10 +33,10 @@ pub struct AgentReport {
     pub unassigned_units: Vec<UnitId>,
     /// Instances of applications by name, and the gateway as `gateway`.
     pub instances: BTreeMap<String, InstanceReport>,
-    /// The responding servers of durable caches, by application.
+    /// The report of each durable cache's server on this host, by application. Only servers that respond are listed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub caches: BTreeMap<AppId, CacheReport>,
-    /// The host's etcd member, if it has one.
+    /// The state of the host's member of etcd, the control store, if the host runs a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberReport>,
     /// The leases that the agent asks to renew, as the epoch of each unit whose primary has passed a write probe.
@@ -92,7 +92,8 @@ pub struct PromiseRequest {
     pub ttl_ms: u64,
 }
 
-/// Response to a [`PromiseRequest`].
+/// An agent's response to a [`PromiseRequest`]: whether the agent promises not to promote its replica for the requested
+/// time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PromiseReply {
     /// Whether the agent has promised not to promote its replica for the requested time.
@@ -153,12 +154,12 @@ pub struct JoinReply {
     /// The agent's certificate.
     #[serde(flatten)]
     pub certificate: Certificate,
-    /// The host's spec.
+    /// The spec of the `Host` resource of the host that has joined.
     pub host: HostSpec,
     /// Address of each data center's control host.
     #[schema(value_type = BTreeMap<String, String>)]
     pub members: BTreeMap<DcId, IpAddr>,
-    /// For a control host, the root keys.
+    /// The platform's root keys, such as its certificate authorities. Only a control host receives them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root_keys: Option<Secret>,
 }
@@ -170,7 +171,7 @@ pub struct RenewalRequest {
     pub request: String,
 }
 
-/// Response to `POST /v1/identities/agent`.
+/// The response to `POST /v1/identities/agent`, with which an agent renews its own certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentRenewal {
     /// The agent's certificate.

@@ -55,7 +55,7 @@ pub struct ApiSpec {
     pub openapi: Option<Value>,
 }
 
-/// The audience of a published API.
+/// Who may use a published API: only the platform's applications, or also consumers outside the platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PublicationZone {
@@ -71,7 +71,7 @@ pub enum PublicationZone {
 pub struct SubscriptionSpec {
     /// The API: `NAME`, or `SCOPE/NAME` in another environment, where the subscriber needs write permission too.
     pub api: String,
-    /// A consuming application, which its certificate identifies.
+    /// The application that may call the API. The application is identified by its certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<AppId>,
     /// For a consumer outside the platform, the SHA-256 of its API key in hexadecimal.

@@ -27,7 +27,8 @@ pub fn since_epoch(at: jiff::Timestamp) -> Duration {
 /// The state of one rate-limited key. Limiters are ordered from least to most used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RateLimiter {
-    /// When the full burst is available again.
+    /// The time, on the caller's clock, at which the limiter again allows a full burst of events. Each counted event
+    /// moves this time forward by the rate's interval.
     idle_at: Duration,
 }
 
@@ -42,7 +43,7 @@ impl RateLimiter {
         allowed
     }
 
-    /// Reverses one successful [`Self::try_acquire`].
+    /// Reverses one successful [`Self::try_acquire`], so that the event no longer counts toward the rate limit.
     pub fn refund(&mut self, rate: Rate) {
         self.idle_at = self.idle_at.saturating_sub(rate.interval);
     }

@@ -27,7 +27,8 @@ pub struct FailoverReadiness {
     pub dc: DcId,
     /// Whether the data center is the unit's current home.
     pub home: bool,
-    /// Check results; empty for the home.
+    /// The result of each readiness check for this data center. The list is empty if the data center is the unit's
+    /// current home.
     pub checks: Vec<Check>,
 }
 
@@ -38,34 +39,37 @@ impl FailoverReadiness {
     }
 }
 
-/// Result of one readiness check.
+/// The result of one check of whether a unit could fail over to a data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Check {
     /// The precondition of a failover that this check examines.
     pub aspect: Aspect,
     /// Whether the check passed.
     pub passed: bool,
-    /// The observation, in one sentence.
+    /// What the readiness check has observed, in one sentence, such as the reason why it failed.
     pub detail: String,
 }
 
-/// An aspect of failover readiness.
+/// The condition that one failover readiness check examines, such as the replica's lag or the data center's capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Aspect {
     /// The unit is serving and has no operation in progress.
     Unit,
-    /// The replica is streaming with low lag.
+    /// Checks that the replica in the target data center streams from the primary with low lag.
     Replica,
-    /// The replica is in the sync set.
+    /// Checks that the replica in the target data center is in the sync set, the standbys that may confirm a commit.
     SyncSet,
-    /// Zero data loss is provable without the home.
+    /// Checks that, if the unit's home were lost, a remaining replica could be proven to have every acknowledged
+    /// commit.
     NoDataLoss,
-    /// The data center's agent and gateway are reporting.
+    /// Checks that enough data centers are serving, and that the target data center's agent and gateway are reporting.
     DataCenter,
-    /// Connections, CPU and disk space suffice.
+    /// Checks that the target data center has enough database connections, CPU and disk space to run the unit's
+    /// primary.
     Capacity,
-    /// Every required process presents a valid certificate.
+    /// Checks that every required process in the target data center presents a valid certificate, whose renewal is not
+    /// overdue.
     Certificates,
     /// A copy of the replica was promoted and accepted a write.
     TestPromotion,
@@ -109,12 +113,13 @@ pub struct PreflightStatus {
     pub unit: UnitId,
     /// A sentence that says what the preflight check is doing now.
     pub progress: String,
-    /// The results, once finished.
+    /// The results of the preflight check; `None` until the agent has finished the check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub findings: Option<Findings>,
 }
 
-/// Results of a preflight check.
+/// The results of a preflight check for a failover: the certificates that the agent examined, and the outcome of any
+/// test promotion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Findings {
     /// Certificates of the agent, gateway, database and application instances.
@@ -127,12 +132,13 @@ pub struct Findings {
 /// The certificate that a process presented to the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateStatus {
-    /// `agent`, `gateway`, `database`, or an instance name.
+    /// The process that presented the certificate: `agent`, `gateway`, `database`, or the name of an application's
+    /// instance.
     pub process: String,
     /// Expiry time; `None` without a valid certificate.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub not_after: Option<Timestamp>,
-    /// When renewal is due.
+    /// When the process's certificate is due for renewal, which is at half of its lifetime.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub renew_at: Option<Timestamp>,
     /// Why the agent could not connect to the process or verify its certificate; `None` on success.
@@ -144,14 +150,14 @@ pub struct CertificateStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "outcome", rename_all = "lowercase")]
 pub enum TestPromotion {
-    /// The copy was promoted.
+    /// The temporary copy of the replica was promoted successfully, with these measurements.
     Promoted(PromotionStats),
     /// The test was not started or was cancelled, so it proves nothing.
     Rejected {
         /// The reason why the test promotion was not started or was cancelled.
         reason: String,
     },
-    /// The promotion failed.
+    /// The test promotion of a temporary copy of the replica failed.
     Failed {
         /// The reason why the test promotion failed.
         reason: String,
@@ -167,8 +173,8 @@ pub struct PromotionStats {
     pub bytes: u64,
     /// The time taken to copy the replica's data for the test promotion, in milliseconds.
     pub copied_ms: u64,
-    /// The milliseconds until the copy was consistent and accepted connections. A real failover does not need this
-    /// time, because its standby is already running.
+    /// The milliseconds from starting PostgreSQL on the finished copy until the copy was consistent and accepted
+    /// connections. A real failover does not need this time, because its standby is already running.
     pub started_ms: u64,
     /// The milliseconds from the promotion request to the first commit in the new epoch.
     pub promoted_ms: u64,

@@ -46,7 +46,8 @@ struct Input {
 pub struct DynKind {
     /// The kind's names, scope level and table columns, as the discovery document lists them.
     pub info: KindInfo,
-    /// The kind's access class; see [`Kind::ACCESS`].
+    /// The kind's access class, which authorization uses to decide who may act on resources of this kind; see
+    /// [`Kind::ACCESS`].
     pub access: AccessClass,
     /// The plurals of the kinds that validation reads, or that references and owners name; see [`Kind::RELATED`].
     pub related: &'static [&'static str],
@@ -370,7 +371,7 @@ impl Registry {
         self.0.iter()
     }
 
-    /// The kind with exactly this plural.
+    /// Finds the registered resource kind whose plural name is exactly `plural`, such as `units`.
     pub fn get(&self, plural: &str) -> Option<&DynKind> {
         self.iter().find(|kind| kind.info.plural == plural)
     }

@@ -73,14 +73,14 @@ pub struct Drift {
     pub setting: String,
     /// Where the latest override was found, for example `ALTER SYSTEM`.
     pub source: String,
-    /// When the latest override was detected (wall clock).
+    /// When the agent last detected that someone had overridden this setting, by the wall clock.
     #[schema(value_type = String, format = DateTime)]
     pub at: Timestamp,
     /// How often an override of this setting has been detected since the agent started.
     pub count: u64,
 }
 
-/// State of a replica's data directory.
+/// Whether a replica's data directory holds a database, as its agent reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "name", rename_all = "lowercase")]
 pub enum DataState {
@@ -93,7 +93,8 @@ pub enum DataState {
     },
 }
 
-/// State of a replica's PostgreSQL process.
+/// What a replica's PostgreSQL server is doing, as its agent reports it: for example, starting, following a primary or
+/// running as the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "name", rename_all = "lowercase")]
 pub enum ReplicaState {
@@ -113,7 +114,7 @@ pub enum ReplicaState {
     /// A standby that has been disconnected from its primary for an election. The standby receives no more WAL, so its
     /// reported `position` is final for that epoch's election.
     Detached {
-        /// The epoch under which the standby was detached.
+        /// The epoch of the election for which the standby was disconnected from its primary.
         epoch: Epoch,
     },
     /// The replica runs as a standby that replicates from a primary, or is trying to connect to that primary.
@@ -160,7 +161,7 @@ pub struct InstanceReport {
     pub ready: bool,
     /// The process id, if the process is running.
     pub pid: Option<u32>,
-    /// Number of starts since the agent started.
+    /// How many times the agent has started this instance since the agent itself started.
     pub starts: u32,
     /// The instance's current activity, or the reason why the instance is not ready.
     pub note: String,
@@ -260,7 +261,8 @@ pub struct GatewayReport {
     /// For each unit whose requests are held for a cutover or a failover, the number of requests that are queued in the
     /// gateway.
     pub held: BTreeMap<UnitId, u64>,
-    /// Statistics of recent cutovers, used only for evidence.
+    /// The effect of each unit's recent cutover on this gateway's clients, such as the longest hold. The statistics are
+    /// used only for an operation's evidence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cutovers: BTreeMap<UnitId, CutoverStats>,
     /// Counters of the requests from the gateway's direct clients, by unit. The counters reset when the gateway
@@ -332,9 +334,9 @@ pub struct CutoverStats {
     /// Time of the first non-5xx response in that epoch.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub first_success_at: Option<Timestamp>,
-    /// The number of requests that the gateway held during the cutover, and then served.
+    /// The number of requests that the gateway held during the cutover, including any that then failed.
     pub held: u64,
-    /// The longest hold in microseconds.
+    /// The longest time, in microseconds, for which the gateway held a request during the cutover.
     pub longest_hold_us: u64,
     /// Responses with a 5xx status, from ten seconds before the cutover.
     pub failed: u64,

@@ -23,7 +23,7 @@ pub struct RolloutSpec {
     /// The UID of the operation that writes this `Rollout`. The application's `status.canary` repeats the UID once the
     /// canary exists.
     pub operation_uid: String,
-    /// What the canary's instances run.
+    /// The program and settings with which the canary's instances run.
     pub template: InstanceTemplate,
     /// The requests that the canary's instances should receive.
     pub traffic: CanaryTraffic,

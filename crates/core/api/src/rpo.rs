@@ -63,7 +63,8 @@ impl ReplicationLag {
     }
 }
 
-/// The data that a forced promotion may lose.
+/// An estimate of the data that may be lost by a forced promotion, which promotes a replica that is not proven to have
+/// every acknowledged commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PotentialDataLoss {
     /// Data center of the replica to promote.
@@ -82,7 +83,7 @@ pub struct PotentialDataLoss {
 pub struct DurabilityView {
     /// Whether every standby is in the sync set.
     pub fully_replicated: ConditionStatus,
-    /// Time of the last transition, if recorded.
+    /// When `fully_replicated` last changed, if that time is recorded.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub since: Option<Timestamp>,
     /// A sentence that explains why the unit is, or is not, fully replicated.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use dujiang_types::ParseError;
 
-/// A label selector. The default matches everything.
+/// A filter that selects resources by their labels. The default selector matches every resource.
 #[derive(Debug, Clone, Default)]
 pub struct Selector(Vec<Term>);
 

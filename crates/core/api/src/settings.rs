@@ -19,7 +19,8 @@ const BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigSpec {
-    /// The content of the application's `CONFIG_FILE`.
+    /// The configuration values by key. The application reads them from the JSON file that its environment variable
+    /// `CONFIG_FILE` names.
     pub values: BTreeMap<String, String>,
 }
 

@@ -88,7 +88,8 @@ enum Context {
 /// variable can be appended with the right quoting.
 #[derive(Debug, Default)]
 pub(crate) struct QuoteTracker {
-    /// The open constructs, with the innermost last.
+    /// The shell constructs, such as quotes, that are still open at the end of the script so far, with the innermost
+    /// last.
     contexts: Vec<Context>,
     /// The previous character; `None` at the start, and `\\` if the previous character was escaped.
     previous: Option<char>,

@@ -25,14 +25,14 @@ pub struct Status {
     pub at: Timestamp,
     /// Name of the leading control server; empty if there is none.
     pub leader: String,
-    /// Store revision of the resources.
+    /// The revision of the control store at which the resources in this status were read.
     pub revision: Revision,
     /// Version of the routing table.
     pub routing: Revision,
     /// Whether the settings mark the platform as a demonstration, whose data and traffic are made up.
     #[serde(default)]
     pub demonstration: bool,
-    /// The versions of Dujiang that hosts may run.
+    /// The versions of Dujiang that hosts may run: the current version and, during an upgrade, the target version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<PlatformVersion>,
     /// The status of every unit, with its health and its replicas, by unit id.
@@ -89,9 +89,9 @@ impl Status {
 pub struct StoreView {
     /// The space that the control store currently takes on disk, in bytes.
     pub bytes: u64,
-    /// Size beyond which etcd accepts only deletions.
+    /// The size of the control store, in bytes, beyond which etcd accepts only deletions.
     pub quota_bytes: u64,
-    /// The size alarm with its remedy, if raised.
+    /// The message of the alarm about the control store's size, with its remedy; `None` unless the alarm is raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alarm: Option<String>,
 }
@@ -209,7 +209,7 @@ pub struct Restored {
     pub revision: Revision,
     /// The user who requested the restore or the recovery of the control store.
     pub requested_by: String,
-    /// The approver, if one was required.
+    /// The second person who approved the restore or recovery of the control store, if an approval was required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
     /// The last known replication lag before the control plane failed, shown for a forced promotion.

@@ -6,11 +6,11 @@ pub const GATEWAY: u16 = 7400;
 pub const ETCD: u16 = 7401;
 /// The peer port of the object store's etcd member.
 pub const ETCD_PEER: u16 = 7402;
-/// The port of the SeaweedFS master.
+/// The port of the SeaweedFS master, which coordinates the volume servers of the object store.
 pub const MASTER: u16 = 10_400;
-/// The port of the SeaweedFS volume server.
+/// The port of the SeaweedFS volume server, which stores the content of the object store's objects.
 pub const VOLUME: u16 = 10_401;
-/// The port of the SeaweedFS filer.
+/// The port of the SeaweedFS filer, which keeps the names and metadata of the object store's objects.
 pub const FILER: u16 = 10_402;
 /// The port of the SeaweedFS S3 server.
 pub const S3: u16 = 10_403;

@@ -83,7 +83,7 @@ pub struct TelemetrySpec {
     /// Further alert receivers by name, which can have credentials and a template.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub receivers: BTreeMap<String, ReceiverSpec>,
-    /// SMTP server for email receivers.
+    /// The SMTP server through which alerts are sent to email receivers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<MailSpec>,
 }
@@ -166,9 +166,10 @@ pub struct LogQuery {
 pub struct Slo {
     /// Target ratio of responses with a status below 500.
     pub availability: Ratio,
-    /// Target ratio of responses that start within `threshold_ms`.
+    /// The latency objective: the fraction of responses that should start within `threshold_ms`.
     pub latency: Ratio,
-    /// Latency threshold in milliseconds: one of [`Slo::THRESHOLDS_MS`].
+    /// The time, in milliseconds, within which a response must start to meet the latency objective. It must be one of
+    /// [`Slo::THRESHOLDS_MS`].
     pub threshold_ms: u32,
 }
 

@@ -23,7 +23,8 @@ pub type Unit = Resource<UnitSpec, UnitStatus>;
 
 /// The unit condition that is `False` while no host can be found for one of the unit's replicas.
 pub const PLACED: &str = "Placed";
-/// The unit condition that is `False` while the unit [awaits a restore](UnitStatus::awaits_restore).
+/// The unit condition that is `False` while the unit [awaits a restore](UnitStatus::awaits_restore) from a backup
+/// repository, as on a platform that replaces a lost platform. The condition is absent otherwise, and never `True`.
 pub const RESTORED: &str = "Restored";
 /// The unit condition that is `False` while the backup repository lacks the current lineage of the unit's application.
 pub const LINEAGE_RECORDED: &str = "LineageRecorded";
@@ -95,7 +96,8 @@ pub struct UnitSpec {
     pub slots: Vec<SlotRange>,
     /// Whether a commit waits for a standby before it is acknowledged (`synchronous`), or not (`asynchronous`).
     pub durability: Durability,
-    /// The largest outage that loses no acknowledged commit.
+    /// The largest outage, of one data center or of a whole region, that the unit must survive without losing an
+    /// acknowledged commit.
     #[serde(default)]
     pub failure_domain: FailureDomain,
     /// Whether the unit fails over whenever that is safe (`automatic`), or only with enough capacity and no recent
@@ -255,7 +257,7 @@ pub struct SyncSet {
 /// enforces. The previous epoch's claims remain during a promotion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Claim {
-    /// The epoch of the commits.
+    /// The epoch whose acknowledged commits this claim covers.
     pub epoch: Epoch,
     /// The primary of that epoch: its own data holds all of its commits.
     pub primary: DcId,
@@ -269,7 +271,7 @@ pub struct LastFailover {
     /// Time of the failover.
     #[schema(value_type = String, format = DateTime)]
     pub at: Timestamp,
-    /// The home that was lost.
+    /// The data center that ran the unit's primary before the failover.
     pub from: DcId,
     /// Number of failovers in quick succession. Two or more indicate flapping.
     pub consecutive: u32,
@@ -288,7 +290,7 @@ pub struct UnverifiedInterval {
     /// When another replica replaced the primary. `None`: the primary can still replicate these commits.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub until: Option<Timestamp>,
-    /// Why replication cannot be proven.
+    /// Why the commits of this period cannot be proven to have reached another replica.
     pub reason: String,
     /// The operation with which an operator has declared the interval's losses corrected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -320,7 +322,7 @@ impl fmt::Display for UnverifiedInterval {
 /// which a restored control store learns it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LossHistory {
-    /// The epoch of the last promotion without proof.
+    /// The epoch of the unit's last promotion of a replica that was not proven to have every acknowledged commit.
     pub epoch: Epoch,
     /// The unverified intervals that promotions without proof have ended, oldest first.
     pub intervals: Vec<UnverifiedInterval>,
@@ -343,7 +345,7 @@ pub struct Placement {
 /// The replacement of a unit's database by a copy. A replica that has seen only earlier epochs holds the replaced data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Activation {
-    /// The first epoch of the new data.
+    /// The first epoch in which the unit runs on the copy's data.
     pub epoch: Epoch,
     /// The name of the copy that has replaced the unit's database.
     pub copy: String,
@@ -368,7 +370,8 @@ pub struct Closure {
     pub since: Timestamp,
 }
 
-/// The controller's decisions about a unit.
+/// The state of a unit as the control plane has decided it, such as its epoch, its home, its phase and the placement of
+/// its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitStatus {
     /// The unit's epoch: a counter that rises with every election and every move, so that requests for an earlier
@@ -390,7 +393,8 @@ pub struct UnitStatus {
     /// The last epoch whose primary was promoted without proof. Older data may hold commits that the primary lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unproven_epoch: Option<Epoch>,
-    /// The last request to rebuild a standby.
+    /// An operator's last request to rebuild a standby, which replaces the standby's data with a fresh copy from the
+    /// primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<RebuildRequest>,
     /// The operation in progress.
@@ -404,7 +408,7 @@ pub struct UnitStatus {
     pub last_failover: Option<LastFailover>,
     /// One sentence: why the unit is in this phase.
     pub reason: String,
-    /// When the phase was entered.
+    /// When the unit entered its current phase.
     #[schema(value_type = String, format = DateTime)]
     pub since: Timestamp,
     /// Conditions such as `Ready` and `FullyReplicated`.

@@ -24,7 +24,7 @@ pub struct UpgradePlatform {
     /// A version whose package is installed on every host. A check defaults to the newest one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Only runs the preflight checks.
+    /// If true, the operation only runs the checks that precede an upgrade, and switches no host.
     pub check: bool,
 }
 
@@ -125,6 +125,6 @@ pub enum HostStage {
     Switch,
     /// The host's gateway is in DNS again, and the host's standbys restart under new guards.
     RestartStandbys,
-    /// The primaries that left the host move back.
+    /// The primaries that were moved away before the host switched its version are moved back to the host.
     MoveBack,
 }

@@ -18,9 +18,9 @@ pub type Variables = BTreeMap<String, String>;
 /// An application's configuration and secrets, in plain text.
 #[derive(Default)]
 pub struct SettingValues {
-    /// The values of `$(config.KEY)`.
+    /// The application's configuration values by key, which replace references of the form `$(config.KEY)`.
     pub config: Variables,
-    /// The values of `$(secret.KEY)`.
+    /// The application's secrets by key, which replace references of the form `$(secret.KEY)`.
     pub secrets: Variables,
 }
 

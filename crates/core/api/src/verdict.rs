@@ -20,7 +20,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Whether requests are known to commit.
+    /// Whether the unit's requests are known to commit, which is true if the verdict is `healthy` or `degraded`.
     pub fn is_serving(&self) -> bool {
         matches!(self.state, Health::Healthy | Health::Degraded)
     }
@@ -37,7 +37,7 @@ pub enum Health {
     Degraded,
     /// Requests cannot commit.
     Unavailable,
-    /// The host of the primary does not report.
+    /// It is unknown whether requests can commit, because the host of the unit's primary does not report.
     #[default]
     Unknown,
 }
@@ -57,7 +57,8 @@ pub struct Fault {
     pub remedy: Remedy,
 }
 
-/// A part on the path of a request.
+/// The component that a health verdict names as failing on the path of a unit's requests, such as the gateway, the
+/// database or its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = UnitPart)]
@@ -83,11 +84,11 @@ pub enum Part {
 #[serde(rename_all = "lowercase")]
 #[schema(as = UnitRemedy)]
 pub enum Remedy {
-    /// The host restarts the part.
+    /// The host restarts the failing part, such as a gateway or a database, in place.
     Restart,
     /// The unit moves to a data center in which the part works.
     Move,
-    /// An election replaces the primary.
+    /// The unit fails over: an election chooses a standby, which replaces the primary.
     Failover,
     /// The part is starting or busy, and the fault is expected to end without help.
     Wait,

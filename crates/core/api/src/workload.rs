@@ -41,7 +41,7 @@ pub struct AutoscaleSpec {
     /// Target CPU usage per instance, in thousandths of a core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_millis: Option<u32>,
-    /// Target request rate per instance.
+    /// The number of requests per second that each instance should serve. A higher rate adds instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u32>,
 }

@@ -51,7 +51,7 @@ pub struct PlatformSummary {
     pub purged_units: BTreeSet<String>,
     /// Whether hosts must refuse to run a program that they cannot isolate.
     pub is_production: bool,
-    /// The platform's timing profile.
+    /// The platform's timing profile, `fast` or `patient`, which sets the lease durations and timeouts.
     pub timing: TimingProfile,
     /// For each root key, a digest of which versions are active and trusted. A host reports the same digest once the
     /// host has those versions.
@@ -227,7 +227,7 @@ impl Assignment {
             .filter(move |(_, application)| application.runs_on(host))
     }
 
-    /// All units of one of the host's applications.
+    /// All units of `application`, an application of this host, including the units that have no replica on the host.
     pub fn units_of(
         &self,
         application: &AppId,

@@ -29,7 +29,8 @@ const RESTART_GRACE_MS: u64 = 60_000;
 /// so a smaller value would change the record all the time.
 const LAG_S_MIN: u64 = 2;
 
-/// A host on which the application is placed.
+/// A host on which an application is placed, with the facts that decide whether the host can run the application's
+/// durable cache.
 #[derive(Debug, Clone)]
 pub struct CacheHost {
     /// The host's data center.

@@ -17,7 +17,7 @@ pub struct UnitSummary {
     pub slots: Vec<SlotRange>,
     /// Whether the unit's database exists.
     pub is_initialized: bool,
-    /// How often the application's password was rotated.
+    /// The number of times that the application's database password for this unit has been rotated.
     pub password_generation: u32,
 }
 
@@ -47,7 +47,7 @@ pub struct ScrapeJob {
     pub targets: Vec<ScrapeTarget>,
 }
 
-/// One instance of a [`ScrapeJob`].
+/// One application instance from which the telemetry collector scrapes metrics, as a part of a [`ScrapeJob`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrapeTarget {
     /// The address at which the instance serves its metrics.

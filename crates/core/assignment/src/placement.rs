@@ -10,10 +10,11 @@ use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_types::{DcId, HostId};
 
-/// Whether a host's agent reports.
+/// Whether a host's agent still reports to the control plane, which decides whether the host's instances stay or are
+/// replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// The agent's last report is fresh.
+    /// The host's agent has reported recently, so the host counts as alive.
     Reporting,
     /// The agent has not reported for a short time. The host's instances stay in place.
     Unknown,
@@ -85,14 +86,15 @@ pub enum PlacementError {
         /// The application's security zone, which a suitable host must accept.
         zone: String,
     },
-    /// The suitable hosts are full.
+    /// Every host in this data center that would suit the application lacks the free capacity for its instances.
     #[error(
         "no host in {0} has free capacity; an operator can add a host, or raise a host's spec.capacity"
     )]
     NoCapacity(DcId),
 }
 
-/// The placement that an application should have next.
+/// The hosts and ports on which an application's instances should run next, with the data centers in which they could
+/// not all be placed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The hosts that run the application, each with its ports.

@@ -30,14 +30,14 @@ impl StorageAssignment {
     pub const FILE: &str = "assignment.json";
 }
 
-/// One bucket, and who may use it.
+/// One bucket in the assignment of an object store's host, with its quota and who may use it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignedBucket {
     /// The bucket's id, which the application's program uses as the bucket name and as the access key ID.
     pub id: String,
     /// The UID in the certificates of the bucket's application; `None` while the bucket or the application is deleted.
     pub application_uid: Option<String>,
-    /// The usage beyond which writes are refused.
+    /// The bucket's size limit in bytes, beyond which writes are refused.
     pub quota_bytes: u64,
     /// Whether to create, serve or erase it. Absence from the assignment never erases a bucket.
     pub phase: BucketPhase,
@@ -78,7 +78,7 @@ impl StorageReport {
 pub enum BucketReport {
     /// The bucket exists, and has this usage.
     Measured(BucketUsage),
-    /// The bucket has been erased, as requested.
+    /// The bucket has been erased from the object store, as the assignment requested.
     Erased,
     /// The attempt has failed. The gateway's log has the cause.
     Failed,

@@ -28,7 +28,7 @@ use crate::storage::StorageReport;
 /// The stored record of a task. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Identifies this execution. A retry has another ID.
+    /// The ID of this execution of the task. A retry of the task has another ID.
     pub id: String,
     /// The hosts that run the task.
     pub hosts: BTreeSet<HostId>,
@@ -43,7 +43,7 @@ pub struct Task {
     pub created_at: Timestamp,
 }
 
-/// What a task does.
+/// The work that a task asks a host to do once, such as a database command, a build or a drill's fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Work {
@@ -60,7 +60,7 @@ pub enum Work {
     Command(Box<CommandRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
     Preflight(PreflightCheck),
-    /// Injects a drill's fault.
+    /// Makes the host cause a deliberate fault for a drill.
     Fault(HostFault),
     /// Returns the `BuildInfo` of each installed version of Dujiang that can run on the host.
     ListBuilds,
@@ -76,7 +76,7 @@ pub enum Work {
     RepairMember,
     /// Returns the commit at the head of a pipeline's branch. The task's input is the `Repository`.
     ResolveBranch {
-        /// The pipeline whose branch is looked up.
+        /// The pipeline for which the host looks up the latest commit of the Git branch.
         pipeline: AppId,
     },
     /// Builds a commit. The task's input is a `BuildRequest`, and both its progress and its result are a `BuildProgress`.

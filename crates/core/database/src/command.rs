@@ -23,14 +23,15 @@ use crate::series::RecoveryTarget;
 pub enum Command {
     /// Archives all WAL of the primary. Returns its `BackupStatus`, and the error if archiving failed.
     Archive,
-    /// Backs up the primary. Returns the `BackupSet`.
+    /// Takes a backup of the unit's primary, and returns the `BackupSet` that describes the new backup.
     Backup {
         /// Whether to take a full backup. If false, a differential backup is taken, provided that a full backup exists.
         full: bool,
     },
     /// Returns every `Series` of the unit in its repository.
     ListSeries,
-    /// Returns a `Series` of any unit.
+    /// Reads the list of backups and the state of the archived WAL of one database from a repository, and returns them
+    /// as a `Series`. The database may belong to any unit.
     ReadSeries {
         /// The location and credentials of the series of backups to read.
         source: Box<BackupSource>,
@@ -66,10 +67,13 @@ pub enum Command {
     PrepareCopy {
         /// The copy's name.
         copy: String,
-        /// The migrations that the copy lacks, in order.
+        /// The schema migrations that the database copy has not applied yet, in the order in which to apply them.
         #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
         migrations: Vec<Migration>,
-        /// The value that is passed to the `prepare` split hook of the application as its `is_new` argument.
+        /// The `is_new` argument for the application's `prepare` split hook, which a restore runs on this copy.
+        ///
+        /// A restore to a time before a split makes several copies of one database. The value is false for the one copy
+        /// that continues that database, and true for the other copies, which start like the new unit of a split.
         is_new: bool,
     },
     /// Reads every backup and WAL segment of the primary's series, and records in the repository which are damaged or missing.
@@ -99,7 +103,7 @@ pub enum Command {
     Reconcile(Box<Reconciliation>),
     /// Runs the application's checks on a copy, once all copies are reconciled.
     CheckCopy(Box<Reconciliation>),
-    /// Cancels a session's statement.
+    /// Cancels the SQL statement that a client's database session is running.
     CancelSession {
         /// The process id of the PostgreSQL backend whose statement is cancelled.
         pid: i32,
@@ -161,7 +165,7 @@ pub enum Command {
         /// The external database that would be imported, with its encrypted password.
         #[serde(deserialize_with = "dujiang_types::tolerant::deserialize")]
         source: Box<DatabaseImportSource>,
-        /// Whether the unit's database may have content.
+        /// Whether the check accepts a unit whose database already has content.
         replace: bool,
     },
     /// Runs a step of an online import, under the same conditions as `Transfer`.
@@ -212,7 +216,7 @@ pub enum TransferCommand {
     Publish,
     /// On the target: replaces the schema by the source's, and starts to copy the data.
     Copy(Publisher),
-    /// On the target: returns the `CopyProgress`.
+    /// Runs on the target, and returns a `CopyProgress`, which says how many tables have finished their initial copy.
     Progress,
     /// On the target: compares the schema and all rows with the source's, and gathers statistics. Returns the row count.
     Compare(Publisher),
@@ -220,7 +224,7 @@ pub enum TransferCommand {
     PrepareReverse(Publisher),
     /// On the target: waits until everything that the source has committed is applied. Fails if the schemas differ.
     CatchUp(Publisher),
-    /// On the fenced source: ends the application's sessions.
+    /// Runs on the source after its fence has closed, and ends the application's database sessions there.
     Seal,
     /// On a closed unit: ends the application's sessions, even within a transaction. This step needs no replication
     /// link.
@@ -230,7 +234,7 @@ pub enum TransferCommand {
     Reconcile {
         /// The operation, by which a repeated step recognizes its own changes.
         operation: String,
-        /// The primaries of the application's other units.
+        /// The primaries of the application's other units, against which this unit's primary is reconciled.
         peers: Vec<Peer>,
     },
     /// On the target: applies the sealed source's last commits and sequences, and stops replicating.
@@ -280,7 +284,7 @@ impl TransferCommand {
     }
 }
 
-/// The state of a subscription's initial copy.
+/// The progress of the initial copy in a logical replication: how many of the tables have been copied completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyProgress {
     /// The number of tables whose initial copy is complete, and which now follow the source.
@@ -300,7 +304,8 @@ pub struct OpenCopyRequest {
     pub dc: Option<DcId>,
 }
 
-/// A running copy that agents can write to.
+/// A database copy whose server has been started so that agents can write to it, with its address and its applied
+/// schema migrations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WritableCopy {
     /// The address at which the copy's server listens, until the agent restarts.

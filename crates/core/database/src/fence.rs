@@ -14,7 +14,8 @@ use utoipa::ToSchema;
 pub struct FenceState {
     /// The generation of the last unit record that the fence has applied; 0 in a restored copy.
     pub generation: u64,
-    /// The slots that the application may use now.
+    /// The slots for which the database currently accepts the application's transactions. The list is empty while the
+    /// unit is fenced or closed, although the database still holds the data of the slots in `owned`.
     pub admitted: Vec<SlotRange>,
     /// The slots whose data the database holds.
     pub owned: Vec<SlotRange>,

@@ -35,7 +35,7 @@ pub fn derived_name(prefix: &str, seed: &str) -> String {
     format!("{}-{suffix}", prefix.trim_end_matches('-'))
 }
 
-/// How a database came to be.
+/// How a database was created: as a unit's first database, or from a parent by a major upgrade, a split or a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DatabaseOrigin {
@@ -71,7 +71,7 @@ pub struct DatabaseSpec {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DatabaseState {
-    /// The unit's replicas run this database.
+    /// The database is in service: the unit's replicas currently run it.
     Current,
     /// The database is a read-only copy beside one or more of the unit's replicas.
     Copy,

@@ -50,7 +50,8 @@ pub struct BackupSource {
     pub slots: Vec<SlotRange>,
     /// The name of the `BackupRepository`.
     pub repository: String,
-    /// The name of the series.
+    /// The name of the series, which holds the backups and the archived WAL of one database. pgBackRest calls a series
+    /// a stanza.
     pub series: String,
     /// The release of PostgreSQL that last wrote to the series, such as `18.6`.
     pub version: String,

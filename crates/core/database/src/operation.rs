@@ -149,7 +149,7 @@ params! {
         /// The new unit's name. Default: the next free number after the unit's prefix.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub into: Option<UnitId>,
-        /// The slots to move. Default: the upper half.
+        /// The slots that the split moves to the other unit. The default is the upper half of the unit's slots.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub slots: Vec<SlotRange>,
         /// The new unit's home. Default: the home of the unit that is split.
@@ -172,7 +172,7 @@ params! {
     GrantWriteAccess = "grant-write-access", |params| target(&params.database), {
         /// The unit to whose database the requester wants to write.
         pub database: UnitId,
-        /// What the access is for.
+        /// Why the requester needs to write to the database.
         pub reason: String,
     }
     /// Runs a job on many units in waves. The first wave is one canary unit, and a failure stops all later waves.
@@ -201,7 +201,7 @@ pub struct MigrationPlan {
     pub lock_timeout_ms: u32,
 }
 
-/// A change of a database's settings.
+/// A change of a unit's PostgreSQL server: another minor version, or parameters to set or reset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DatabaseChange {
@@ -211,7 +211,7 @@ pub struct DatabaseChange {
     /// The PostgreSQL parameters to set, with their new values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<String, String>,
-    /// Parameters to return to their defaults.
+    /// The names of the PostgreSQL parameters to return to their default values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reset: Vec<String>,
     /// Allows a release with another version of a collation library. The unit is then closed while the affected indexes
@@ -247,7 +247,7 @@ impl fmt::Display for DatabaseChange {
     }
 }
 
-/// What a fleet operation does to each unit.
+/// The job, such as a backup or an upgrade, that a fleet operation runs on each of its selected units.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetJob {

@@ -21,7 +21,7 @@ pub struct Reconciliation {
     pub operation: String,
     /// The last time at which the histories of the copy and of all peers agree.
     pub to: Timestamp,
-    /// The slots of the copy's unit.
+    /// The slots of the unit to which the restored copy belongs.
     pub slots: Vec<SlotRange>,
     /// Whether the reconciled database replaces a unit's database, serves as a clone, is only a test, or is a promoted
     /// primary.
@@ -40,11 +40,12 @@ impl Reconciliation {
     }
 }
 
-/// What becomes of a restored copy.
+/// Why a database is reconciled: for example, because a restored copy will replace its unit's database, serve as a
+/// clone, or only be tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Purpose {
-    /// The copy replaces the database of its unit.
+    /// The restored copy will replace the database of its unit, and serve the application.
     InPlace,
     /// The copy serves in another environment, and must not repeat the external effects of the original application.
     Clone,
@@ -61,7 +62,8 @@ pub struct Peer {
     pub publisher: Publisher,
     /// The slots of the peer's unit.
     pub slots: Vec<SlotRange>,
-    /// The peer's role in the restore.
+    /// The part that the peer database has in the restore: for example, it stays in service, is itself a restored copy,
+    /// or is being replaced.
     pub role: PeerRole,
 }
 
@@ -99,7 +101,8 @@ pub struct ReconciliationReport {
     pub replayed: BTreeMap<String, u64>,
     /// The number of discrepancies that await a correction in the application.
     pub unresolved: u64,
-    /// The number of sequences that were advanced.
+    /// The number of PostgreSQL sequences that the reconciliation advanced, so that they do not return values that were
+    /// already used.
     pub sequences: u64,
     /// Sequences without a value that is known to be unused. `nextval` fails until they are widened or set.
     pub exhausted_sequences: Vec<String>,
@@ -110,7 +113,7 @@ pub struct ReconciliationReport {
 pub struct RestoreRecord {
     /// The restore's operation, after which the evidence is named.
     pub operation: String,
-    /// The time to which the data was restored.
+    /// The point in time whose data the restore brought back.
     #[schema(value_type = String, format = DateTime)]
     pub time: Timestamp,
     /// When the restored database replaced the unit's database.

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 pub enum ReplicationState {
     /// The subscriber has all tables, and receives their changes.
     Streaming,
-    /// The initial copy is incomplete.
+    /// The logical replication is still making its initial copy of the existing rows.
     Copying,
     /// One end does not report, or is not set up yet.
     Unknown,

@@ -27,7 +27,7 @@ pub struct DatabaseView {
     pub slots: Vec<SlotRange>,
     /// The other unit with which this unit replicates during an upgrade or a split.
     pub peer: Option<UnitId>,
-    /// The state of the logical replication with `peer`.
+    /// The state and the lag of the logical replication between this unit and the unit `peer`.
     pub replication: Option<LinkStatus>,
     /// The backup repository in use, if any.
     pub repository: Option<String>,
@@ -50,7 +50,7 @@ impl DatabaseView {
             .max_by_key(|(_, copy)| (copy.primary_epoch, copy.recovered_until))
     }
 
-    /// All copies with their data centers.
+    /// The read-only database copies on the hosts of all replicas, each with its data center.
     pub fn copies(&self) -> impl Iterator<Item = (&DcId, &DatabaseCopy)> {
         self.replicas
             .iter()
@@ -58,10 +58,10 @@ impl DatabaseView {
     }
 }
 
-/// One agent's report about one replica.
+/// An agent's report about the database of one replica, such as its PostgreSQL version, its size and its copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseReport {
-    /// The unit's revision to which `pending_restart` refers.
+    /// The revision of the unit's record whose settings the agent had considered when it reported `pending_restart`.
     pub revision: Revision,
     /// The running server's version; `None` if it does not respond.
     pub version: Option<String>,
@@ -83,7 +83,7 @@ pub struct DatabaseReport {
     pub replication: Option<ReplicationReport>,
     /// The state of the backups and of WAL archiving. Only a primary that has a backup repository reports this field.
     pub backups: Option<BackupStatus>,
-    /// The copies on the replica's host.
+    /// The read-only database copies on the replica's host, such as restored backups.
     pub copies: Vec<DatabaseCopy>,
 }
 
@@ -143,7 +143,7 @@ pub struct DatabaseCopy {
     pub primary_epoch: Option<Epoch>,
 }
 
-/// What the repair of mismatched collations has achieved.
+/// The result of reindexing the indexes that depend on a collation whose library has changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReindexOutcome {
     /// The number of indexes that were reindexed.

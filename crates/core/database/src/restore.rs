@@ -18,7 +18,8 @@ use crate::kinds::Database;
 use crate::lineage::Lineage;
 use crate::schema::checksum;
 
-/// Why a restore cannot be carried out as requested.
+/// Why a restore is refused: a split or an earlier restore prevents restoring the unit alone, or a migration cannot be
+/// applied again to the restored data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum RestoreError {

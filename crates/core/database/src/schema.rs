@@ -12,12 +12,14 @@ use utoipa::ToSchema;
 /// The definition of each object by its type and name, such as `column public.accounts.state`.
 pub type SchemaObjects = BTreeMap<String, String>;
 
-/// What a primary reports about its schema.
+/// What a unit's primary reports about the application's database schema: the applied migrations, and the definitions
+/// of the objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaState {
     /// The checksum of each applied migration, by version.
     pub applied: BTreeMap<i32, String>,
-    /// The application's objects, without partitions.
+    /// The definitions of the application's database objects, such as tables and columns, by type and name. Partitions
+    /// are left out.
     pub objects: SchemaObjects,
 }
 
@@ -105,8 +107,8 @@ fn without_replaced(state: &SchemaState, desired: &[Migration]) -> SchemaState {
     state
 }
 
-/// Computes the schema drift of every unit, from the desired migrations and from the most common schema. If several
-/// schemas are equally common, the first unit's schema is the reference.
+/// Computes the schema drift of every unit, from the desired migrations and from the most common schema among the units
+/// that have applied the same migrations. If several schemas are equally common, the first of them is the reference.
 pub fn drift<E: std::fmt::Display>(
     units: &BTreeMap<UnitId, Result<SchemaState, E>>,
     desired: &[Migration],

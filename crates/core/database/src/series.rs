@@ -39,7 +39,7 @@ pub enum BackupType {
     Differential,
 }
 
-/// A backup whose WAL is archived.
+/// One backup of a database in a repository, whose WAL is archived so that the backup can be restored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupSet {
     /// pgBackRest's label, such as `20261226-061614F`.
@@ -57,7 +57,8 @@ pub struct BackupSet {
     pub bytes: u64,
     /// The bytes that the backup adds to the repository.
     pub stored_bytes: u64,
-    /// Whether pages with invalid checksums were copied.
+    /// Whether the backup contains database pages with invalid checksums, which indicates corruption in the database
+    /// that was backed up.
     pub has_checksum_errors: bool,
     /// Whether a verification of the repository has found a file of this backup damaged or missing.
     #[serde(default)]
@@ -109,7 +110,7 @@ pub struct Series {
     pub major_version: String,
     /// The restorable backups, oldest first.
     pub backups: Vec<BackupSet>,
-    /// The end of the last archived segment.
+    /// The WAL position at which the last archived WAL segment of this series ends.
     pub archived: Option<Position>,
     /// The known gaps in the WAL archive since the oldest backup, oldest first.
     #[serde(default)]
@@ -118,7 +119,7 @@ pub struct Series {
     pub error: Option<String>,
 }
 
-/// A period in which every instant is restorable.
+/// A period within which a database can be restored to any point in time, from its backups and its archived WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryWindow {
     /// The earliest time in this window to which the database can be restored.

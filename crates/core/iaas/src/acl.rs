@@ -32,7 +32,7 @@ pub enum Direction {
     Egress,
 }
 
-/// A protocol with destination ports.
+/// The traffic that an ACL rule matches: a transport protocol and a set of destination ports.
 pub type Service = (Protocol, BTreeSet<u16>);
 
 /// Traffic that an ACL allows. Everything else is dropped, except the replies of allowed connections.

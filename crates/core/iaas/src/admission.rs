@@ -45,7 +45,7 @@ const FINALIZED_KINDS: [&str; 9] = [
 /// it, and whether the write needs extra approval.
 #[derive(Debug)]
 pub struct Admitted {
-    /// The resource with its labels, finalizer and placement.
+    /// The admitted resource, with the labels, the finalizer and the placement that admission has added.
     pub document: Document,
     /// Resources to create in the same transaction: a default network, or a template's machines.
     pub created: Vec<Document>,

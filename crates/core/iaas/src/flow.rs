@@ -178,7 +178,7 @@ pub(crate) fn grants<'a>(
     grants
 }
 
-/// The policy's decision about a connection.
+/// Whether the flow policy, which controls network connections between environments, allows a particular connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FlowVerdict {
     /// Whether the flow policy allows the connection.

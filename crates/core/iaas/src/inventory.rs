@@ -213,7 +213,7 @@ impl Inventory {
         all
     }
 
-    /// The applications within a tenant, project or environment.
+    /// The applications within a tenant, project or environment, including deleted ones that are not yet purged.
     pub fn applications_in<'a>(
         &'a self,
         scope: &Scope,
@@ -370,8 +370,9 @@ impl Inventory {
         quota.unwrap_or_default()
     }
 
-    /// The number of databases that count toward a scope's quota: the scope's units, the units that are about to be
-    /// created, and for a tenant the units of other applications in which the tenant has a share.
+    /// The number of databases that count toward a scope's quota: the scope's units, and one for each application that
+    /// declares a database but has no unit yet. If a tenant has a share in an application outside the tenant, each unit
+    /// of that application also counts as a whole database.
     fn database_count(&self, scope: &Scope) -> u64 {
         let unit_count = |application: &Object<ApplicationSpec>| {
             self.units_of(application.scope(), application.id()).count()

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 /// Digits before the decimal point, few enough that no sum overflows.
 const INTEGER_DIGITS_MAX: usize = 15;
 
-/// Text that a fixed-point type cannot represent exactly.
+/// The error for a text that cannot be parsed exactly as a fixed-point number, such as a price or an amount of money.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DecimalError {
@@ -127,7 +127,7 @@ impl Decimal {
     pub const ONE: Self = Self(1_000_000_000_000);
     const MINOR_UNIT: i128 = Self::ONE.0 / 100;
 
-    /// Rounds half away from zero to minor units.
+    /// Rounds to an amount of money in the currency's minor units. A half is rounded away from zero.
     pub fn round(self) -> Money {
         Money((self.0 + self.0.signum() * Self::MINOR_UNIT / 2) / Self::MINOR_UNIT)
     }

@@ -37,7 +37,8 @@ fn no_capacity(detail: impl std::fmt::Display) -> Problem {
     )
 }
 
-/// What a new resource needs of its pool.
+/// The requirements by which a pool is chosen for a new resource: its data center, the capacity that it takes and, for
+/// a machine, its spec.
 #[derive(Debug, Default)]
 pub(crate) struct Needs<'a> {
     pub(crate) data_center: Option<&'a DcId>,

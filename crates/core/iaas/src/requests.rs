@@ -15,7 +15,7 @@ dujiang_api::params! {
     }
     /// Cancels the deletion of a resource within its retention period.
     Undelete = "undelete", |params| Target::new(&params.kind, &params.object), {
-        /// The plural of the deleted resource's kind.
+        /// The kind of the deleted resource, as a plural such as `machines`.
         pub kind: String,
         /// The name of the deleted resource.
         pub object: String,

@@ -130,14 +130,14 @@ pub struct Observation {
     /// The values of each metric check, for the canary and for the stable version. A value is `None` unless the query
     /// yielded exactly one number.
     pub checks: Vec<[Option<f64>; 2]>,
-    /// Why a canary instance has exited.
+    /// Why an instance of the canary has exited; `None` if no instance has exited.
     pub crash: Option<String>,
 }
 
 /// The result of analyzing a canary during one step of a rollout: wait, pass or fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// The step continues, for this reason.
+    /// The analysis cannot pass or fail the canary yet, for the given reason, so the step continues.
     Wait(String),
     /// The canary is as good as the stable version.
     Pass,
@@ -162,7 +162,7 @@ pub struct StepAnalysis {
     pub epochs: u64,
     /// The stable version's requests in the window or, if they are too few, including those of earlier steps.
     pub stable: TrackSample,
-    /// The canary's requests in the window.
+    /// The counts of the canary's responses in the step's current measurement window, by status and latency.
     pub canary: TrackSample,
     /// Whether the step has passed.
     pub is_passed: bool,

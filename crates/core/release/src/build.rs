@@ -45,9 +45,9 @@ pub struct BuildRequest {
     pub commit: String,
     /// Environment variables of the steps, which the log masks.
     pub secrets: BTreeMap<String, Secret>,
-    /// The standards and waivers in force.
+    /// The standards against which the run is checked, with the waivers that are in force, as JSON.
     pub rulebook: Value,
-    /// The environment whose tenant's standards also apply.
+    /// The environment whose tenant's own standards also apply when the run is checked against the standards.
     pub environment: Option<Scope>,
     /// The scope of the pipeline, whose share of the host's build slots the run uses.
     #[serde(default)]

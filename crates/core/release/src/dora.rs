@@ -8,7 +8,8 @@ use utoipa::ToSchema;
 pub const DEPLOYMENTS_MAX: usize = 300;
 const PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// A change that has reached customers.
+/// The record of a release that has begun to serve customers, from which a pipeline's DORA delivery metrics are
+/// computed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Deployment {
     /// The name of the release.

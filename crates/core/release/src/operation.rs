@@ -81,7 +81,7 @@ pub fn rollout_of(spec: &OperationSpec) -> Option<Promote> {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RolloutProgress {
-    /// The stage's application.
+    /// The application that runs the stage's releases, and to which the release is rolled out.
     pub application: String,
     /// The release that the stage's application ran before this rollout, if any.
     pub previous: Option<String>,

@@ -27,7 +27,7 @@ const NAME_LEN_MAX: usize = 40;
 const LIST_MAX: usize = 16;
 const DEFAULT_ENVIRONMENT: &str = "production";
 
-/// A name that the pipeline does not define.
+/// The error for a stage name that the pipeline does not define. The message lists the pipeline's stages.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StageError {
@@ -69,7 +69,7 @@ pub struct PipelineSpec {
     pub source: Option<GitSource>,
     /// The stages, in order. A release enters a stage only after it was verified in the previous stage.
     pub stages: Vec<Stage>,
-    /// Named groups of customers, for canary steps.
+    /// Groups of customers by name. A canary step can name such a group to send its requests to the canary.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cohorts: BTreeMap<String, Cohort>,
     /// Accepts packages from `dujiang release create`. The platform cannot verify their commit and tests, and labels them so.
@@ -112,7 +112,7 @@ fn default_branch() -> String {
 pub struct Stage {
     /// The stage's name, such as `production`.
     pub name: String,
-    /// The application, which the first rollout creates.
+    /// The application that runs this stage's releases. The stage's first rollout creates the application.
     pub application: AppId,
     /// The name of the application's environment in the pipeline's project; `production` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +169,7 @@ pub struct StagePrivileges {
 }
 
 impl StagePrivileges {
-    /// Whether nothing is granted.
+    /// Whether the stage's releases have no privilege: neither the use of the SDK nor routes on the shared hostnames.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -221,11 +221,11 @@ impl CanaryStep {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct PipelineStatus {
-    /// The number of the latest release.
+    /// The number of the pipeline's latest release, as in the release's name `PIPELINE-NUMBER`.
     pub releases: u32,
     /// The latest commit for which a poll or a webhook started a run.
     pub commit: Option<String>,
-    /// Why the last poll failed.
+    /// Why the last check of the Git branch for a new commit failed.
     pub poll_error: Option<String>,
     /// The status of each stage, by the stage's name.
     pub stages: BTreeMap<String, StageStatus>,

@@ -30,7 +30,8 @@ pub const BUILD_STEP: &str = "build";
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
 
-/// A defect in a well-formed project file.
+/// Why a project's `dujiang.yaml` is invalid although it could be parsed, such as a duplicate step name or a missing
+/// command.
 #[derive(Debug, thiserror::Error)]
 enum DefinitionError {
     #[error("{path:?} is not a relative path without `.` and `..`")]
@@ -113,7 +114,7 @@ pub struct BuildStep {
     /// Seconds after which the step is killed.
     #[serde(default = "default_timeout_s")]
     pub timeout_s: u64,
-    /// The `JUnit` XML file that the step writes.
+    /// The path of the `JUnit` XML file to which the step writes its test results.
     pub junit: Option<String>,
     /// Runs the application with an empty database and cache for the duration of the step.
     #[serde(default)]

@@ -39,7 +39,7 @@ pub struct ReleaseSpec {
     pub provenance: Provenance,
     /// The results of the release's tests.
     pub tests: TestSummary,
-    /// The number of components in the release's SBOM.
+    /// The number of software components in the release's SBOM (software bill of materials).
     pub components: usize,
     /// The number of findings that were reported but did not block the release.
     pub findings: usize,
@@ -60,7 +60,7 @@ pub enum ReleaseOrigin {
     /// A pipeline run built the release from a directory that a user deployed. The SHA-256 of that upload takes the
     /// place of the commit.
     BuiltFromUpload,
-    /// A user uploaded the finished package.
+    /// A user uploaded the finished package, so no pipeline run has built or tested the release.
     UnverifiedUpload,
 }
 
@@ -111,7 +111,7 @@ pub struct ReleaseStatus {
     pub stages: BTreeMap<String, StageRecord>,
 }
 
-/// What became of a release in a stage.
+/// The record of a release's outcome in one stage of its pipeline, with the time of that outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StageRecord {
     /// Whether the release was verified in the stage, failed, was superseded, or was rolled back.
@@ -226,7 +226,7 @@ pub struct RegistrySpec {
     /// Path of a `containers-auth.json` file on every control host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth_file: Option<String>,
-    /// Allows plain HTTP and unverified certificates.
+    /// Whether the registry may be reached over plain HTTP, or over TLS without verifying its certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
 }

@@ -5,7 +5,7 @@ use dujiang_types::Code;
 use crate::decision::RoutingRejection;
 use crate::table::Grant;
 
-/// An authenticated caller.
+/// The authenticated sender of a request that must be authorized: an application, or the holder of an API key.
 #[derive(Debug, Clone, Copy)]
 pub enum Caller<'a> {
     /// The caller is the application with this id.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dujiang_types::UnitId;
 use serde::{Deserialize, Serialize};
 
-/// Upper bounds of the latency buckets in seconds.
+/// The upper bounds, in seconds, of the histogram buckets in which the latencies of requests are counted.
 pub const LATENCY_BOUNDS: [f64; 16] = [
     0.000_25,
     0.000_5,
@@ -46,7 +46,7 @@ pub struct CallCounts {
     pub responses: [u64; 5],
     /// The number of responses in each latency bucket; see [`latency_bucket`].
     pub latency: [u64; LATENCY_BOUNDS.len()],
-    /// The sum of the latencies.
+    /// The sum of the latencies of all counted calls.
     pub duration: Duration,
 }
 

@@ -25,7 +25,8 @@ const UNOWNED: u16 = u16::MAX;
 /// Gateways to try, within the data center and outside it, when no local instance is ready.
 const FALLBACKS_MAX: usize = 2;
 
-/// A routing table compiled for one host.
+/// The routing table in the form in which one host looks up requests: each unit's destination from that host, and each
+/// application's routes and local instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompiledTable {
     /// Version of the table.
@@ -49,7 +50,8 @@ pub struct CompiledTable {
     pub(crate) host: HostId,
 }
 
-/// A unit's route from one host.
+/// The entry of one unit in a host's compiled routing table: the unit's epoch, its application, and where the host
+/// sends its requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompiledUnit {
     /// The unit that requests are forwarded to.
@@ -67,7 +69,8 @@ pub struct CompiledUnit {
     database: Option<DatabaseRoute>,
 }
 
-/// Where a unit's requests go.
+/// Where a gateway sends a unit's requests: to a local instance, to another host's gateway, or into a queue that holds
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
     /// The unit's primary is on this host, so a local instance serves the requests.
@@ -76,14 +79,16 @@ pub enum Destination {
     Mesh {
         /// The host of the unit's primary.
         home: HostId,
-        /// Mesh address of the home's gateway.
+        /// The address at which the gateway on the primary's host accepts requests that other gateways forward (the
+        /// mesh).
         address: SocketAddr,
     },
     /// Held until the table changes: the unit is moving, or its home has no known gateway.
     Hold,
 }
 
-/// An application's routes and local instances.
+/// The entry of one application in a host's compiled routing table, with the application's routes and its instances on
+/// that host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct CompiledApplication {
@@ -259,12 +264,13 @@ impl RoutingRejection {
     };
 }
 
-/// The result of looking up a request header.
+/// Whether a request contains a particular header never, once or several times, with the value if the header occurs
+/// once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeaderText<'a> {
     /// There is no such header.
     Absent,
-    /// The header occurs once.
+    /// The request contains the header exactly once, with this value.
     One(&'a [u8]),
     /// The header occurs more than once, which is ambiguous.
     Many,

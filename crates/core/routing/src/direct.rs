@@ -37,7 +37,7 @@ pub struct DrainRequest {
 /// table for direct calls.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SidecarRoutes {
-    /// The application's own units and cache.
+    /// The current locations of the units and the cache of the sidecar's own application.
     pub assignments: UnitAssignments,
     /// The table for direct calls; `None` if the application neither makes nor receives direct calls.
     pub direct: Option<DirectTable>,
@@ -208,7 +208,8 @@ impl CompiledTable {
     }
 }
 
-/// The authenticated sender of a direct call.
+/// The authenticated application that has sent a direct call. A direct call goes from sidecar to sidecar, and bypasses
+/// the gateway.
 #[derive(Debug, Clone, Copy)]
 pub struct CallerIdentity<'a> {
     /// The id of the calling application.
@@ -219,16 +220,18 @@ pub struct CallerIdentity<'a> {
     pub host: Option<&'a HostId>,
 }
 
-/// Where a direct call may go.
+/// The application, the unit and the instances that may serve a direct call, which goes from sidecar to sidecar and
+/// bypasses the gateway.
 #[derive(Debug, Clone, Copy)]
 pub struct DirectRoute<'a> {
-    /// The callee's id.
+    /// The id of the application that is called.
     pub id: &'a str,
-    /// The callee's UID.
+    /// The UID of the application that is called.
     pub uid: &'a str,
-    /// The unit that the call belongs to.
+    /// The unit that must serve the call, with the unit's epoch; `None` if the call belongs to no unit.
     pub unit: Option<(&'a UnitId, Epoch)>,
-    /// The limits of the route that serves the call.
+    /// The timeouts and the maximum size of the request body that the sidecars apply to the call. They come from the
+    /// route that serves the call.
     pub limits: RouteLimits,
     /// Whether [`Self::instances`] are on this host.
     pub is_local: bool,

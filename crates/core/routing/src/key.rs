@@ -7,7 +7,8 @@ use dujiang_types::{Slot, slot_of};
 /// Leading digits of a numeric key that hold its slot.
 const SLOT_DIGITS: usize = 5;
 
-/// Why a numeric routing key names no slot.
+/// Why a numeric routing key, such as an account number, cannot be mapped to a slot: it is malformed, has a wrong check
+/// digit, or does not start with a slot's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.detail())]
 pub enum KeyError {

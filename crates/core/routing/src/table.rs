@@ -19,7 +19,7 @@ pub struct RoutingTable {
     pub version: Revision,
     /// The route of each unit, with its slots, its epoch and the host of its primary.
     pub units: Vec<UnitRoute>,
-    /// Mesh address of each host's gateway.
+    /// The address at which each host's gateway accepts requests that other gateways forward (the mesh).
     #[schema(value_type = BTreeMap<String, String>)]
     pub mesh: BTreeMap<HostId, SocketAddr>,
     /// The data center of each host.
@@ -30,10 +30,10 @@ pub struct RoutingTable {
     /// Removed hosts, whose gateways and applications are rejected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub revoked: BTreeSet<HostId>,
-    /// External systems that serve requests.
+    /// The systems outside the platform to which gateways forward requests, each with its address and path prefixes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<BackendRoute>,
-    /// The DNS zone, if configured.
+    /// The data with which gateways answer DNS queries; `None` if DNS is not configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsTable>,
     /// Whether a record that routes come from is unreadable. Gateways then keep the routes that they have.
@@ -44,7 +44,8 @@ pub struct RoutingTable {
     pub restarting: Option<HostId>,
 }
 
-/// How to route to one unit.
+/// The routing table's entry for one unit: its slots, the host of its primary, and whether its requests are forwarded,
+/// held or rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitRoute {
     /// The unit that requests are forwarded to.
@@ -64,20 +65,20 @@ pub struct UnitRoute {
     pub database: Option<DatabaseRoute>,
 }
 
-/// What to do with a unit's requests.
+/// Whether gateways currently forward, hold or reject a unit's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Send the requests to the unit's home.
     Forward,
-    /// Hold the requests until the route changes.
+    /// Gateways queue the unit's requests until the route changes, as during a cutover or a failover.
     Hold,
     /// Reject the requests, including requests that are already held. A message from discarded data must not be
     /// delivered after a restore.
     Closed,
 }
 
-/// How to route to one application.
+/// The routing table's entry for one application, with its routes and the addresses of its instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -114,7 +115,8 @@ pub struct ApplicationRoute {
     pub cache: Option<CacheRoute>,
 }
 
-/// How to route to a canary.
+/// The routing table's entry for an application's canary: which requests go to the canary, and the addresses of its
+/// instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CanaryRoute {
     /// The requests that are routed to the canary.
@@ -133,7 +135,7 @@ pub struct Grant {
     pub key_sha256: Option<String>,
     /// The API that the caller has subscribed to; empty for a call within an environment.
     pub api: String,
-    /// The permitted path prefixes.
+    /// The prefixes of the URL paths that the caller may request.
     pub prefixes: Vec<String>,
     /// The number of requests per second that each gateway allows this caller; absent if there is no limit.
     pub requests_per_second: Option<u32>,
@@ -141,7 +143,8 @@ pub struct Grant {
     pub sunset: Option<String>,
 }
 
-/// How to route to one external system.
+/// The routing table's entry for a system outside the platform: its address, and the path prefixes that gateways
+/// forward to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackendRoute {
     /// The external system's HTTP address.
@@ -161,9 +164,9 @@ pub struct BackendRoute {
 /// The difference between two tables that have the same units, hosts and applications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutingPatch {
-    /// Version of the older table.
+    /// The version of the older routing table, to which the patch applies.
     pub base: Revision,
-    /// Version of the newer table.
+    /// The version of the routing table that results from applying the patch.
     pub version: Revision,
     /// The changed routes, by index into [`RoutingTable::units`].
     pub units: BTreeMap<usize, UnitRoute>,

@@ -107,7 +107,8 @@ impl From<&str> for Text {
     }
 }
 
-/// A report over all units of an application.
+/// A report that an application computes over all its units, for the CLI and the console: an overall result, a summary
+/// and tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppReport {
     /// Whether the report found no problem, found a problem, or lacked some data.
@@ -129,7 +130,7 @@ pub enum ReportStatus {
     Ok,
     /// The report found a problem.
     Failed,
-    /// Some data was unavailable.
+    /// The report's result is unknown, because some of the data that it needs was unavailable.
     Unknown,
 }
 

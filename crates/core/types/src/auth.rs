@@ -43,7 +43,7 @@ pub fn platform_issuer(platform: &PlatformId) -> String {
 pub struct AuthSpec {
     /// Issuer URL, exactly as in the `iss` claim. The signing keys are found by OIDC discovery.
     pub issuer: String,
-    /// Required value of the `aud` claim.
+    /// The value that the `aud` (audience) claim of an access token must have for the token to be accepted.
     pub audience: String,
     /// PEM file, on every agent host, with the CA of the provider's TLS certificate. Required for HTTPS.
     #[serde(default, skip_serializing_if = "Option::is_none")]

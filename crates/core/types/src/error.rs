@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::excerpt::shorten;
 use crate::validation::FieldError;
 
-/// The media type of problem details.
+/// The `Content-Type` of an API error response, whose body has the problem details format of RFC 9457.
 pub const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
 /// A set of error codes, defined with [`error_codes!`](crate::error_codes).
@@ -101,7 +101,8 @@ error_codes! {
         ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
         RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; retry to learn the outcome";
         SessionRequired = "session.required", 401, "Sign in first";
-        /// Also returned for a disabled user.
+        /// A sign-in failed because the user name or the password is wrong. The same code is returned for a disabled
+        /// user.
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";
         CodeRequired = "session.code_required", 401, "A second-factor code is required";
         CodeInvalid = "session.code_invalid", 401, "The second-factor code is not valid";

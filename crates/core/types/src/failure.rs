@@ -20,7 +20,7 @@ pub const HINT_NO_CONNECTION: &str = "check the address and the network; if the 
 pub const HINT_NOT_SERVING: &str = "try again; if that fails for a minute, follow the runbook NoLeader, \
                                 or RegionLoss if a whole region is down (docs/runbooks/RegionLoss.md)";
 
-/// The reason why a command failed.
+/// The error with which a command-line program ends: a message, an exit code and possibly a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {

@@ -36,12 +36,13 @@ pub struct HooksSpec {
     /// application.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<ImportAccess>,
-    /// The access token that hooks receive.
+    /// The scopes and claims of the access token with which hook commands call the application.
     #[serde(skip_serializing_if = "TokenSpec::is_empty")]
     pub token: TokenSpec,
 }
 
-/// The access token for an application's import API.
+/// How the platform obtains the access token with which it calls an application's import API: it issues the token, or
+/// reads it from a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImportAccess {

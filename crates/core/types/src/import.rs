@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub const IMPORTS_PATH: &str = "/v1/imports/";
 /// Prefix of the endpoint at which gateways resolve an alias. The next segment is the alias.
 pub const ALIASES_PATH: &str = "/v1/aliases/";
-/// Most records in one request.
+/// The largest number of records that one request to an application's import API may contain.
 pub const BATCH_RECORDS_MAX: usize = 2_000;
 
 /// One imported or exported record, as text values by field name. Numbers are decimal text, and dates have the form
@@ -58,11 +58,13 @@ pub struct RecordType {
     pub role: RecordRole,
     /// The fields that identify a record.
     pub key: Vec<String>,
-    /// The field whose hash selects the unit.
+    /// The name of the field that is a record's routing key. The hash of its value selects the slot, and thus the unit
+    /// that receives the record.
     pub route_by: String,
-    /// The numeric fields that are totaled.
+    /// The names of the numeric fields whose totals a reconciliation compares between the legacy extract and the
+    /// application.
     pub amounts: Vec<String>,
-    /// Further fields that are compared as numbers.
+    /// The names of the fields, besides `amounts`, that a reconciliation compares as numbers rather than as text.
     pub numbers: Vec<String>,
     /// The fields in which a lookup returns a difference between the application's own calculation and the record, as
     /// for accrued interest. Each such field maps to the field that holds its tolerance.
@@ -87,7 +89,8 @@ pub struct RecordType {
     pub is_reserved_only: bool,
 }
 
-/// How the records of a type are reconciled.
+/// How a reconciliation compares the imported records of one type with the legacy extract: record by record in one
+/// unit, or as sums over all units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RecordRole {
@@ -101,13 +104,14 @@ pub enum RecordRole {
     Total,
 }
 
-/// The state of an import in one unit.
+/// The stage that an import from a legacy system has reached in one unit, which determines whether the legacy system or
+/// the application serves the records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ImportState {
     /// Records are loaded while the legacy system serves them.
     Loading,
-    /// Records are loaded while their requests are held.
+    /// The cutover has begun: records are still loaded, and clients' requests for these records are held.
     Held,
     /// The application serves the records. A held import can enter this state only if [`ImportStatus::is_reconciled`]
     /// is true.
@@ -116,7 +120,7 @@ pub enum ImportState {
     Draining,
     /// In a fallback, the records can no longer change, so that their changes can be exported to the legacy system.
     Sealed,
-    /// The legacy system serves the records again. Final.
+    /// A fallback has finished, and the legacy system serves the records again. This state is final.
     Returned,
     /// The import was abandoned before it was live. Final.
     Discarded,

@@ -44,7 +44,8 @@ impl EgressRule {
     }
 }
 
-/// The flow policy, compiled for one application.
+/// The network connections that the flow rules allow for one application: the addresses to which it may connect, and
+/// who may call it or connect to its database.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ApplicationFlows {
@@ -99,7 +100,7 @@ pub enum DiskEnforcement {
     },
 }
 
-/// The isolation of a running instance.
+/// Whether a running instance is isolated from its host and from other applications, and by what means.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum Isolation {
@@ -116,9 +117,9 @@ pub enum Isolation {
     /// The instance is a Pod in a cluster that is declared to enforce network policies. The platform has not observed
     /// that enforcement.
     Delegated,
-    /// Some or all of the isolation is missing.
+    /// The instance runs without some or all of its isolation from the host and from other applications.
     NotEnforced {
-        /// What is missing, and why.
+        /// Which part of the instance's isolation is missing, and why.
         reason: String,
     },
 }

@@ -16,11 +16,11 @@ use crate::ids::HostId;
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyName {
-    /// The CA of processes and operators.
+    /// The certificate authority that issues the certificates of the platform's processes and operators.
     PlatformCa,
     /// The CA of etcd members and their clients.
     StoreCa,
-    /// The client certificate for Incus.
+    /// The client certificate with which the platform authenticates to Incus.
     EngineClient,
     /// The secret from which database passwords, backup passphrases and application keys are derived.
     PlatformSecret,
@@ -67,7 +67,8 @@ impl fmt::Display for KeyName {
     }
 }
 
-/// The lifecycle state of a key version.
+/// The stage of one version of a root key in a rotation, which determines whether the version is trusted and whether it
+/// is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyState {
@@ -143,7 +144,8 @@ pub enum RotationReason {
     Unfinished,
     /// The CA's certificate expires within a year.
     Expiring,
-    /// The settings ask for another signature algorithm.
+    /// The key should be rotated because the platform's settings ask for a different signature algorithm than the key
+    /// has.
     Algorithm,
 }
 
@@ -158,7 +160,7 @@ impl fmt::Display for RotationReason {
 pub struct KeyList {
     /// Every root key.
     pub items: Vec<KeyView>,
-    /// The control hosts that receive new versions.
+    /// The control hosts that hold the root keys, and so receive each new version of a key.
     pub holders: BTreeSet<HostId>,
     /// The operation of the key rotation that is still unfinished, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -199,7 +201,7 @@ pub struct KeyReport {
     pub obstacle: Option<String>,
 }
 
-/// Replaces root keys, with overlapping trust.
+/// An operation that replaces root keys by new versions. The old and the new versions are both trusted for a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateKeys {

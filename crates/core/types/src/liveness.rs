@@ -12,7 +12,8 @@ use std::fmt;
 
 /// How long a process may be stopped, or asleep with an unanswered probe, in milliseconds.
 pub const HUNG_AFTER_MS: u64 = 4_000;
-/// How long a process may be busy without answering any probe, in milliseconds. An endless loop looks like this.
+/// How long a process may be busy without answering any probe, in milliseconds. After that time, the process is assumed
+/// to be in an endless loop, and is restarted.
 pub const BUSY_MS_MAX: u64 = 60_000;
 /// The most time that one sample can add to the evidence of a hang, in milliseconds. After a pause of the whole
 /// machine, the process thus gets time to answer.
@@ -23,24 +24,24 @@ const SAMPLE_MS_MAX: u64 = 2_000;
 pub enum Activity {
     /// A signal such as `SIGSTOP` has stopped one of the processes.
     Stopped,
-    /// Every thread is asleep.
+    /// Every thread of the process and its descendants is asleep: none runs, or waits for a CPU or a disk.
     Asleep,
     /// A thread runs, or waits for a CPU or a disk.
     Busy,
 }
 
-/// The result of a probe.
+/// The result of one probe of a process, which is used to detect whether the process hangs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Probe {
     /// The process answered, whether or not it is ready.
     Answered,
-    /// The probe timed out.
+    /// The process did not answer the probe in time.
     TimedOut,
     /// The process has no probe, or does not listen.
     NotSent,
 }
 
-/// The reason for restarting a process.
+/// The way in which a process hangs, so that it must be restarted: it is stopped, deadlocked or unresponsive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hang {
     /// A signal has stopped the process or a descendant for [`HUNG_AFTER_MS`].

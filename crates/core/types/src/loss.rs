@@ -10,7 +10,7 @@ use crate::{DcId, Epoch, HostId, Lsn, Position, UnitId};
 pub const LOSSES_FILE: &str = "losses.json";
 /// Name of the response journal in a gateway's directory.
 pub const RESPONSES_FILE: &str = "responses.jsonl";
-/// Extension of the rotated response journal.
+/// The file extension that a gateway's response journal gets when the journal is full and a new file is started.
 pub const ROTATED_EXTENSION: &str = "older.jsonl";
 /// Length of the ID prefix that the records of one bulk request share.
 pub const ID_PREFIX: usize = 32;
@@ -29,7 +29,7 @@ pub struct LossManifest {
     pub epoch: Option<Epoch>,
     /// The WAL position at which the replica's history diverged from the new primary's.
     pub fork: Lsn,
-    /// End of the replica's WAL.
+    /// The position at which the replica's WAL ended before the replica was rewound.
     pub end: Position,
     /// The number of transactions that the replica committed between `fork` and `end`.
     pub transactions: u64,
@@ -44,7 +44,8 @@ pub struct LossManifest {
     pub incomplete: Option<String>,
 }
 
-/// A transaction in diverged WAL.
+/// A transaction that a former primary committed after its WAL had diverged from the new primary's, and that the unit
+/// has therefore lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostCommit {
     /// The transaction ID on the abandoned timeline.
@@ -75,7 +76,7 @@ pub struct ResponseRecord {
     pub at: String,
     /// The unit that the write was routed to.
     pub unit: UnitId,
-    /// The unit's epoch in the routing table.
+    /// The unit's epoch according to the gateway's routing table, for the write that this line records.
     pub epoch: Epoch,
     /// The idempotency key.
     pub key: String,

@@ -94,7 +94,7 @@ pub enum ScopeError {
 pub struct Scope(String);
 
 impl Scope {
-    /// The scope that contains all others.
+    /// The scope of the whole platform, which contains all tenants, projects and environments.
     pub const PLATFORM: Self = Self(String::new());
 
     /// The default environment, `union/core/production`. It is in the internal zone, and exists without being created.

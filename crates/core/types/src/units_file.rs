@@ -42,7 +42,7 @@ pub struct LocalUnit {
     pub database: String,
     /// PostgreSQL role to connect as.
     pub role: String,
-    /// The generation of the password of `role`.
+    /// The number of times that the password of `role` has been rotated, which identifies the password to use.
     #[serde(default)]
     pub password_generation: u32,
     /// The unit's slots.

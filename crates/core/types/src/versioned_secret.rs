@@ -11,7 +11,8 @@ use crate::ids::UnitId;
 /// The number of a key's version before any rotation.
 pub const FIRST_VERSION: u32 = 1;
 
-/// One value of a secret that is rotated.
+/// One version of a rotated secret: its value, the number of the root key's version from which it is derived, and
+/// whether it is retired.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretVersion {
     /// The number of the root key's version from which this value is derived.
@@ -100,7 +101,8 @@ impl VersionedSecret {
 pub struct HostKeys {
     /// Identifies the versions and states of the platform secret from which these credentials are derived.
     pub stamp: String,
-    /// The active version of the platform secret.
+    /// The number of the active version of the platform secret, the root key from which database passwords and
+    /// application keys are derived.
     pub secret_version: u32,
     /// Database passwords by unit and role, for the units with a replica on the host.
     pub passwords: BTreeMap<UnitId, BTreeMap<String, VersionedSecret>>,

@@ -24,7 +24,8 @@ use jiff::Timestamp;
 use crate::lease::{HeldLease, PROMISE_MS, Promises};
 use crate::rebuild;
 
-/// The agent's observation of its replica.
+/// What an agent has observed about one replica on its host, such as the state of its data directory and of its
+/// PostgreSQL process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalState {
     /// The highest epoch on which the agent has acted. The agent permanently ignores unit records with a lower epoch.
@@ -52,7 +53,7 @@ pub struct LocalState {
 /// guard still enforces the lease.
 pub const PROMOTE: &str = "promote";
 
-/// State of a data directory.
+/// Whether a replica's data directory holds a usable database, as the agent has observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
     /// The replica's data directory is empty or missing.
@@ -63,7 +64,8 @@ pub enum Data {
     Present,
 }
 
-/// State of a PostgreSQL process.
+/// What a replica's PostgreSQL server is doing, as the agent has observed it: for example, whether it runs as a standby
+/// or as the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Process {
     /// The agent has verified that the PostgreSQL server is not running.
@@ -90,9 +92,10 @@ pub enum Process {
     Primary {
         /// The epoch that is stored in the primary's fence.
         epoch: Epoch,
-        /// True if clients are admitted.
+        /// Whether the primary accepts client connections.
         open: bool,
-        /// The sync set in `synchronous_standby_names`.
+        /// The sync set that is configured in PostgreSQL's `synchronous_standby_names`. Unlike `confirmed`, it is not
+        /// necessarily proven to be in force.
         applied: Option<SyncSet>,
         /// The sync set that is proven to be in force: every PostgreSQL process has loaded the setting, and a later
         /// commit has been flushed under it.
@@ -106,7 +109,8 @@ pub enum Process {
     },
 }
 
-/// An idempotent action on a replica.
+/// The next thing that an agent does to its replica, such as creating, cloning or promoting it. Every action is safe to
+/// repeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Create the database, its roles and the fence in a temporary directory, then rename the directory into place.

@@ -27,7 +27,8 @@ pub struct Detached {
     pub primary_epoch: Option<Epoch>,
 }
 
-/// Why no promotion can be proven.
+/// The error for an election in which no replica can be proven to have every acknowledged commit of an epoch, so that
+/// no replica may be promoted safely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "commits of epoch {epoch} may be missing: needs {primary}{}",

@@ -40,7 +40,7 @@ pub const ELECTION_TIMEOUT_MS: u64 = 1_500;
 /// revision 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderRecord {
-    /// Revision of the leader's record: the term.
+    /// The store revision of the leader key, which identifies the current leader's term.
     pub leader: Revision,
     /// The store revision of the heartbeat key, which changes with each heartbeat of the leader.
     pub heartbeat: Revision,
@@ -108,8 +108,8 @@ impl Leadership {
         }
     }
 
-    /// The current leadership term if this control server is the leader at `now_ms`; `None` if it is a follower, or its
-    /// term has expired without a heartbeat.
+    /// The current leadership term if this control server is the leader at `now_ms`, a time on this server's own clock.
+    /// `None` if the server is a follower, or its term has expired without a heartbeat.
     pub fn leads(&self, now_ms: u64) -> Option<Revision> {
         self.term
             .filter(|term| now_ms < term.until_ms)

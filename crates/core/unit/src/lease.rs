@@ -79,7 +79,7 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// No promise binds the agent.
+    /// The state of an agent that is bound by no promise, so that no promise keeps it from promoting its replica.
     pub const NONE: Self = Self { until_ms: 0 };
 
     /// The state of a restarted agent, which must assume that it has just given the longest possible promise.

@@ -37,7 +37,7 @@ struct Candidate {
     spec: HostSpec,
     is_reporting: bool,
     has_joined: bool,
-    /// The port of each replica.
+    /// The TCP ports that the replicas on this candidate host already use.
     ports: BTreeSet<u16>,
     buffers_mb: u32,
 }

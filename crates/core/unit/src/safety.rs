@@ -50,17 +50,17 @@ const RELOCATIONS_MAX: u32 = 2;
 pub enum Rule {
     /// No replica is promoted while the old home may still acknowledge commits.
     OneHome,
-    /// The promoted replica provably holds every acknowledged commit.
+    /// Requires proof that the replica to be promoted holds every acknowledged commit.
     NothingLost,
     /// The target of a move is connected, caught up and in the sync set.
     TargetReady,
-    /// Enough data centers are serving, including the target.
+    /// A move requires that enough data centers are serving, and that the target data center is one of them.
     ServingMinimum,
-    /// The target has enough connections, CPU and disk.
+    /// The target data center must have enough database connections, CPU and disk space to run the unit's primary.
     Capacity,
     /// Only one operation touches a unit at a time.
     OneOperation,
-    /// At most [`MOVES_MAX`] units move concurrently.
+    /// A move may start only if fewer than [`MOVES_MAX`] other units are moving.
     MovesAtOnce,
     /// A unit does not fail over repeatedly within [`FLAPPING_WINDOW_S`].
     Flapping,
@@ -107,7 +107,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// A violated safety rule.
+/// The error for an action on a unit, such as a move or a failover, that a safety rule forbids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleViolation {
     /// The rule that forbids the action.

@@ -11,7 +11,8 @@ pub(crate) const DRIFT: u64 = 50;
 /// failovers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Duration of a primary's lease.
+    /// How long, in milliseconds, a primary's lease lasts unless it is renewed. The lease is the primary's permission
+    /// to run.
     pub lease_ms: u64,
     /// The interval at which an agent reports to the control plane and renews its leases.
     pub renew_ms: u64,

@@ -20,7 +20,8 @@ use crate::path::RequestPath;
 /// The delay before the next promotion after two failed promotions in a row, in milliseconds. The delay doubles with
 /// each further failure.
 const BACKOFF_MIN_MS: u64 = 500;
-/// The longest delay between failed promotions, in milliseconds.
+/// The upper limit, in milliseconds, of the delay before the next promotion. The delay doubles with repeated failed
+/// promotions.
 const BACKOFF_MAX_MS: u64 = 30_000;
 /// A promotion counts as failed if another election begins within this many milliseconds. Repeated failures delay the
 /// next promotion.
@@ -205,7 +206,8 @@ pub struct View<'a> {
     pub context: &'a SafetyContext,
     /// Monotonic time in milliseconds.
     pub now_ms: u64,
-    /// Wall-clock time, for timestamps and flap protection.
+    /// The current wall-clock time. It is used for timestamps, and for the rule that keeps a unit from failing over
+    /// repeatedly within a short time.
     pub wall: Timestamp,
     /// The timeouts of the profile in the unit's status.
     pub timing: &'a Timing,
@@ -369,9 +371,9 @@ pub(crate) fn streaming_of(standbys: &BTreeMap<DcId, StandbyReport>) -> BTreeSet
 /// Inputs of the safety rules beyond the unit's record and reports. A missing value never causes a rejection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SafetyContext {
-    /// Host statistics by data center.
+    /// The CPU load and the disk space of the unit's hosts, by data center.
     pub hosts: BTreeMap<DcId, HostStats>,
-    /// Statistics of the unit's replicas.
+    /// The transaction counter and the connection counts of each of the unit's replicas, by data center.
     pub replica_stats: BTreeMap<DcId, ReplicaStats>,
     /// The data centers whose agent and gateway are reporting, if known.
     pub serving: Option<Serving>,

@@ -53,7 +53,8 @@ impl<S: Copy> Step<S> {
         }
     }
 
-    /// Keeps this step running during a pause.
+    /// Returns this step, marked so that it keeps running while its operation is paused, and so can still fail. The
+    /// step must not complete during a pause.
     #[must_use]
     pub const fn while_paused(self) -> Self {
         Self {

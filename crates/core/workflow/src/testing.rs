@@ -23,9 +23,9 @@ enum FaultError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// The step fails without running.
+    /// The test makes the workflow's step fail before the step has done anything.
     FailBefore,
-    /// The step runs and then fails.
+    /// The test runs the workflow's step, and then reports a failure although the step has had its effects.
     FailAfter,
     /// The step runs, and the process crashes before saving, so the step is repeated.
     Crash,

@@ -18,7 +18,8 @@ const SEAL_RESERVE: Duration = Duration::from_secs(2);
 const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 const POSITION_POLL: Duration = Duration::from_millis(5);
 
-/// Result of a successful action.
+/// How an agent's action on a replica ended, if it ended without an error: done, or with a finding that the agent must
+/// consider next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ActionOutcome {
     Done,

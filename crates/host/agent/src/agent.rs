@@ -193,7 +193,7 @@ struct Agent {
     shared: Arc<Shared>,
     resources: watch::Receiver<ResourceCache>,
     renewals: watch::Receiver<u64>,
-    /// Signals that a release is ready to start.
+    /// Wakes the agent's main loop when a release has been downloaded and unpacked, so that its instances can start.
     downloads: Arc<Notify>,
     context: TaskContext,
     keyring: KeyringFile,

@@ -34,7 +34,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The free space that a dump must leave for the host's databases.
 const RESERVED_BYTES: u64 = 1 << 30;
 
-/// Why a dump was not transferred.
+/// Why a database dump could not be transferred between a user's command and the host of the primary.
 #[derive(Debug, thiserror::Error)]
 enum DumpError {
     #[error("the dump was not transferred; run the command again, and keep it running")]

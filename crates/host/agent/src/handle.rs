@@ -51,7 +51,7 @@ pub(crate) struct ReplicaHandle {
 /// The latest observation of a replica, which its task publishes for the reporter.
 #[derive(Debug, Default)]
 pub(crate) struct Observation {
-    /// True after the first observation attempt.
+    /// Whether the replica's task has tried at least once to observe the replica.
     pub(crate) observed: bool,
     /// The observed state of the replica's data and process; `None` until the replica is open.
     pub(crate) local: Option<LocalState>,
@@ -217,7 +217,8 @@ impl ReplicaHandle {
         })
     }
 
-    /// The current lease, which may have expired.
+    /// The replica's latest lease, its time-limited permission to run as the primary. The lease may already have
+    /// expired.
     pub(crate) fn lease(&self) -> Option<HeldLease> {
         *lock(&self.lease)
     }

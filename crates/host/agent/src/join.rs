@@ -22,16 +22,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum JoinError {
-    /// The token or the issued certificate is invalid.
+    /// The join token, or the certificate that the control plane issued for the agent, is invalid.
     #[error("invalid token or certificate")]
     Identity(#[from] dujiang_pki::Error),
-    /// The token has expired.
+    /// The join token with this name has expired, so a new token must be created.
     #[error("the token {0} has expired; create a new one with `dujiang token create`")]
     Expired(SpiffeId),
     /// The API client cannot be created.
     #[error("cannot create the API client")]
     Client(#[from] dujiang_client::Error),
-    /// A control server rejected the request.
+    /// A control server rejected the host's request to join.
     #[error("{server} rejected the join request: {problem}")]
     Rejected {
         server: String,
@@ -45,7 +45,7 @@ pub enum JoinError {
         /// The TLS error that explains why the server's certificate was not trusted.
         cause: String,
     },
-    /// No control server accepted or rejected the request.
+    /// No control server accepted or rejected the host's request to join before the time limit.
     #[error("no control server responded within {} s; last error: {last}", JOIN_TIMEOUT.as_secs())]
     Timeout {
         /// The error of the last attempt to reach a control server before the join timed out.

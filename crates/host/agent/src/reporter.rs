@@ -63,7 +63,7 @@ enum PromiseError {
     Refused { peer: DcId, reason: String },
 }
 
-/// A control server's response to a report.
+/// The result of sending one of the agent's reports to one control server, with the time at which the report was sent.
 #[derive(Debug)]
 struct ReportResponse {
     server: Arc<Endpoint>,

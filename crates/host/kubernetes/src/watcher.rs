@@ -59,7 +59,7 @@ impl PodWatcher {
         Ok(pods.into_values().collect())
     }
 
-    /// Resolves when [`Self::pods`] has something new.
+    /// Waits until the list of Pods that [`Self::pods`] returns has been updated.
     pub(crate) async fn changed(&mut self) {
         if self.pods.changed().await.is_err() {
             std::future::pending::<()>().await;

@@ -264,7 +264,8 @@ fn event(line: &Line) -> Event {
     Event::default().data(json)
 }
 
-/// Ingests lines replicated from another data center.
+/// Stores a batch of log lines that another data center's host has sent, and returns the offset after which the sender
+/// must continue.
 #[utoipa::path(post, path = "/v1/logs", tag = "logs", request_body = LogBatch,
     responses((status = 200, body = AckOffset), (status = 400, body = Problem)))]
 async fn ingest(

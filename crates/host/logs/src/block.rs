@@ -9,7 +9,7 @@ const LINES_MAX: usize = 256;
 /// The maximum uncompressed size of a block of log lines. A single longer line gets a block of its own.
 const BYTES_MAX: usize = 256 << 10;
 
-/// How a stored block is corrupt.
+/// Why a stored block of compressed log lines cannot be read: it cannot be decompressed or decoded, or it lacks a line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BlockError {
     #[error(transparent)]

@@ -22,7 +22,8 @@ pub enum Error {
         #[source]
         source: rusqlite::Error,
     },
-    /// A segment, one of the database files that store the log lines, has invalid content.
+    /// A segment, one of the database files that store the log lines, has invalid content. A search skips such a
+    /// segment, and the writer continues in a new segment.
     #[error("log segment {path} is corrupt: {what}")]
     Corrupt {
         /// The path of the log segment file that is corrupt.

@@ -33,7 +33,8 @@ impl Logs {
     }
 }
 
-/// Builds a request with one resource per process and data center; `None` if the lines contain no spans.
+/// Builds the JSON body of an OTLP export request from the log lines that are spans, with one OpenTelemetry resource
+/// per process and data center. Returns `None` if the lines contain no spans.
 fn export(lines: &[Line]) -> Option<serde_json::Value> {
     let mut resources = BTreeMap::<_, Vec<_>>::new();
     for (line, span) in lines

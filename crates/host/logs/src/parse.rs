@@ -12,7 +12,8 @@ use crate::line::{Level, Line};
 
 /// The maximum length of a log line. A longer line is truncated.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// File name prefix of database logs.
+/// The prefix of the names of PostgreSQL's log files, which are named `postgres-UNIT`. It is also the process name of
+/// their lines.
 const POSTGRES: &str = "postgres";
 
 /// The source of a log, derived from its file name.

@@ -70,13 +70,14 @@ pub struct AckOffset {
 /// A destination to which a host sends its log lines in batches: another host's collector, or an external endpoint such
 /// as Loki.
 pub(crate) trait Receiver: Send + Sync {
-    /// Sends a batch and returns the acknowledged offset.
+    /// Sends a batch of log lines to this destination, and returns the acknowledged offset, after which the next batch
+    /// must continue.
     fn send(&self, batch: &LogBatch) -> impl Future<Output = Result<i64, reqwest::Error>> + Send;
 
     fn name(&self) -> &str;
 }
 
-/// A telemetry collector on another host.
+/// A telemetry collector on another host, as a destination to which this host sends its log lines.
 struct PeerCollector {
     url: String,
     client: reqwest::Client,

@@ -54,7 +54,7 @@ pub(crate) struct StoredLine {
     pub(crate) line: Line,
 }
 
-/// Search results from one segment.
+/// The log lines that a search has found in one segment, one of the database files that store the lines.
 pub(crate) struct Matches {
     pub(crate) lines: Vec<StoredLine>,
     /// If the search ran out of time, the ID of the last line examined: lines with lower IDs were not searched.
@@ -305,7 +305,8 @@ fn put_positions(
         .try_for_each(|position| put.execute(position).map(drop))
 }
 
-/// The lowest line ID for a timestamp.
+/// The lowest ID that a log line with this timestamp can have. Line IDs are ordered by time, so this converts a time to
+/// a bound on IDs.
 pub(crate) fn first_id(time: Timestamp) -> i64 {
     // Clamping preserves the order of out-of-range timestamps.
     time.as_microsecond().clamp(0, i64::MAX >> ID_BITS) << ID_BITS
@@ -398,7 +399,8 @@ impl Reader<'_> {
     }
 }
 
-/// Reads lines through a cache of decompressed blocks.
+/// Reads log lines from a segment's compressed blocks, and keeps the decompressed blocks for the lines that are read
+/// next.
 struct BlockCache<'r> {
     segment: &'r Segment,
     block_of: rusqlite::Statement<'r>,

@@ -96,7 +96,8 @@ impl Label {
         }
     }
 
-    /// The index token for this label and value.
+    /// The token under which the search index stores this label with `value`: `NAME=VALUE`, with the value in lower
+    /// case and every character other than a letter or digit replaced by `_`.
     pub(crate) fn token(self, value: &str) -> String {
         let plain = |char: char| if char.is_alphanumeric() { char } else { '_' };
         let value: String = value
@@ -122,7 +123,7 @@ pub(crate) fn contains_phrase(words: &[String], phrase: &[String]) -> bool {
     phrase.is_empty() || words.windows(phrase.len()).any(|window| window == phrase)
 }
 
-/// Case-folds a value for comparison.
+/// Converts text to lower case, so that a log search can compare values without regard to case.
 pub(crate) fn folded(text: &str) -> Cow<'_, str> {
     if text.chars().any(char::is_uppercase) {
         text.to_lowercase().into()

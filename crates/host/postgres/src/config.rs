@@ -52,7 +52,7 @@ pub(crate) struct ConfigFiles {
     upstream_version: Arc<Mutex<Option<u32>>>,
 }
 
-/// The configuration that this agent process has written.
+/// The content of the PostgreSQL configuration files as this agent process last wrote them.
 #[derive(Debug, Default)]
 struct WrittenConfig {
     main: Option<String>,

@@ -42,7 +42,7 @@ pub enum PostgresError {
     /// The agent's or the database's certificate is unusable.
     #[error("cannot load the certificate")]
     Identity(#[source] dujiang_pki::Error),
-    /// The guard cannot be started, found or stopped.
+    /// The guard, PostgreSQL's parent process that enforces the lease, cannot be started, found or stopped.
     #[error(transparent)]
     Guard(#[from] dujiang_service::process::ProcessError),
     /// The guard, PostgreSQL's parent process that enforces the lease, could not be reached or did not answer a command

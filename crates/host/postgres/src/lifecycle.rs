@@ -202,9 +202,10 @@ impl Replica {
         }
     }
 
-    /// Starts PostgreSQL as a detached standby that admits no clients.
+    /// Starts PostgreSQL as a standby that follows no primary and refuses the application's connections, so that the
+    /// replica stays passive until the agent gives it a role. Does nothing if PostgreSQL already runs.
     ///
-    /// Returns when it accepts connections, or after three seconds of recovery. If it exits, the error quotes
+    /// Returns when the agent can connect, or after three seconds of recovery. If PostgreSQL exits, the error quotes
     /// its log.
     pub async fn start(&self) -> Result<(), PostgresError> {
         self.start_detached()
@@ -255,7 +256,8 @@ impl Replica {
         self.start_prepared().await
     }
 
-    /// Starts a stopped copy outside recovery, on the timeline that it has. It admits no clients, and waits for no standby.
+    /// Starts a stopped copy outside recovery, on the timeline that it has. The copy refuses the application's
+    /// connections, and waits for no standby.
     pub(crate) async fn start_standalone(&self, set: SyncSet) -> Result<(), PostgresError> {
         self.update_state(|state| state.sync_set = Some(set))
             .await?;
@@ -379,7 +381,8 @@ impl Replica {
         }
     }
 
-    /// Rotates the server log if it is too large. Only a guard of version 0.1 lets the log grow that far.
+    /// Rotates PostgreSQL's server log if the log exceeds 16 MiB. Only a guard (PostgreSQL's parent process) of version
+    /// 0.1 lets the log grow that far.
     pub fn rotate_log(&self) -> io::Result<()> {
         dujiang_service::process::rotate(&self.log_file())
     }

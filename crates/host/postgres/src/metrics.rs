@@ -185,12 +185,13 @@ const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(left(min(query), 3
     AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
     GROUP BY queryid ORDER BY sum(total_exec_time) DESC LIMIT 20";
 
-/// Size and estimated bloat of the 20 largest B-tree indexes.
+/// SQL that selects the size and the estimated bloat of the 20 largest B-tree indexes, in bytes, for the metrics.
 ///
-/// The ideal size is one metapage plus leaf pages at fillfactor 90. A tuple has a 4-byte line pointer, an
-/// 8-byte header, 8 more bytes if it has nulls, and its values padded to 8 bytes. A page has 8,192 bytes with
-/// 40 of overhead. Deduplication makes this an underestimate. Sources: PostgreSQL manual, "Database Page
-/// Layout", and <https://github.com/ioguix/pgsql-bloat-estimation>.
+/// Bloat is the actual size minus the ideal size. The ideal size is one metapage plus leaf pages at fillfactor 90. A
+/// tuple has a 4-byte line pointer, an 8-byte header, 8 more bytes if it has nulls, and its values padded to 8 bytes. A
+/// page has 8,192 bytes with 40 of overhead. The formula ignores deduplication, so it underestimates the bloat of an
+/// index with many equal keys. Sources: PostgreSQL manual, "Database Page Layout", and
+/// <https://github.com/ioguix/pgsql-bloat-estimation>.
 const INDEXES: &str = "
     WITH largest AS (
         SELECT indexrelid, indrelid, indkey, relname, relpages, reltuples

@@ -24,7 +24,7 @@ use crate::wal;
 /// The minimum time limit of an observation that follows a timeout. Such an observation needs longer, because it must
 /// log in again.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long reading the control file may take.
+/// The time limit for `pg_controldata`, which reads a replica's control file.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the state of a primary or a standby in one round trip.

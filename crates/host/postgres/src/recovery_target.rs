@@ -18,7 +18,8 @@ use crate::partial_segments::{CHECK_TIMEOUT, TimelineStart, timeline_starts};
 use crate::replica::Replica;
 use crate::wal;
 
-/// The error of `pg_waldump` when no record exists.
+/// The text by which an error of `pg_waldump` is recognized to mean that the WAL has no valid record after the
+/// requested position.
 const NO_RECORD: &str = "could not find a valid record after";
 
 impl Replica {

@@ -24,7 +24,8 @@ const LOCK_RETRY: Duration = Duration::from_secs(1);
 /// The maximum number of obstacles that a reindex reports, so that the outcome fits into an operation's record.
 const OBSTACLES_MAX: usize = 10;
 
-/// Each index that may depend on a mismatched collation, and a query for its duplicate keys.
+/// SQL that lists each index that may depend on a collation with a changed library, and a query for the index's
+/// duplicate keys.
 ///
 /// The catalog names the collation of a text column only. An expression, a predicate, `jsonb`, and the types that consist of
 /// other types can compare text too, so their indexes are always included.
@@ -41,7 +42,8 @@ const INDEXES: &str = "
                     AND (typtype IN ('c', 'd', 'm', 'r') OR typcategory = 'A' OR atttypid = 'jsonb'::regtype)))
     ORDER BY indexrelid";
 
-/// Each partition whose bounds are compared by a mismatched collation, and the condition that its rows must meet.
+/// SQL that lists each range partition whose bounds use a collation with a changed library, and the condition that the
+/// partition's rows must meet. [`misplaced_rows`] uses the list to find rows that now belong in another partition.
 const PARTITIONS: &str = "
     SELECT DISTINCT relid, pg_get_partition_constraintdef(relid)
     FROM pg_partitioned_table, pg_partition_tree(partrelid) JOIN pg_class ON pg_class.oid = relid

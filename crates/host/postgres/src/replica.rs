@@ -76,7 +76,8 @@ pub struct Replica {
     pub(crate) verified_wal: Mutex<Option<(String, u32)>>,
     /// The session for the write probe. It is separate, because the probe may block on I/O.
     pub(crate) probe: tokio::sync::Mutex<Option<Session>>,
-    /// The session for the periodic configuration check.
+    /// The database session in which the agent periodically checks and corrects the objects that the platform manages
+    /// in PostgreSQL's catalogs.
     pub(crate) checker: tokio::sync::Mutex<Option<Session>>,
     /// The sync set that is the only valid row of `dujiang.sync_sets`; `None` during a change of the set. The lock is
     /// held while the fence is written.

@@ -333,7 +333,7 @@ impl<'a> Rewind<'a> {
         }
     }
 
-    /// Moves the fetched segments into `pg_wal`, durably.
+    /// Moves the WAL segments that were fetched for the rewind into the replica's `pg_wal` directory, durably.
     async fn install_fetched_wal(self) -> Result<(), PostgresError> {
         let dir = self.replica.fetched_wal_dir();
         let pg_wal = self.replica.pg_wal();
@@ -376,10 +376,11 @@ impl<'a> Rewind<'a> {
             .await
     }
 
-    /// Replays WAL from `redo` until the rewound data is consistent, which is at about `consistent_at`. Then stops.
+    /// Starts PostgreSQL as a standby of `from`, waits until the rewound data is consistent, and stops PostgreSQL. The
+    /// WAL positions `redo` and `consistent_at` are the replay's start and estimated end, and only measure progress.
     ///
-    /// Consistency requires the WAL that the source wrote during the rewind. A detached start would wait for
-    /// it forever.
+    /// Consistency requires the WAL that `from` wrote during the rewind. A start without an upstream would wait for
+    /// that WAL forever.
     async fn catch_up(
         self,
         from: &Upstream,

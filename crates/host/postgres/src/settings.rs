@@ -13,7 +13,7 @@ use dujiang_types::{AppId, DcId, UnitId};
 use crate::guard::MemoryLimits;
 use crate::installation::Installation;
 
-/// The agent's own role, a superuser.
+/// The name of the PostgreSQL role, a superuser, as which the agent connects to its replicas.
 pub const ROLE_AGENT: &str = dujiang_pki::AGENT_DATABASE_ROLE;
 
 /// The role for streaming replication, base backups and rewinds.
@@ -119,7 +119,7 @@ impl Settings {
     }
 }
 
-/// Where a server accepts connections.
+/// Whether a PostgreSQL server accepts connections over the network, or only on a private Unix domain socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListenMode {
     /// The server accepts connections on its TCP address, from clients that have both a certificate and a password.

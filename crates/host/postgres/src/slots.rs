@@ -372,7 +372,7 @@ fn slots_sql(slots: &[SlotRange]) -> String {
     format!("{}::int4multirange", literal(&multirange(slots)))
 }
 
-/// Parses a list such as `0-99,200-299`.
+/// Parses a list of slot ranges such as `0-99,200-299`. Invalid entries are skipped, and `None` gives an empty list.
 fn parse_ranges(text: Option<&str>) -> Vec<SlotRange> {
     let ranges = text.unwrap_or_default().split(',');
     ranges.filter_map(|range| range.parse().ok()).collect()

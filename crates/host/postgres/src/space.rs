@@ -22,7 +22,8 @@ const CHECK_INTERVAL_MS_MAX: u64 = 10_000;
 /// The names of PostgreSQL's temporary files begin with this prefix and the ID of their process.
 const TEMPORARY_PREFIX: &str = "pgsql_tmp";
 
-/// What bounds the growth of a primary's database.
+/// The conditions that limit the growth of a primary's database: the application's size limit, and whether the host's
+/// disk is full.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SpaceLimits {
     /// The application's size limit for each database, in MiB.

@@ -91,7 +91,9 @@ impl Session {
         }
     }
 
-    /// Like [`Self::new`]. The receiver of `guard` learns when the session is dropped.
+    /// Creates a session from a connected PostgreSQL client, and keeps the channel `guard` open until the session is
+    /// dropped. The task that relays an import's connection waits on the other end of that channel, so that the task
+    /// can disconnect from a source server that no longer responds.
     pub(crate) fn with_guard(client: Client, guard: oneshot::Sender<()>) -> Self {
         Self {
             _guard: Some(guard),
@@ -368,7 +370,7 @@ pub(crate) fn field<T: std::str::FromStr>(row: &SimpleQueryRow, index: usize) ->
     row.try_get(index).ok().flatten()?.parse().ok()
 }
 
-/// True if a boolean column is true.
+/// Whether the boolean column at `index` of a result row is true. A null or missing column counts as false.
 pub(crate) fn flag(row: &SimpleQueryRow, index: usize) -> bool {
     row.try_get(index).ok().flatten() == Some("t")
 }

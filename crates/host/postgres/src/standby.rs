@@ -31,7 +31,7 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// have it.
 const TORN_RECORD_FIX: [(u32, u32); 3] = [(15, 11), (16, 7), (17, 3)];
 
-/// How a replica's WAL relates to an upstream's.
+/// Whether a replica can stream from an upstream server with the WAL that it has, or must first be rewound or cloned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalCompatibility {
     /// The replica's WAL is part of the upstream's history, so the replica can stream from its current position.

@@ -30,7 +30,7 @@ const DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujia
 const INCREMENT: &str =
     "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
 
-/// Counts connections other than the agent's.
+/// SQL that counts the client connections to a PostgreSQL server, except the agent's own connections.
 const CLIENTS: &str = "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
      AND usename <> 'dujiang'";
 

@@ -228,7 +228,8 @@ impl Replica {
         }
     }
 
-    /// Lets a copy's server run for another [`LEASE_MS`].
+    /// Extends the lease of a database copy's server to [`LEASE_MS`] from now, so that the guard lets the server keep
+    /// running.
     pub(crate) async fn extend_copy_lease(&self) -> Result<(), PostgresError> {
         self.lease(boottime_ms() + LEASE_MS).await
     }

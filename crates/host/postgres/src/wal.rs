@@ -198,7 +198,8 @@ pub(crate) fn is_written(file: &Path, byte: Lsn) -> io::Result<bool> {
     }
 }
 
-/// A parsed timeline history file.
+/// The content of a PostgreSQL timeline history file: the earlier timelines from which a timeline descends, and the WAL
+/// position at which each was left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     /// The timeline whose history this is.
@@ -226,7 +227,7 @@ impl History {
         })
     }
 
-    /// True for the timeline itself and its ancestors.
+    /// Whether `timeline` is this history's own timeline, or one of its ancestors.
     pub(crate) fn contains(&self, timeline: u32) -> bool {
         timeline == self.timeline || self.switchpoint(timeline).is_some()
     }

@@ -53,7 +53,7 @@ const INHIBITIONS: [(&[&str], &str, &[&str]); 4] = [
     ),
 ];
 
-/// What Alertmanager needs from its own host.
+/// The address and the file paths on this host that the generated Alertmanager configuration refers to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Local<'a> {
     /// The collector's address, at which it relays notifications to webhooks.
@@ -61,7 +61,7 @@ pub(crate) struct Local<'a> {
     /// The path of the collector's platform certificate, which Alertmanager presents when it sends notifications to the
     /// collector's relay.
     pub(crate) identity: &'a Path,
-    /// The directory with the receivers' credentials.
+    /// The directory with the credentials that Alertmanager needs to notify the receivers of alerts.
     pub(crate) credentials: &'a Path,
 }
 

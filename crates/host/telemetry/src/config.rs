@@ -38,7 +38,8 @@ const SAMPLES_PER_SEND: u32 = 2_000;
 const FEDERATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Name of the external remote write target; not a valid data center name.
 const EXTERNAL: &str = "-external-";
-/// Allowlist of Prometheus' and Alertmanager's own metrics.
+/// A regular expression for the metrics that are kept when Prometheus scrapes Prometheus and Alertmanager themselves.
+/// All their other metrics are dropped.
 const PROMETHEUS_METRICS: &str = "up|process_.*|prometheus_remote_storage_(samples|samples_dropped|samples_failed|samples_pending|\
     highest_timestamp_in_seconds|queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
     wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total|\

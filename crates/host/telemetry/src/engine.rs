@@ -12,7 +12,8 @@ use crate::wal;
 
 /// `GOMAXPROCS`: telemetry must not compete with the agent for CPU.
 const THREADS: &str = "1";
-/// `GOGC`: trades CPU for a smaller heap.
+/// The value of `GOGC` for Prometheus and Alertmanager: the growth of the heap, in percent, that starts a garbage
+/// collection. A value below Go's default of 100 trades CPU for a smaller heap.
 const GARBAGE_PERCENT: &str = "50";
 /// The time that Prometheus or Alertmanager gets to exit after it was asked to stop, before it is killed.
 const GRACE: Duration = Duration::from_secs(8);
@@ -201,8 +202,11 @@ impl Engine {
         }
     }
 
-    /// Makes the process reload its configuration file. This is also needed for an adopted process, whose configuration
-    /// may be stale. After a failure, the next `apply` tries again.
+    /// Makes the running Prometheus or Alertmanager reload its configuration file. After a failure, the next `apply`
+    /// tries again.
+    ///
+    /// These programs keep running when the telemetry collector is killed, and the next collector takes them over. Such
+    /// a process also needs a reload, because it may still use the previous collector's configuration.
     async fn reload(&mut self, config: &Value) {
         let url = format!("https://{}/-/reload", self.address);
         let result = self

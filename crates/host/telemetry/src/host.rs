@@ -6,7 +6,7 @@ use dujiang_service::metrics::MetricFamily;
 use nix::sys::statvfs::statvfs;
 use procfs::{Current, CurrentSI, ProcResult};
 
-/// Sector size in `/proc/diskstats`, independent of the device.
+/// The number of bytes in a sector as `/proc/diskstats` counts it, which is the same for every device.
 const SECTOR: f64 = 512.0;
 const MILLISECONDS: f64 = 1_000.0;
 

@@ -20,7 +20,8 @@ use serde::de::IgnoredAny;
 /// File name of the agent's cache in the host's data directory.
 pub(crate) const RESOURCE_CACHE: &str = "resource-cache.json";
 
-/// The cached resources that telemetry needs.
+/// The cached resources from which the telemetry collector derives its configuration, such as data centers, hosts,
+/// applications and units.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Inventory {
     pub(crate) data_centers: Vec<DataCenter>,
@@ -107,7 +108,7 @@ impl Inventory {
         all.filter(|other| *other != dc).collect()
     }
 
-    /// The standby collectors of the other data centers.
+    /// The hosts that run the standby telemetry collector of each data center other than `dc`.
     pub(crate) fn other_standbys(&self, dc: &DcId) -> Vec<&Host> {
         self.other_data_centers(dc)
             .into_iter()

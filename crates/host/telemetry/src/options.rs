@@ -12,7 +12,7 @@ use dujiang_types::{DcId, HostId};
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Default sample interval of long-term metrics.
+/// The default time between two samples of a metric in long-term storage.
 pub const LONG_TERM_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// An error in building the HTTP client for an external telemetry server.

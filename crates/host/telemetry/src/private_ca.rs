@@ -25,7 +25,8 @@ pub(crate) struct PrivateCa {
     pub(crate) client: reqwest::Client,
     /// Presents the same certificate as `client`, for connections that do not carry HTTP.
     pub(crate) connector: Connector,
-    /// A short digest of the CA's certificate, which differs at every start.
+    /// A short digest of the CA's certificate, which differs at every start. The digest is part of Alertmanager's
+    /// arguments, so that an Alertmanager that still trusts the previous CA is replaced instead of adopted.
     pub(crate) stamp: String,
 }
 
@@ -66,8 +67,8 @@ impl PrivateCa {
         Ok(ca)
     }
 
-    /// The path of the PEM file with the certificate, the CA and the key that the collector shares with Prometheus and
-    /// Alertmanager.
+    /// The path of the PEM file that the collector, Prometheus and Alertmanager share for mutual TLS. The file has
+    /// their certificate, that certificate's private key, and the CA's certificate.
     pub(crate) fn identity(&self) -> PathBuf {
         self.dir.join("private.pem")
     }

@@ -66,7 +66,7 @@ impl Owner {
     }
 }
 
-/// Resource usage of a process tree.
+/// The CPU time, memory and IO that a process and its descendants use together.
 #[derive(Debug, Default)]
 struct Usage {
     pids: Vec<i32>,

@@ -10,7 +10,7 @@ use dujiang_types::DcId;
 
 use crate::inventory::Inventory;
 
-/// The largest request after decompression.
+/// The largest size, in bytes after decompression, of a Prometheus remote write request that the collector accepts.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The protobuf wire type of strings and messages.
 const LENGTH_DELIMITED: usize = 2;
@@ -25,7 +25,8 @@ const HOST_METRICS: [&[u8]; 4] = [
 /// The scrape job whose series `up` describe the collectors of other data centers.
 const PROBE_JOB: &[u8] = b"datacenters";
 
-/// Why a request is refused.
+/// Why the collector refuses a Prometheus remote write request: it is malformed, or contains series that the sender may
+/// not write.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WriteError {
     #[error("the body is not a Remote-Write 1.0 request of at most 32 MiB")]

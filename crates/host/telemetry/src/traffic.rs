@@ -17,7 +17,7 @@ use netlink_packet_sock_diag::inet::{
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use rustix::fs::{RawDir, readlinkat_raw};
 
-/// Maximum size of a netlink datagram.
+/// The largest size, in bytes, of one netlink datagram in which the kernel lists the host's TCP connections.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
 /// The number of bytes to which the start of each netlink message in a datagram is aligned.
 const ALIGNMENT: usize = 4;

@@ -22,7 +22,7 @@ use crate::options::{CONNECT_TIMEOUT, Options};
 
 /// The collector's endpoint for notifications. The receiver's name follows.
 pub(crate) const RELAY_PATH: &str = "/v1/receivers";
-/// Debian's bundle of public CAs.
+/// The path of Debian's bundle of public CAs, which verifies an HTTPS webhook whose receiver sets no `ca_file`.
 const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of the alert summaries in one notification. It leaves room for the rest of a template within the

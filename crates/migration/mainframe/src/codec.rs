@@ -62,7 +62,8 @@ pub struct Codec {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct FieldError {
-    /// The item's name, with its subscripts.
+    /// The name of the copybook item that cannot be converted, with its subscripts if the item is in a table
+    /// (`OCCURS`).
     pub field: String,
     /// The byte range of the item in the record.
     pub range: Range<usize>,

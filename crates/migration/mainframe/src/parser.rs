@@ -5,7 +5,8 @@ use crate::lines::is_level;
 use crate::picture::{Sign, Usage};
 use crate::source::{CopybookError, Token};
 
-/// The words, besides usages, that start a clause.
+/// The COBOL keywords that start a clause of a copybook entry, apart from the names of usages such as `COMP-3`. The
+/// parser uses them to tell a new clause from an operand.
 const CLAUSES: [&str; 21] = [
     "PIC",
     "PICTURE",

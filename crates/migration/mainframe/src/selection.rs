@@ -65,7 +65,8 @@ fn find_condition<'a>(root: &'a Item, reference: &str) -> Result<(&'a Item, &'a 
 }
 
 impl Selection {
-    /// Parses `FIELD=VALUE:VARIANT`, `CONDITION:VARIANT` or `*:VARIANT`.
+    /// Parses a rule that selects a variant of a `REDEFINES` area for a record. The rule has the form
+    /// `FIELD=VALUE:VARIANT`, `CONDITION:VARIANT` or `*:VARIANT`.
     pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, RuleError> {
         let (test, variant) = text.rsplit_once(':').ok_or(RuleError::Syntax)?;
         let (first, variant) = find_variant(root, variant)?;

@@ -7,7 +7,8 @@ use crate::options::SourceFormat;
 
 const COPY_DEPTH_MAX: usize = 8;
 const TOKENS_MAX: usize = 500_000;
-/// Statements that only format the compiler's listing.
+/// The COBOL statements that only format the compiler's listing, and that are therefore skipped when a copybook is
+/// read.
 const LISTING_CONTROLS: [&str; 4] = ["EJECT", "SKIP1", "SKIP2", "SKIP3"];
 
 /// The error for a COBOL copybook that is invalid or uses an unsupported feature, with the file and line of the cause.

@@ -16,7 +16,7 @@ use crate::layout::Item;
 const FLUSH_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: u64 = 32 << 20;
 
-/// The text format of decoded records.
+/// The text format in which decoded mainframe records are written: JSON Lines or CSV.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputFormat {
     /// One JSON object per line, from which [`encode`] reproduces the file.
@@ -31,7 +31,8 @@ pub enum StreamError {
     /// A file cannot be read or written, or its framing is invalid.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// A line, counted from 1, cannot be encoded.
+    /// A line of the input cannot be encoded as a mainframe record. The values are the line's number, counted from 1,
+    /// and the reason.
     #[error("line {0}: {1}")]
     Line(u64, String),
     /// The fixed record length (first value) is less than the length of the layout (second value).

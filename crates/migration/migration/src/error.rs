@@ -22,7 +22,7 @@ pub enum FilterError {
     NoEntry { name: String },
 }
 
-/// A syntax error in a template.
+/// A syntax error in a mapping's template, a text with `${...}` placeholders that are filled from a legacy record.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum TemplateError {

@@ -132,7 +132,7 @@ pub struct ExportRule {
 pub struct ReplayRule {
     /// The legacy dataset that holds the transactions to replay, named by its key in the mapping's `datasets`.
     pub dataset: String,
-    /// The template of the transaction's unique ID.
+    /// The template that builds each transaction's unique ID from the fields of its legacy record.
     pub id: String,
     /// The template of the legacy outcome: `posted`, or the reason of the rejection.
     pub outcome: String,
@@ -264,7 +264,8 @@ impl Mapping {
             .collect()
     }
 
-    /// Parses conditions on the records of a dataset.
+    /// Parses `when`, a mapping's conditions on the fields of a record, with the copybook of `dataset`, so that the
+    /// dataset's records can be tested against them.
     pub(crate) fn conditions(
         &self,
         dataset: &str,

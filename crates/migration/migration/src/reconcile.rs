@@ -19,7 +19,8 @@ const RECORD: &str = "record";
 /// The type under which control totals and their breaks are reported.
 const CONTROL_TOTAL: &str = "control-total";
 
-/// What a reconciliation covers.
+/// What a reconciliation of a legacy extract with the application compares: the records and all totals, or only the
+/// records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Reconciles an import that is not yet live: compares the records, the totals and the control totals, and checks
@@ -31,7 +32,8 @@ pub enum Scope {
     Records,
 }
 
-/// A difference between the extract and the application.
+/// A difference that a reconciliation has found between the legacy system's extract and the data that the application
+/// has imported.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Break {
     /// The record type in which the reconciliation found this difference, or `control-total` or `residual` for a

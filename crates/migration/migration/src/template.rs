@@ -114,7 +114,8 @@ impl Template {
         Ok(Self(parts))
     }
 
-    /// Returns the fields that the template reads, each with the lookup tables that the field's filters use.
+    /// Returns the record's fields that the template reads, each with the lookup tables that the field's filters use.
+    /// The fields are in the template's order, and a field that is read twice appears twice.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
         self.0.iter().filter_map(|part| {
             let Part::Field(name, filters) = part else {

@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a status request. It is short because a working server responds within milliseconds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A state of the platform to wait for.
+/// The condition that a drill waits for the platform to reach: that every unit serves, or that the whole platform is
+/// healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     /// Every unit is in the phase `Serving`, even if some of its standbys are missing.

@@ -40,7 +40,7 @@ pub struct Scope {
 #[derive(Debug, Serialize)]
 pub struct Candidate {
     /// The replica's unit and data center, with the results of the checks that show whether it could take over as
-    /// primary.
+    /// primary. The checks include the certificates, and the test promotion if it has run. A primary has no checks.
     #[serde(flatten)]
     pub readiness: FailoverReadiness,
     /// Whether a failover to this replica would succeed. False for the primary.

@@ -96,7 +96,7 @@ impl CutoverCounters {
 }
 
 /// Merges all threads' statistics of a unit's latest move or failover, for the report to the control plane. Returns
-/// `None` if no epoch is known yet, or if the cutover is older than `RETENTION`.
+/// `None` if no epoch is known yet, or if that move or failover is older than `RETENTION`.
 pub(crate) fn report<'a>(
     cutovers: impl Iterator<Item = &'a CutoverCounters>,
     now_us: u64,

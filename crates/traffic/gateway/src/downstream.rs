@@ -231,7 +231,7 @@ impl ClientState {
         self.linger.set(true);
     }
 
-    /// Whether the client sent invalid HTTP.
+    /// Whether the client has sent a request on this connection that could not be parsed as HTTP.
     pub(crate) fn was_malformed(&self) -> bool {
         self.malformed.get()
     }

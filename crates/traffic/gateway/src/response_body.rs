@@ -29,7 +29,8 @@ enum Inner {
     Http2(Incoming),
 }
 
-/// A response body streamed from the upstream connection.
+/// The body of a response that the gateway relays to its client while it is still reading the body from the upstream
+/// connection.
 struct StreamedResponse {
     connection: Option<Connection>,
     remaining: Remaining,

@@ -200,7 +200,8 @@ impl ThreadCounts {
     }
 }
 
-/// Triggers an immediate report to every control server.
+/// The sender of a signal that makes the gateway report its state to every control server at once, for example when a
+/// unit's requests have drained.
 pub(crate) type ReportTrigger = watch::Sender<()>;
 
 /// The gateway's request and connection counters, for all worker threads and units. Metrics and the reports to the

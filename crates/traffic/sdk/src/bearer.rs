@@ -20,7 +20,7 @@ const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// tokens. When the current generation is full, the older one is dropped.
 const GENERATION_BYTES_MAX: usize = 16 << 20;
 
-/// The claims of a verified access token.
+/// What a verified access token states about its holder: the subject, the granted scopes and any further JWT claims.
 #[derive(Debug, Deserialize)]
 pub struct Claims {
     /// The token's `sub` claim, which identifies the client or user that the token was issued to.

@@ -27,7 +27,7 @@ pub struct Options {
     pub identity: PathBuf,
 }
 
-/// Failure to start an instance.
+/// Why an instance of an application that uses the SDK could not start.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum StartError {
@@ -64,7 +64,8 @@ pub enum StartError {
     Client(#[from] reqwest::Error),
 }
 
-/// Loads the units file and the database credentials.
+/// Reads the database credentials, and the units file that tells the application how to connect to its units'
+/// databases. Returns the application's units.
 pub(crate) fn open_units(
     application: &str,
     units: &Path,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Product {
-    /// Bears no interest.
+    /// An account that bears no interest, so the auditor has no interest to recompute.
     Plain,
     /// A demand deposit with daily accrual.
     Deposit(Deposit),
@@ -24,9 +24,9 @@ pub enum Product {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deposit {
-    /// GL code of accrued interest payable.
+    /// The general ledger code of the interest that has accrued on the deposit, and that the bank has not yet paid.
     pub accrued: String,
-    /// GL code of overdraft interest receivable.
+    /// The general ledger code of the overdraft interest that has accrued, and that the customer has not yet paid.
     pub overdraft_accrued: String,
     /// Interest that had accrued in a legacy system when the account was imported, in minor units.
     #[serde(default)]
@@ -39,7 +39,8 @@ pub struct Deposit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DepositTerms {
-    /// Balance tiers, ascending from 0.
+    /// The interest rates by size of the balance, in ascending order of their lowest balance. The first tier starts at
+    /// 0.
     pub tiers: Vec<Tier>,
     /// If true, each band of the balance earns the rate of its own tier. If false, the whole balance earns the rate of
     /// the highest tier reached.
@@ -47,7 +48,7 @@ pub struct DepositTerms {
     /// Selects the date whose published rate applies to a day's balance: that day, the settlement day or the opening
     /// day.
     pub fixing: Fixing,
-    /// Day count convention.
+    /// The convention by which interest days and the length of the year are counted, such as Actual/360.
     pub days: DayCount,
     /// The months (1 to 12) in which interest is settled; empty if there is no periodic settlement.
     pub settles_in: Vec<i8>,
@@ -65,7 +66,8 @@ pub struct DepositTerms {
     pub overdraft: Option<RateRef>,
 }
 
-/// Treatment of the rounding remainder at settlement.
+/// Says whether the fraction of a minor unit that is left after rounding settled interest is carried into the next
+/// period or discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Remainder {
@@ -111,10 +113,10 @@ pub enum Fixing {
 /// Day count convention (2006 ISDA Definitions, section 4.16).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DayCount {
-    /// Actual/360 (paragraph e).
+    /// Actual/360 (paragraph e): interest counts the actual calendar days, and a year has 360 days.
     #[serde(rename = "ACT/360")]
     Act360,
-    /// Actual/365 Fixed (paragraph d).
+    /// Actual/365 Fixed (paragraph d): interest counts the actual calendar days, and every year has 365 days.
     #[serde(rename = "ACT/365F")]
     Act365F,
     /// 30/360, or bond basis (paragraph f): months have 30 days. An end date on the 31st counts as the 30th only if the
@@ -129,18 +131,22 @@ pub enum DayCount {
     Months,
 }
 
-/// A fixed-term or notice deposit, funded once.
+/// The terms from which the auditor recomputes the interest of a fixed-term or notice deposit. The customer pays into
+/// such a deposit only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimeDeposit {
-    /// GL code of accrued interest payable.
+    /// The general ledger code of the interest that has accrued on the time deposit, and that the bank has not yet
+    /// paid.
     pub accrued: String,
-    /// Contract rate, fixed at the start of a term or, for notice deposits, at withdrawal.
+    /// The contract's annual rate, as a percentage or as a reference to a posted rate. A posted rate is taken as of the
+    /// start of each term or, for a notice deposit, as of the withdrawal date.
     pub rate: RateRef,
     /// The demand deposit rate, which replaces the contract rate for a withdrawal that does not meet the contract's
     /// terms, such as an early one. The rate is taken as of the withdrawal date.
     pub current: RateRef,
-    /// Term; `None` for a notice deposit.
+    /// The length of a fixed-term deposit and its rules at maturity; `None` for a notice deposit, which has no fixed
+    /// term.
     pub term: Option<Term>,
     /// Notice period in days and minimum withdrawal; `None` for a fixed term.
     pub notice_terms: Option<(u16, i64)>,
@@ -167,13 +173,14 @@ pub struct DepositTakeover {
     pub accrued_minor: i64,
 }
 
-/// Term of a fixed-term deposit.
+/// The period for which a fixed-term deposit is placed, with the rules for counting its interest days and for its
+/// maturity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Term {
     /// Length in months.
     pub months: u16,
-    /// Day count convention.
+    /// The convention by which the term's interest days and the length of the year are counted.
     pub days: DayCount,
     /// Whether principal and interest roll over at maturity.
     pub renews: bool,
@@ -187,11 +194,11 @@ pub struct Term {
 pub struct NoticeRecord {
     /// The day on which the customer gave notice of the withdrawal.
     pub given: Date,
-    /// Notified withdrawal date.
+    /// The day on which the customer has announced to withdraw the money.
     pub withdraws: Date,
     /// The amount that the customer announced to withdraw, in minor units.
     pub minor: i64,
-    /// Cancellation, if any.
+    /// When the withdrawal notice was cancelled; `None` if it was not cancelled.
     pub cancelled: Option<NoticeCancellation>,
 }
 
@@ -207,7 +214,8 @@ pub struct NoticeCancellation {
 }
 
 impl NoticeCancellation {
-    /// A cancellation after all withdrawals of `day`.
+    /// Creates the cancellation of a withdrawal notice that takes effect at the end of `day`, after all withdrawals of
+    /// that day.
     pub const fn at_end_of(day: Date) -> Self {
         Self {
             on: day,
@@ -220,15 +228,16 @@ impl NoticeCancellation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Loan {
-    /// Original principal.
+    /// The principal that was originally lent, in minor units.
     pub principal_minor: i64,
     /// Initial annual rate, such as `4.35%`.
     pub rate: String,
     /// Floating-rate terms; `None` for a fixed rate.
     pub floating: Option<FloatingTerms>,
-    /// Amortization method.
+    /// How the repayment of the principal is spread over the instalments: equal instalments, equal principal, or all at
+    /// maturity.
     pub method: Method,
-    /// Day count of an instalment period.
+    /// The convention by which the interest days of each instalment period are counted.
     pub days: DayCount,
     /// Months between due dates.
     pub every_months: u16,
@@ -244,9 +253,10 @@ pub struct Loan {
     pub grace_days: u16,
     /// Business day convention for due dates; `None` means unadjusted.
     pub convention: Option<RollConvention>,
-    /// GL code of accrued interest receivable.
+    /// The general ledger code of the interest that has accrued on the loan, and that the borrower has not yet paid.
     pub accrued: String,
-    /// GL code of penalty interest receivable.
+    /// The general ledger code of the penalty interest that has accrued on overdue amounts, and that the borrower has
+    /// not yet paid.
     pub penalty_accrued: String,
     /// The general ledger code of the allowance for losses on the loan.
     pub allowance: String,
@@ -290,7 +300,7 @@ pub struct UnpaidInstalment {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingTerms {
-    /// Benchmark rate and spread.
+    /// The published benchmark rate and the spread that together give the loan's new rate at each annual repricing.
     pub rate: RateRef,
     /// Whether the loan reprices on 1 January rather than on its anniversary.
     pub at_new_year: bool,
@@ -301,9 +311,9 @@ pub struct FloatingTerms {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Revolving {
-    /// Annual rate, evaluated daily.
+    /// The annual interest rate on the drawn balance. Each day uses the value of the rate that applies on that day.
     pub rate: RateRef,
-    /// Day count convention.
+    /// The convention by which the credit line's interest days and the length of the year are counted.
     pub days: DayCount,
     /// The day of the month on which the bill is issued. In a shorter month, the last day is used.
     pub billed_on: i8,
@@ -313,7 +323,7 @@ pub struct Revolving {
     pub minimum_minor: i64,
 }
 
-/// A principal prepayment.
+/// The record of a repayment of loan principal ahead of the schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PrepaymentRecord {
@@ -325,7 +335,7 @@ pub struct PrepaymentRecord {
     pub shorter: bool,
 }
 
-/// Amortization method.
+/// How the repayment of a loan's principal is spread over its instalments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
@@ -333,7 +343,7 @@ pub enum Method {
     EqualInstalments,
     /// The borrower repays the same principal in every period, plus the interest on the remaining balance.
     EqualPrincipal,
-    /// All principal at maturity.
+    /// The borrower repays the whole principal with the last instalment. Earlier instalments contain only interest.
     Bullet,
 }
 

@@ -9,10 +9,12 @@ use crate::input::{DayCount, Loan, LoanTakeover, Method};
 /// Maximum instalments (100 years, monthly). Bounds the size of the annuity fraction.
 const PERIODS_MAX: u16 = 1_200;
 
-/// An instalment and its unpaid amounts.
+/// One instalment of the repayment schedule that the auditor recomputes, with the principal and interest that are still
+/// unpaid.
 pub(super) struct Row {
     pub(super) period: Period,
-    /// Due date after business-day adjustment.
+    /// The day on which the instalment must be paid: its contractual due date, moved to a business day if the loan's
+    /// terms say so.
     pub(super) payable: Date,
     /// Outstanding principal at the start of the period.
     pub(super) opening: i128,

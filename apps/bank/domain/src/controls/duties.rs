@@ -8,24 +8,24 @@ use crate::controls::limits::{Decision, MakerDenial, Role};
 /// determines which roles may request and approve the operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// Changing the documents, relations and states of customers.
+    /// The duty of officers who change a customer's identity documents, relations or state.
     Customers,
     /// Changing relations that let one party operate another customer's accounts.
     Mandates,
-    /// Account opening and non-monetary lifecycle transitions.
+    /// The duty of officers who open accounts, or change an account's lifecycle state without moving money.
     Accounts,
     /// Loan write-offs, and waivers of charges.
     WriteOffs,
-    /// Changing products and rates.
+    /// The duty of officers who change the bank's products and published rates.
     Catalog,
     /// Managing member credit unions, officers and officers' limits.
     Staff,
-    /// Ending the business day.
+    /// The duty of officers who end the open business day.
     BusinessDay,
 }
 
 impl Duty {
-    /// All variants, in documentation table order.
+    /// All duties, in the order in which the documentation's table lists them.
     pub const ALL: [Self; 7] = [
         Self::Customers,
         Self::Mandates,

@@ -61,7 +61,7 @@ pub struct Range {
     pub through: Option<AccountNumber>,
     /// The last processed account, after which the work continues; `None` if no account has been processed yet.
     pub cursor: Option<AccountNumber>,
-    /// Whether the range is complete.
+    /// Whether the end-of-day step has processed all accounts of this range.
     pub done: bool,
 }
 
@@ -84,9 +84,9 @@ pub struct SliceId {
 /// How far one batch (slice) of end-of-day processing got in its range of accounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SliceExtent {
-    /// Processed through this account; more may follow.
+    /// The batch processed the accounts up to and including this one. The range may have more accounts.
     Account(AccountNumber),
-    /// Reached the end of the range.
+    /// The batch reached the end of its range, so the range has no accounts left for this step.
     End,
 }
 
@@ -94,7 +94,7 @@ pub enum SliceExtent {
 /// only the trial balance remains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// No day is being closed.
+    /// No end-of-day processing is in progress: the unit has no earlier business day left to close.
     Open,
     /// The given end-of-day step is the next to run, but has not started.
     Due(Step),
@@ -121,11 +121,12 @@ pub struct UnitDay {
 struct Closing {
     /// Current or next step; `None` once all are complete.
     step: Option<Step>,
-    /// Ranges of the step; empty until it starts.
+    /// The ranges of account numbers into which the current step is divided, with their progress. The list is empty
+    /// until the step starts.
     ranges: Vec<Range>,
 }
 
-/// An invalid business-day transition.
+/// The reason why a unit's business day or its end-of-day processing cannot advance as requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DayError {
     /// The cut-off is refused because end-of-day processing of the previous day, the given date, has not finished.
@@ -142,10 +143,12 @@ pub enum DayError {
     /// The cut-off is refused because the given date is the last date that can be represented.
     #[error("there is no day after {0}")]
     EndOfCalendar(Date),
-    /// The transition is not allowed in this phase.
+    /// The requested change of the business day is not allowed in the given phase of end-of-day processing, which is
+    /// the unit's current phase.
     #[error("transition is not allowed in phase {0:?}")]
     WrongPhase(Phase),
-    /// Range boundaries are unordered or too many.
+    /// The account numbers that divide an end-of-day step into ranges are not strictly increasing, or form more than
+    /// `RANGES_MAX` ranges.
     #[error("range boundaries must be strictly increasing and form at most {RANGES_MAX} ranges")]
     InvalidRanges,
     /// The batch of accounts (slice) is not the next one of its range: another worker has already applied it, or it
@@ -169,7 +172,7 @@ impl UnitDay {
         }
     }
 
-    /// The current booking date.
+    /// Returns the open business day, which is the booking date of new postings.
     pub fn open(&self) -> Date {
         self.open
     }

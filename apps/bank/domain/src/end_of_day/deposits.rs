@@ -20,13 +20,14 @@ use crate::rules::{
     Accrual, Interest, InterestTerms, Opening, PostedRates, SettledInterest, Timeline,
 };
 
-/// Persisted end-of-day state of a deposit.
+/// What end-of-day processing stores about a demand deposit from one day to the next, such as its accrued interest and
+/// any overdraft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DepositState {
     /// Accrual since the last settlement; also records the processed days.
     pub accrual: Accrual,
-    /// Cumulative settled amounts.
+    /// The totals of the interest, tax and overdraft interest that have been settled with the customer so far.
     pub settled: Totals,
     /// The total interest posted to the general ledger for this deposit, in minor units: the settled amount plus the
     /// rounded current accrual.
@@ -50,20 +51,20 @@ pub struct Totals {
     pub overdraft_minor: i64,
 }
 
-/// End-of-day input for a deposit.
+/// The data about one demand deposit that end-of-day processing needs to accrue and settle the deposit's interest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DepositRow<'t> {
     /// The account. Closed accounts are excluded because [`close`] has settled them.
     pub account_ref: AccountRef,
     /// Currency.
     pub currency: Currency,
-    /// Opening date and term.
+    /// The account's opening date and its term in months, if it has one. The interest rate can depend on both.
     pub opening: Opening,
     /// Effective interest terms.
     pub terms: &'t InterestTerms,
     /// Sum of the entries with booking and value dates up to the day.
     pub balance_minor: i64,
-    /// Payout account, if interest is not capitalized.
+    /// The account to which settled interest is paid, if the interest is not added to the deposit itself.
     pub paid_to: Option<AccountRef>,
     /// Previous day's state; `None` on the first day.
     pub state: Option<DepositState>,
@@ -72,7 +73,8 @@ pub struct DepositRow<'t> {
     pub history: Option<History<'t>>,
 }
 
-/// Full account history, for recomputation.
+/// All movements and interest terms of a demand deposit, from which end-of-day processing can recompute the deposit's
+/// interest from the start.
 #[derive(Debug, Clone, PartialEq)]
 pub struct History<'t> {
     /// All entries booked through the day, except settled interest and its tax.

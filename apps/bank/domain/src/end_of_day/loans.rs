@@ -45,15 +45,16 @@ use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for
 /// The risk tables, holiday calendar and published rates that end-of-day processing of loans needs.
 #[derive(Debug, Clone, Copy)]
 pub struct LoanParameters<'a> {
-    /// Risk tables effective on the closing day.
+    /// The parameters for loans' risk classes and loss allowances that apply on the day that is being closed.
     pub risk: &'a RiskTables,
-    /// Holiday calendar effective on the next day.
+    /// The calendar of business days that applies on the day after the day that is being closed.
     pub holidays: &'a BusinessDays,
     /// The published interest rates, from which the rates of floating-rate loans and revolving credit are taken.
     pub rates: &'a PostedRates,
 }
 
-/// End-of-day input for a loan.
+/// The data about one loan that end-of-day processing needs, such as its contract terms and its state after the
+/// previous day.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoanRow {
     /// The loan's own account, with its booking entity and product class.

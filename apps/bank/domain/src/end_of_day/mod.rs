@@ -44,7 +44,8 @@ pub struct SliceError {
     pub cause: ProcessingError,
 }
 
-/// Errors from processing one account.
+/// The reason why the processing of one deposit or loan has failed or was refused, at end of day or in an operation
+/// such as a prepayment.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessingError {
     /// A calculation rule, such as one for interest or a repayment schedule, could not be applied to the account.
@@ -61,7 +62,7 @@ pub enum ProcessingError {
         /// The first day that end-of-day processing has not yet processed for the account.
         until: Date,
     },
-    /// The movement history does not match the balance.
+    /// The account's history of movements and settled interest does not add up to its stored balance.
     #[error("movements total {movements_minor} minor units, but the balance is {balance_minor}")]
     BalanceMismatch {
         /// The balance that results from the account's history of movements and settled interest, in minor units.
@@ -89,22 +90,24 @@ pub enum ProcessingError {
     /// payments.
     #[error("only a loan classified as loss can be written off")]
     NotLoss,
-    /// The product has no prepayment terms.
+    /// An early repayment is refused, because the loan's product does not allow one.
     #[error("the product does not allow early repayment")]
     NoPrepayment,
-    /// A waiver exceeds the charges.
+    /// The amount to waive is larger than the part of the charge that can be waived.
     #[error("at most {max_minor} minor units of this charge can be waived")]
     WaiverTooLarge {
         /// The largest possible waiver, in minor units.
         max_minor: i64,
     },
-    /// The product type does not match the account.
+    /// The account's product or state is of the wrong type for the operation, such as a term loan where revolving
+    /// credit is required.
     #[error("the product type does not match the account")]
     ProductMismatch,
     /// Interest is not capitalized and there is no payout account.
     #[error("interest is not capitalized and the account has no payout account")]
     NoPayee,
-    /// The linked account belongs to another member.
+    /// The account that receives a deposit's interest, or from which a loan is repaid, belongs to a different member
+    /// credit union than the deposit or loan.
     #[error("interest and repayment accounts must belong to the same member")]
     OtherMember,
     /// An amount overflows.

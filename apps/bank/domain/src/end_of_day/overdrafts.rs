@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Overdraft {
-    /// First of the consecutive overdrawn days.
+    /// The first day of the current, unbroken period in which the account has been overdrawn.
     pub since: Date,
     /// The overdraft's risk class, determined by how many days the account has been overdrawn.
     pub class: RiskClass,

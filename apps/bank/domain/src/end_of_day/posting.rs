@@ -19,34 +19,37 @@ pub enum PostingKind {
     DepositAccrual,
     /// Interest payment to one account.
     Interest,
-    /// Withholding tax.
+    /// A posting that withholds tax from the interest that is paid to a customer.
     InterestTax,
     /// Payout of time deposit principal to its funding account.
     TimeDepositPaid,
     /// Loan repayment from the borrower's deposit.
     Repayment,
-    /// Aggregated loan interest accrual.
+    /// A posting that books the interest that has accrued on a batch of loans, as totals rather than per loan.
     LoanAccrual,
-    /// Aggregated penalty interest accrual.
+    /// A posting that books the penalty interest that has accrued on a batch of overdue loans, as totals rather than
+    /// per loan.
     PenaltyAccrual,
-    /// Aggregated change in the loss allowance.
+    /// A posting that raises or lowers the allowance for credit losses, as totals for a batch of accounts.
     Provision,
-    /// Loan write-off.
+    /// A posting that writes off a loan, by charging its principal against the loss allowance.
     WriteOff,
     /// Transaction fee.
     Fee,
-    /// Account opening fee, posted as a receivable.
+    /// A posting that books the fee for opening an account as an amount that the customer owes, to be collected later.
     OpeningFee,
-    /// Monthly maintenance fee, posted as a receivable.
+    /// A posting that books an account's monthly maintenance fee as an amount that the customer owes, to be collected
+    /// later.
     MonthFee,
     /// The collection from an account of an amount that the customer owes the bank, such as an unpaid fee.
     Collection,
-    /// Credit of a waived charge.
+    /// A posting that credits a waived fee, or waived overdraft interest, to the customer's account.
     Waiver,
 }
 
 impl PostingKind {
-    /// Name used in idempotency keys.
+    /// Returns the name of this kind of posting, such as `deposit-accrual`, as it appears in the posting's idempotency
+    /// key.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::DepositAccrual => "deposit-accrual",
@@ -100,7 +103,7 @@ impl fmt::Display for PostingKey {
     }
 }
 
-/// A line of a posting.
+/// One debit or one credit of an end-of-day posting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// Customer account; `None` for internal accounts.
@@ -124,14 +127,16 @@ pub struct Posting {
     pub lines: Vec<Line>,
 }
 
-/// A customer account with its general ledger attributes.
+/// A customer's account number, with the branch and the product class that determine where its entries are booked in
+/// the general ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountRef {
     /// Account number.
     pub account: AccountNumber,
     /// Booking entity (member and branch).
     pub entity: BookingEntity,
-    /// Product class for GL mapping.
+    /// The class of the account's product, such as `personal-current`, which selects the general ledger codes for the
+    /// account's entries.
     pub product: ProductClass,
 }
 
@@ -160,7 +165,8 @@ impl<'a> Leg<'a> {
 pub struct PostingRules<'a> {
     /// Chart of accounts.
     pub chart: &'a Chart,
-    /// Mapping of events to GL codes.
+    /// The table that gives the general ledger codes to debit and to credit for each business event, such as a cash
+    /// deposit.
     pub mapping: &'a Mapping,
 }
 
@@ -272,7 +278,8 @@ impl AccrualKind {
     }
 }
 
-/// Aggregates per-account accruals into general ledger totals.
+/// Sums the accruals of many accounts by kind, booking entity, product class and currency, so that the general ledger
+/// gets totals instead of one posting per account.
 #[derive(Debug, Default)]
 pub(crate) struct AccrualTotals(
     BTreeMap<(AccrualKind, BookingEntity, ProductClass, Currency), i128>,

@@ -27,18 +27,19 @@ pub struct Debtor {
     pub account_ref: AccountRef,
     /// Currency.
     pub currency: Currency,
-    /// Outstanding receivables, oldest first.
+    /// The amounts that the account's holder still owes the bank, such as unpaid fees, oldest first.
     pub items: Vec<OpenItem>,
-    /// Funds available for collection.
+    /// The funds in the account that the bank may take to pay what the holder owes, in minor units.
     pub available_minor: i64,
 }
 
 /// The dates and idempotency keys for the postings that collect what a customer owes the bank, such as unpaid fees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CollectionRun {
-    /// Day used in idempotency keys.
+    /// The day that becomes part of each collection posting's idempotency key, which prevents the posting from being
+    /// booked twice.
     pub day: Date,
-    /// Booking and value date.
+    /// The booking date of the collection postings, which is also their value date.
     pub booked_on: Date,
     /// The `part` of the first posting's idempotency key: 0 at end of day, or
     /// [`crate::end_of_day::posting::INTRADAY_PART`] during the day.

@@ -34,12 +34,12 @@ use crate::rules::{PostedRates, Rate, RateSource, RuleError};
 pub enum Holding {
     /// A fixed-term deposit.
     FixedTerm {
-        /// The current term.
+        /// The principal, start date, length and rate of the term that is now running.
         deposit: FixedDeposit,
         /// If true, the deposit is renewed at maturity. Otherwise the deposit is paid out.
         renews: bool,
     },
-    /// A notice deposit.
+    /// A deposit without a fixed term, from which the customer withdraws after giving advance notice.
     Notice {
         /// The principal and terms of the notice deposit.
         deposit: NoticeDeposit,
@@ -48,18 +48,20 @@ pub enum Holding {
     },
 }
 
-/// A time deposit.
+/// A fixed-term or notice deposit, with the product terms and the payout account that are needed to accrue its interest
+/// and to pay it out.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimeDeposit<'t> {
-    /// The account.
+    /// The time deposit's own account, with its branch and product class.
     pub account_ref: AccountRef,
     /// What the customer currently holds: the principal, with its running term or its withdrawal notices.
     pub holding: Holding,
-    /// Product terms effective on the day.
+    /// The type and the terms of the deposit's product, as they apply on the day that is being processed.
     pub kind: &'t ProductKind,
-    /// Product terms effective on the previous day.
+    /// The type and the terms of the deposit's product, as they applied on the day before the day that is being
+    /// processed.
     pub kind_before: &'t ProductKind,
-    /// Funding and payout account.
+    /// The customer's account from which the time deposit was funded, and to which it is paid out.
     pub paid_to: AccountRef,
 }
 
@@ -83,7 +85,7 @@ pub struct Withdrawal {
     pub interest_minor: i64,
     /// The tax that is withheld from the withdrawal's interest, in minor units.
     pub tax_minor: i64,
-    /// Remaining holding; `None` after a full withdrawal.
+    /// What is left of the time deposit after the withdrawal; `None` if the customer has withdrawn everything.
     pub remaining: Option<Holding>,
     /// Postings to book. Their keys are not unique across withdrawals on the same day.
     pub postings: Vec<Posting>,
@@ -660,7 +662,8 @@ type MaturityOutcome = (Option<Holding>, Vec<Posting>);
 
 /// The interest, tax and dates from which the postings of a time deposit's maturity or withdrawal are built.
 struct Payout {
-    /// Day used in idempotency keys.
+    /// The day that becomes part of each payout posting's idempotency key, which prevents the posting from being booked
+    /// twice.
     key_day: Date,
     /// Booking date.
     on: Date,

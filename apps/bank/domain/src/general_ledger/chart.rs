@@ -7,7 +7,8 @@ use serde::Deserialize;
 
 /// Digits of a header account, as defined by the accounting standard.
 const HEADING_DIGITS: usize = 4;
-/// Digits of a postable account.
+/// The number of digits in the code of a general ledger account that accepts postings. A header account has a shorter
+/// code.
 const POSTING_DIGITS: usize = 6;
 /// Maximum number of accounts in a chart.
 pub const ACCOUNTS_MAX: usize = 10_000;
@@ -123,23 +124,26 @@ impl NormalBalance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Purpose {
-    /// Teller cash.
+    /// The general ledger account for the cash that tellers hold.
     Cash,
     /// Funds that cannot yet be credited to their destination.
     Suspense,
-    /// Cross-unit transfers in transit.
+    /// The general ledger account that holds a transfer between two units while the money is in transit.
     InTransit,
     /// The account for what the branches of one member credit union owe each other.
     Interbranch,
     /// The account for what member credit unions owe each other through the clearing centre.
     Intermember,
-    /// Payment system clearing.
+    /// The general ledger account through which payments to and from other banks pass while the payment system clears
+    /// them.
     Clearing,
     /// Settlement account at the central bank.
     Nostro,
-    /// A member's settlement account at the clearing centre.
+    /// The general ledger account for the funds that a member credit union keeps at the group's clearing centre, to
+    /// settle with other members.
     WithCentre,
-    /// Members' settlement deposits, in the centre's ledger.
+    /// The clearing centre's general ledger account for the settlement funds that the member credit unions keep with
+    /// the centre.
     OfMembers,
     /// The income account for the fees that customers pay for payments.
     FeeIncome,
@@ -153,7 +157,8 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Parses an internal account name, such as `in_transit`.
+    /// Returns the purpose that the name of an internal account, such as `in_transit`, stands for; `None` for an
+    /// unknown name.
     pub fn from_name(word: &str) -> Option<Self> {
         serde_json::from_value(word.replace('_', "-").into()).ok()
     }
@@ -176,17 +181,17 @@ impl Purpose {
     ];
 }
 
-/// An account of the chart.
+/// One general ledger account in the chart of accounts, with its code, class and names.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
     /// GL code.
     pub code: Code,
-    /// Account class.
+    /// The class of the general ledger account, such as asset, liability or equity.
     pub class: Class,
     /// The side, debit or credit, on which the account's balance is normally expected.
     pub normal: NormalBalance,
-    /// Chinese name, as in the standard.
+    /// The Chinese name of the general ledger account, as the accounting standard gives it.
     pub name: String,
     /// English name.
     pub english: String,
@@ -221,13 +226,14 @@ pub enum ChartError {
     /// A six-digit account (the first code) lacks its four-digit header account (the second code) in the chart.
     #[error("account {0} has no header account {1}")]
     NoParent(Code, Code),
-    /// A header account has no postable accounts.
+    /// The header account with this four-digit code has no six-digit accounts beneath it, which would take its
+    /// postings.
     #[error("header account {0} has no postable accounts")]
     NoChild(Code),
     /// The class conflicts with the first digit or the header account.
     #[error("the class of {0} conflicts with its first digit or header account")]
     Class(Code),
-    /// The normal balance differs from the header account's.
+    /// The account with this code has a different normal side (debit or credit) than the header account that groups it.
     #[error("the normal balance of {0} differs from its header account's")]
     Normal(Code),
     /// The account with this code has a blank Chinese or English name.
@@ -324,7 +330,8 @@ impl Chart {
         }
     }
 
-    /// Looks up a postable or header account.
+    /// Returns the general ledger account with this code, whether it accepts postings or is a header account that only
+    /// groups others.
     pub fn get(&self, code: Code) -> Option<&Account> {
         self.accounts.get(&code)
     }

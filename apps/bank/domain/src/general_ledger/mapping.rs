@@ -21,13 +21,13 @@ pub enum Event {
     CashDeposit,
     /// Cash withdrawal.
     CashWithdrawal,
-    /// Transfer within a branch.
+    /// Money moves between two customer accounts of the same branch.
     Transfer,
-    /// Daily deposit interest accrual.
+    /// A day's interest on a deposit is booked as an expense, and as interest that the bank owes.
     DepositInterestAccrued,
-    /// Deposit interest payment.
+    /// Accrued deposit interest is credited to the customer's account.
     DepositInterestSettled,
-    /// Daily overdraft interest accrual.
+    /// A day's interest on an overdraft is booked as income, and as interest that the customer owes.
     OverdraftInterestAccrued,
     /// Overdraft interest debited from a deposit.
     OverdraftInterestSettled,
@@ -35,25 +35,27 @@ pub enum Event {
     InterestTaxWithheld,
     /// Fee debited from an account.
     FeeTaken,
-    /// Scheduled fee posted as a receivable.
+    /// A scheduled fee is booked as income and as an amount that the customer owes, without debiting the customer's
+    /// account yet.
     FeeDue,
-    /// Receivable collected from an account.
+    /// An amount that the customer owes the bank, such as an unpaid fee, is debited from the customer's account.
     ReceivableCollected,
-    /// Loan disbursement into a deposit.
+    /// A loan's principal is paid out into the borrower's deposit account.
     LoanDisbursed,
     /// Principal repayment from a deposit.
     LoanRepaid,
-    /// Daily loan interest accrual.
+    /// A day's interest on a loan is booked as income, and as interest that the borrower owes.
     LoanInterestAccrued,
     /// Loan interest payment from a deposit.
     LoanInterestPaid,
-    /// Daily penalty interest accrual.
+    /// A day's penalty interest on a loan's overdue amounts is booked as income, and as interest that the borrower
+    /// owes.
     PenaltyAccrued,
     /// Penalty interest payment from a deposit.
     PenaltyPaid,
-    /// Increase in the loss allowance.
+    /// The allowance for credit losses is raised, and the increase is booked as an expense.
     LoanImpaired,
-    /// Loan write-off.
+    /// A loan's principal is removed from the balance sheet, and charged against the loss allowance.
     LoanWrittenOff,
     /// Recovery of written-off principal from a deposit, which reverses the impairment loss.
     PrincipalRecovered,
@@ -81,13 +83,13 @@ pub enum Event {
     PaymentSent,
     /// A payment from another bank arrives through a payment system.
     PaymentReceived,
-    /// Inbound payment posted to suspense.
+    /// A payment from another bank cannot be credited to a customer's account, and is held in the suspense account.
     PaymentUnassigned,
     /// Funds that were kept in the suspense account are credited to a customer's account.
     SuspenseAssigned,
-    /// Account became dormant.
+    /// An inactive account becomes dormant, and its balance moves to the general ledger code for dormant accounts.
     FellDormant,
-    /// Dormant account was reactivated.
+    /// A dormant account is reactivated, and its balance moves back to the general ledger code of its product class.
     Revived,
 }
 
@@ -174,7 +176,8 @@ impl TryFrom<String> for Leg {
     }
 }
 
-/// GL codes of a product class.
+/// The general ledger codes of one product class: for its principal, its accrued interest, and its interest income or
+/// expense.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Product {
@@ -208,7 +211,7 @@ pub struct BookingEntity {
     pub branch: BranchId,
 }
 
-/// A line of the general ledger.
+/// One debit or one credit to a general ledger account of a booking entity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Booking entity (member and branch).
@@ -221,7 +224,8 @@ pub struct Entry {
     pub amount: Money,
 }
 
-/// Errors from loading or applying a mapping.
+/// The reason why the mapping from business events to general ledger codes cannot be loaded, or cannot produce the
+/// entries for an event.
 #[derive(Debug, thiserror::Error)]
 pub enum MappingError {
     /// The JSON text of the general ledger mapping could not be parsed.
@@ -231,16 +235,16 @@ pub enum MappingError {
     /// class than the standard code.
     #[error("GL code {0} is not a valid postable account for this mapping")]
     Code(Code),
-    /// An event is missing or duplicated.
+    /// The mapping does not define the general ledger codes of this business event, or defines them more than once.
     #[error("event {0:?} must be in the mapping exactly once")]
     Event(Event),
-    /// Duplicate product class.
+    /// The mapping lists the general ledger codes of this product class more than once.
     #[error("duplicate product class {0:?}")]
     DuplicateProduct(ProductClass),
     /// The mapping defines the same account as both the debit side and the credit side of this event.
     #[error("event {0:?} has the same account on both sides")]
     SameSides(Event),
-    /// Unknown product class.
+    /// The mapping has no general ledger codes for this product class.
     #[error("unknown product class {0:?}")]
     UnknownProduct(ProductClass),
     /// The event involves a second account, as a transfer does, but that account's product class was not given.

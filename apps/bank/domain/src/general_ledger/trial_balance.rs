@@ -33,7 +33,8 @@ impl Turnover {
 pub struct Centre {
     /// The member that holds the other members' settlement accounts.
     pub member: MemberId,
-    /// Branch ID of every member's clearing desk.
+    /// The branch ID of the clearing desk, the branch through which a member credit union's other branches clear. The
+    /// ID is the same in every member.
     pub desk: BranchId,
 }
 
@@ -47,7 +48,8 @@ impl Centre {
         }
     }
 
-    /// Returns the centre's own clearing desk.
+    /// Returns the booking entity in which the clearing centre books its side of settlements: the clearing desk of the
+    /// member that acts as the centre.
     pub fn entity(&self) -> BookingEntity {
         self.desk(&self.member)
     }
@@ -60,14 +62,14 @@ pub enum TrialError {
     /// The entry's general ledger code is a header account, or is not in the chart of accounts.
     #[error("entry of member {}, branch {} uses non-postable GL code {code}", entity.member, entity.branch)]
     Code {
-        /// Booking entity (member and branch).
+        /// The member credit union and the branch of the rejected entry.
         entity: BookingEntity,
         code: Code,
     },
     /// The amount is not positive.
     #[error("entry of member {}, branch {} on {code} has a non-positive amount", entity.member, entity.branch)]
     Amount {
-        /// Booking entity (member and branch).
+        /// The member credit union and the branch of the entry whose amount is not positive.
         entity: BookingEntity,
         code: Code,
     },
@@ -81,7 +83,7 @@ pub struct Imbalance {
     pub entity: BookingEntity,
     /// Currency.
     pub currency: Currency,
-    /// Debits less credits.
+    /// The total debits minus the total credits of the booking entity in this currency, in minor units.
     pub difference_minor: i128,
 }
 
@@ -94,7 +96,7 @@ pub struct AbnormalBalance {
     pub currency: Currency,
     /// GL code.
     pub code: Code,
-    /// Balance, positive for debit.
+    /// The abnormal balance in minor units: positive for a debit balance, negative for a credit balance.
     pub balance_minor: i128,
 }
 
@@ -231,7 +233,8 @@ impl TrialBalance {
             .collect()
     }
 
-    /// Returns the balances opposite to their normal side.
+    /// Returns the general ledger balances that are on the wrong side for their account, such as a debit balance on an
+    /// account for customers' deposits.
     pub fn abnormal_balances(&self, chart: &Chart) -> Vec<AbnormalBalance> {
         let abnormal = self.lines().filter(|(_, _, code, turnover)| {
             chart

@@ -7,7 +7,7 @@ use crate::money::{Currency, Money};
 /// Maximum entries per voucher.
 pub const ENTRIES_MAX: usize = 100;
 
-/// Voucher validation errors.
+/// The reason why a voucher, a manual posting to the general ledger, is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum VoucherError {
@@ -23,7 +23,7 @@ pub enum VoucherError {
     /// The voucher has entries in these two currencies, but may use only one.
     #[error("the voucher mixes {0} and {1}; submit one voucher per currency")]
     Currencies(Currency, Currency),
-    /// Debits and credits differ.
+    /// The voucher's total debits and total credits differ by the given amount.
     #[error("debits and credits differ by {0}")]
     Unbalanced(Money),
     /// The general ledger code is a header account or is not in the chart, so it accepts no postings.
@@ -33,7 +33,8 @@ pub enum VoucherError {
     #[error("{code} ({name}) is the control account for {subledger} and cannot be posted manually")]
     ControlAccount {
         code: Code,
-        /// The English name of the control account.
+        /// The English name of the control account: the general ledger account that holds a subledger's total, and so
+        /// rejects the manual posting.
         name: String,
         /// The name of the subledger whose total the control account holds.
         subledger: String,

@@ -13,7 +13,7 @@ const CHINA_MINUTES: i16 = 8 * 60;
 /// An `ISODateTime` with an optional UTC offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IsoDateTime {
-    /// Date and time as written.
+    /// The date and the time of day as the message gives them, without applying the UTC offset.
     pub civil: DateTime,
     /// UTC offset in minutes, if specified.
     pub offset_minutes: Option<i16>,

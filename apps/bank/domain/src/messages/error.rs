@@ -20,12 +20,13 @@ macro_rules! fault_codes {
             /// Every code, for documentation and tests.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The code as it appears in responses.
+            /// Returns the error code as it appears in responses, such as `xml.malformed`.
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
 
-            /// The ISO 20022 status reason (`ExternalStatusReason1Code`).
+            /// Returns the ISO 20022 reason code (`ExternalStatusReason1Code`) with which a status report rejects a
+            /// message for this error, such as `FF01`.
             pub fn reason(self) -> &'static str {
                 match self { $(Self::$name => $reason,)* }
             }
@@ -45,9 +46,9 @@ fault_codes! {
     XmlEncoding = "xml.encoding", "FF01", "declare the encoding that the message has, such as UTF-8 or GB18030";
     /// The XML has a document type declaration (DTD) or a custom entity.
     XmlForbidden = "xml.forbidden", "FF01", "remove DTDs and custom entities";
-    /// The size, element or depth limit is exceeded.
+    /// The XML message exceeds the limit on its size in bytes, its number of elements or its nesting depth.
     XmlTooLarge = "xml.too_large", "FF01", "split the message";
-    /// Wrong message type for the endpoint.
+    /// The message is of a type or a version that this endpoint does not accept.
     MessageUnexpected = "message.unexpected", "FF01", "send a supported message type and version";
     /// A required element is missing.
     ElementMissing = "element.missing", "FF01", "add the element";
@@ -57,9 +58,9 @@ fault_codes! {
     ElementUnknown = "element.unknown", "FF01", "remove the element, or spell it as the schema does";
     /// The element is out of schema order.
     ElementMisplaced = "element.misplaced", "FF01", "put the elements into the schema's order";
-    /// The element exceeds its maximum occurrences.
+    /// An XML element occurs more often than the message's schema allows.
     ElementRepeated = "element.repeated", "FF01", "send the element once, or as often as the schema allows";
-    /// The element is valid but unsupported.
+    /// An XML element is valid under ISO 20022, but this bank does not support it. The ISO 20022 reason code is `AG03`.
     ElementUnsupported = "element.unsupported", "AG03", "remove the element, or submit the payment at a branch";
     /// An element that should have child elements has text, or an element that should have a value has child elements.
     ElementContent = "element.content", "FF01", "match the element's content type in the schema";
@@ -75,25 +76,26 @@ fault_codes! {
     ValuePattern = "value.pattern", "FF01", "use the format defined by the schema";
     /// An element's value is not one of the codes that the schema allows for it.
     ValueCode = "value.code", "FF01", "use a code from the code set";
-    /// Invalid date or time.
+    /// An element of a message does not contain a valid date or time.
     ValueDate = "value.date", "DT01", "use a valid date, such as 2026-11-23 or 2026-11-23T09:30:00+08:00";
-    /// Malformed number.
+    /// An element of a message does not contain a number in the form that the schema requires.
     ValueNumber = "value.number", "FF01", "use digits with an optional decimal point";
     /// An account number whose check digits are wrong.
     AccountCheckDigits = "account.check_digits", "AC01", "verify the account number and its check digits";
     /// An identifier of a bank or company whose form or check digits are wrong.
     AgentIdentifier = "agent.identifier", "RC01", "check the bank's identifier";
-    /// Unsupported currency.
+    /// A currency code in a message is malformed, or names a currency that the bank does not support. The ISO 20022
+    /// reason code is `AM03`.
     CurrencyUnknown = "amount.currency_unknown", "AM03", "use a supported ISO 4217 currency";
-    /// More decimals than the currency has.
+    /// An amount in a message has more decimal places than its currency, such as 1.10 JPY.
     AmountDecimals = "amount.decimals", "AM12", "use at most the currency's decimal places";
     /// A payment's amount is zero, but must be positive.
     AmountZero = "amount.zero", "AM01", "use a positive amount";
-    /// The amount is out of range.
+    /// An amount in a message is outside the range that the bank accepts. The ISO 20022 reason code is `AM12`.
     AmountRange = "amount.out_of_range", "AM12", "split the payment";
-    /// Mixed currencies where one is required.
+    /// A message uses several currencies where it must use only one. The ISO 20022 reason code is `AM11`.
     CurrencyMixed = "amount.currency_mixed", "AM11", "send one message per currency";
-    /// The transaction count differs from the declared one.
+    /// The number of transfers that a message declares in `NbOfTxs` differs from the number that it contains.
     CountMismatch = "count.mismatch", "AM18", "correct NbOfTxs, or send the transfers that are missing";
     /// The total computed from the message's amounts differs from the sum that the message declares.
     SumMismatch = "sum.mismatch", "AM10", "correct the control sum, or the amounts";
@@ -101,12 +103,12 @@ fault_codes! {
     IdentifierDuplicate = "identifier.duplicate", "AM05", "give each new file and transfer its own identifier";
     /// The requested execution date is before the current business day.
     DatePast = "date.past", "DT01", "request execution today or later";
-    /// The date is too far in the future.
+    /// A date in a message, such as a payment's execution date, is further in the future than the bank accepts.
     DateTooFar = "date.too_far", "DT01", "submit the payment closer to its execution date";
     /// The message combines elements in a way that ISO 20022 forbids, such as a value that is set both in the group
     /// header and in a transfer.
     RuleBroken = "rule.broken", "CH17", "resolve the conflict described in the detail";
-    /// Statement balances and entries do not reconcile.
+    /// In an account statement, the opening balance plus the entries does not equal the closing balance.
     StatementUnbalanced = "statement.unbalanced", "NARR", "correct the entries or the balances";
 }
 
@@ -132,13 +134,14 @@ pub enum Scope {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {code}: {detail}; {}", code.remedy())]
 pub struct MessageError {
-    /// `XPath` without namespaces, such as `/Document/CstmrCdtTrfInitn/PmtInf[2]/CdtTrfTxInf[17]/Amt`.
+    /// The location of the error in the message, as an `XPath` without namespaces, such as
+    /// `/Document/CstmrCdtTrfInitn/PmtInf[2]/CdtTrfTxInf[17]/Amt`.
     pub path: String,
     /// The stable code of the error, which also determines the ISO 20022 reason code and the suggested fix.
     pub code: MessageErrorCode,
     /// Human-readable description.
     pub detail: String,
-    /// The rejected part of the message.
+    /// How much of the message the error rejects: the whole message, one payment instruction, or one transfer.
     pub scope: Scope,
 }
 
@@ -172,7 +175,7 @@ impl MessageErrors {
         &self.listed
     }
 
-    /// Number of errors counted but not listed.
+    /// Returns the number of validation errors that were found but left out of the list, because the list was full.
     pub fn omitted(&self) -> usize {
         self.omitted
     }

@@ -41,7 +41,7 @@ pub struct DateWindow {
 }
 
 impl DateWindow {
-    /// Default future-dating limit: one year.
+    /// The default limit on how far in the future a payment's execution date may be: 366 days, or one year.
     pub const DAYS_AHEAD: i32 = 366;
 
     /// Creates the range of accepted payment dates for `business_day`, with the default limit of [`Self::DAYS_AHEAD`]

@@ -7,7 +7,8 @@ use crate::messages::xml::Element;
 
 /// The length of a date in the form `YYYY-MM-DD`, after which a time zone may follow.
 const DATE_CHARS: usize = 10;
-/// Digits of a second's fraction that are kept.
+/// The number of decimal places of a second that are kept when a time in a message is normalized. Further digits are
+/// cut off.
 const FRACTION_DIGITS_MAX: usize = 9;
 
 /// Renames the XML elements of a message in the 2009 release of ISO 20022 to their names in the 2019 release, in place,

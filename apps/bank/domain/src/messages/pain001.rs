@@ -22,7 +22,8 @@ use crate::money::Money;
 
 /// The XML namespace that identifies a `pain.001.001.09` message, a customer's payment file.
 pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.09";
-/// Message name, as quoted in status reports.
+/// The ISO 20022 name and version of the message in which a customer orders payments, by which a status report refers
+/// to such a message.
 pub const NAME: &str = "pain.001.001.09";
 /// The namespace of the 2009 release, which is read but not written.
 const NAMESPACE_2009: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.03";
@@ -119,7 +120,7 @@ const PAYMENT_ID: Content = Content::Sequence(&[
 /// Identifiers that must be unique within one message, because the status report refers to transfers by them.
 const UNIQUE: &[&str] = &["InstrId", "EndToEndId", "UETR"];
 
-/// Requested execution date or time.
+/// The date, or the date and time, at which the customer wants the bank to execute a batch of transfers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Execution {
     /// The customer asks the bank to execute the payments on this date.
@@ -143,9 +144,11 @@ impl Execution {
 pub struct Transfer {
     /// The ID that the sender gave the transfer for use between the sender and this bank (`InstrId`).
     pub instruction_id: Option<String>,
-    /// End-to-end ID, assigned by the customer.
+    /// The reference that the paying customer gave to the payment, and that every bank passes on unchanged
+    /// (`EndToEndId`).
     pub end_to_end_id: String,
-    /// Unique end-to-end transaction reference (UUID v4).
+    /// The unique end-to-end transaction reference (UETR): a UUID v4 that identifies the payment at every bank that
+    /// handles it.
     pub uetr: Option<String>,
     /// The transfer's priority, service level and category. If set, it overrides the payment type of the transfer's
     /// batch.
@@ -173,14 +176,14 @@ pub struct Transfer {
     pub remittance: Remittance,
 }
 
-/// Transfers from one account on one day: `PmtInf`.
+/// A batch of transfers in a `pain.001` message that are paid from one account on one day (`PmtInf`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
     /// The ID that the sender gave this batch of transfers, unique within the message (`PmtInfId`).
     pub id: String,
     /// Whether a single debit entry is requested for the batch.
     pub batch_booking: Option<bool>,
-    /// Payment type of all transfers.
+    /// The priority, service level and category that apply to all transfers of the batch (`PmtTpInf`).
     pub payment_type: Option<PaymentType>,
     /// Requested execution date.
     pub execution: Execution,
@@ -188,7 +191,7 @@ pub struct Instruction {
     pub debtor: Party,
     /// The account from which all transfers of the batch are paid (`DbtrAcct`).
     pub debtor_account: Account,
-    /// Debtor agent: this bank.
+    /// The bank that keeps the paying account (the debtor agent), which is this bank.
     pub debtor_agent: Agent,
     /// The party on whose behalf the debtor pays, if any.
     pub ultimate_debtor: Option<Party>,
@@ -203,7 +206,7 @@ pub struct Instruction {
 /// A rejected transfer, with the identifiers that could be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejectedTransfer {
-    /// Index in the instruction, from 0.
+    /// The position of the rejected transfer within its payment instruction (`PmtInf`), counted from 0.
     pub index: usize,
     /// The transfer's instruction ID (`InstrId`), if present.
     pub instruction_id: Option<String>,
@@ -236,9 +239,11 @@ pub struct Initiation {
     pub created: IsoDateTime,
     /// The party that sends the payment file, which may act for the debtors (`InitgPty`).
     pub initiating_party: Party,
-    /// Valid instructions, which may contain rejected transfers.
+    /// The payment instructions (batches of transfers) that passed validation. Single transfers within them may still
+    /// be rejected.
     pub instructions: Vec<Instruction>,
-    /// Rejected instructions.
+    /// The payment instructions (batches of transfers) that failed validation, and are rejected with all their
+    /// transfers.
     pub rejected: Vec<RejectedInstruction>,
 }
 
@@ -460,7 +465,8 @@ fn transfer(element: &Element) -> Result<Transfer, MessageError> {
     })
 }
 
-/// Serializes the valid transfers with counts and control sums. Applies all validation except date checks.
+/// Serializes the transfers as a `pain.001` message, with their counts and control sums. The whole message is rejected
+/// if any part is invalid. Applies all validation except date checks.
 pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
     let amounts = |instruction: &Instruction| {
         instruction

@@ -26,13 +26,14 @@ pub enum Content {
         /// Whether zero is allowed: true for balances, false for payments.
         zero: bool,
     },
-    /// Accepted with any content, and not interpreted.
+    /// The element may contain anything. The bank accepts it without validating or reading its content.
     Ignored,
     /// The element is valid in ISO 20022, but the bank rejects it with the error `element.unsupported`.
     Unsupported,
 }
 
-/// An element declaration in a sequence or choice.
+/// The schema's rule for one child element of an XML message: its name, how often it may occur, and what it may
+/// contain.
 #[derive(Debug, Clone, Copy)]
 pub struct ElementDecl {
     /// The XML element's name, without a namespace prefix.
@@ -110,7 +111,7 @@ pub const fn unsupported(name: &'static str) -> ElementDecl {
     }
 }
 
-/// Text of at most `max` characters.
+/// Declares that an XML element contains non-blank text of at most `max` characters.
 pub const fn text(max: usize) -> Content {
     Content::Value(Value::Text(max))
 }
@@ -186,7 +187,8 @@ pub fn check(root: &Element, schema: &ElementDecl) -> Validation {
 }
 
 struct Validator<'a> {
-    /// Current path, with 1-based indexes for repeatable elements.
+    /// The names of the XML elements that lead to the element being validated, for error messages. A repeatable element
+    /// also has its index, counted from 1.
     path: Vec<(&'a str, Option<usize>)>,
     batch: Option<usize>,
     transfer: Option<usize>,

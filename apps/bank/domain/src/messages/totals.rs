@@ -35,7 +35,8 @@ impl Totals {
         })
     }
 
-    /// Combines two totals.
+    /// Adds the totals of two groups of transfers: their numbers of transfers, and their sums. The sum is `None` if
+    /// either sum is `None`, or on overflow.
     pub(crate) fn and(self, other: Self) -> Self {
         let sum = self
             .sum

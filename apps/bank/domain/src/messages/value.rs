@@ -8,19 +8,19 @@ use crate::money::{Currency, Money};
 /// Simple types of the schemas, and the rules this bank adds to them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value {
-    /// Non-blank text with a maximum length.
+    /// Text that is not blank, and has at most the given number of characters.
     Text(usize),
     /// A code of an external code set, with a maximum length.
     External(usize),
     /// A value that must be one of the listed codes.
     Code(&'static [&'static str]),
-    /// `true`, `false`, `1` or `0`.
+    /// A boolean value, written as `true`, `false`, `1` or `0`.
     Flag,
-    /// `Max15NumericText`: 1 to 15 digits.
+    /// A count, such as a number of transfers, written with 1 to 15 digits (`Max15NumericText`).
     Count,
     /// `DecimalNumber`: at most 18 digits, of which at most 17 decimals.
     Decimal,
-    /// `ISODate`, without time zone.
+    /// A calendar date in the form `YYYY-MM-DD`, without a time zone (`ISODate`).
     Date,
     /// A date and time with an optional UTC offset (`ISODateTime`), such as `2026-11-23T09:30:00+08:00`.
     DateTime,
@@ -269,9 +269,9 @@ pub(crate) struct ExactDecimal {
     scale: u32,
 }
 
-/// Maximum fraction digits of a `DecimalNumber`.
+/// The maximum number of digits after the decimal point in an ISO 20022 `DecimalNumber`.
 const SCALE_MAX: usize = 17;
-/// Maximum total digits of a `DecimalNumber`.
+/// The maximum number of digits in an ISO 20022 `DecimalNumber`, before and after the decimal point together.
 const DIGITS_MAX: usize = 18;
 
 impl ExactDecimal {

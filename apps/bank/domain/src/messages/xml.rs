@@ -15,7 +15,8 @@ use quick_xml::reader::NsReader;
 
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope, quote};
 
-/// Maximum message size; 10,000 transfers use about half.
+/// The maximum size of an XML payment message, in bytes (32 MiB). A message with 10,000 transfers is about half as
+/// large.
 pub const BYTES_MAX: usize = 32 << 20;
 /// Maximum elements: 10,000 transfers of 60 each, at about 120 bytes of memory per element.
 pub const ELEMENTS_MAX: usize = 600_000;
@@ -33,13 +34,13 @@ const DECLARATION_BYTES_MAX: usize = 200;
 /// An XML element, with namespace prefixes resolved.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Element {
-    /// Local name.
+    /// The element's name, without a namespace prefix.
     pub name: Box<str>,
     /// The `Ccy` attribute, the only one the schemas define.
     pub currency: Option<Box<str>>,
     /// Names of unknown attributes.
     pub unknown_attributes: Vec<Box<str>>,
-    /// Text content, with references resolved.
+    /// The element's text, in which entity and character references such as `&amp;` are replaced by their characters.
     pub text: String,
     /// Child elements in order.
     pub children: Vec<Element>,

@@ -73,7 +73,7 @@ pub struct AccountOwner {
 /// Maximum number of joint holders.
 pub const HOLDERS_MAX: usize = 10;
 
-/// An empty, oversized or duplicated holder list.
+/// The error for a list of account holders that is empty, has more than `HOLDERS_MAX` holders, or names a holder twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an account must have 1 to {HOLDERS_MAX} distinct holders")]
 pub struct HoldersError;

@@ -23,13 +23,13 @@ pub const DOCUMENT_GRACE_DAYS: i32 = 90;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartyId(String);
 
-/// Party validation errors.
+/// The reason why the data of a customer (a party), such as the ID or the name, is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PartyError {
     /// Malformed customer ID.
     #[error("a customer ID must have 1 to 32 characters of A-Z, a-z, 0-9 and '-'")]
     Id,
-    /// Malformed name.
+    /// The customer's name is empty or too long, has leading or trailing spaces, or contains control characters.
     #[error(
         "a name must have 1 to {NAME_CHARS_MAX} characters, without padding or control characters"
     )]
@@ -158,7 +158,7 @@ impl fmt::Debug for PartyKind {
     }
 }
 
-/// An individual or company.
+/// A customer of the bank, either a person or a company, with a name and the identity documents on file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Party {
     id: PartyId,
@@ -240,7 +240,8 @@ impl Party {
         &self.documents
     }
 
-    /// A company's credit code, if it has one.
+    /// Returns the company's unified social credit code, from the most recently added document that has one; `None` if
+    /// there is no such document.
     pub fn credit_code(&self) -> Option<&CreditCode> {
         self.documents
             .iter()

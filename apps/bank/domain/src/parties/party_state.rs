@@ -20,7 +20,7 @@ pub enum PartyState {
     Closed,
 }
 
-/// An action on behalf of a party.
+/// An action on behalf of a customer (a party), which the customer's lifecycle state may permit or forbid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartyAction {
     /// Opening a new account or product for the customer.
@@ -31,7 +31,7 @@ pub enum PartyAction {
     Amend,
 }
 
-/// A party lifecycle transition.
+/// A change of a customer's lifecycle state, such as verifying, suspending or closing the customer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartyTransition {

@@ -15,19 +15,20 @@ const FULL_OWNERSHIP_BP: u32 = 10_000;
 /// Maximum relationships per party.
 pub const RELATIONS_MAX: usize = 200;
 
-/// Relationship type.
+/// The role that one party has for another party, such as legal representative, signatory, beneficial owner or
+/// guardian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RelationKind {
     /// Acts for a company by law; one at a time.
     LegalRepresentative,
     /// May operate the accounts of a company or an adult.
     AuthorisedSignatory,
-    /// Ultimately owns or controls a company.
+    /// The relation's holder is a person who ultimately owns or controls the company that is the relation's subject.
     BeneficialOwner {
         /// Share in basis points; 0 for control by other means.
         share_bp: u16,
     },
-    /// Acts for a minor or legally incapable person.
+    /// The relation's holder acts for the subject, who is a minor or a person without legal capacity.
     Guardian,
 }
 
@@ -60,41 +61,42 @@ impl Relation {
     }
 }
 
-/// Relationship validation errors.
+/// The reason why a relationship between two parties, such as a guardianship, is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RelationError {
-    /// The supplied parties differ from the relationship's.
+    /// The parties that were passed for validation are not the holder and the subject that the relationship names.
     #[error("the parties do not match the relationship")]
     PartyMismatch,
-    /// Holder and subject are the same party.
+    /// The relationship would give a party a role for itself: its holder and its subject are the same party.
     #[error("a party cannot be related to itself")]
     SelfRelation,
     /// The relationship's last day is before its first day.
     #[error("the end date precedes the start date")]
     InvalidPeriod,
-    /// The holder must be a person.
+    /// The party that would have the role, such as guardian or signatory, is not a natural person.
     #[error("the holder must be an individual")]
     NotAPerson,
-    /// The holder lacks legal capacity.
+    /// The person who would have the role, such as guardian or signatory, lacks legal capacity.
     #[error("the holder must be an adult with legal capacity")]
     NotCapable,
-    /// The subject must be a company.
+    /// The role exists only for companies, but the party that would be represented or owned is not a company.
     #[error("this relationship only applies to companies")]
     NotACompany,
     /// A guardian was named for a company or for an adult with legal capacity, neither of which can have one.
     #[error("only a minor or legally incapable person can have a guardian")]
     NotAWard,
-    /// A ward cannot appoint a signatory.
+    /// A person without legal capacity cannot appoint a signatory. Such a person needs a guardian instead.
     #[error("a person without legal capacity cannot appoint a signatory; use a guardian")]
     GrantorNotCapable,
     /// For part of the period, the company already has a legal representative, or the holder already has the same role
     /// for the subject.
     #[error("an overlapping relationship exists; end it first")]
     Overlap,
-    /// Ownership shares exceed 100 %.
+    /// The shares of a company's beneficial owners would add up to more than 100%.
     #[error("ownership shares exceed 100%")]
     SharesExceedTotal,
-    /// The share is below the beneficial ownership threshold.
+    /// A beneficial owner's share of the company is below the threshold of 25%. A share of 0 is allowed, and means
+    /// control by other means.
     #[error("a beneficial owner's share must be at least 25%; use 0 for control by other means")]
     ShareTooSmall,
     /// The subject already has [`RELATIONS_MAX`] relationships, so no more can be added.

@@ -12,14 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::money::{Money, MoneyError};
 use crate::parties::party::NAME_CHARS_MAX;
 
-/// Maximum concurrent blocks per account.
+/// The maximum number of blocks, such as a court's freeze, that one account can have at a time.
 pub const BLOCKS_MAX: usize = 20;
-/// Maximum duration of a legal freeze, unless renewed.
+/// The maximum number of days for which an authority, such as a court, can block an account. A longer freeze must be
+/// renewed.
 pub const FREEZE_DAYS_MAX: i32 = 366;
 /// Days of inactivity after which a corporate account becomes dormant.
 pub const DORMANT_AFTER_DAYS: i32 = 365;
 
-/// An action on an account.
+/// A kind of money movement on an account, which the account's lifecycle state and blocks may permit or forbid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AccountAction {
     /// Money leaves the account on the customer's order.
@@ -30,9 +31,9 @@ pub enum AccountAction {
     Interest,
     /// The bank debits a fee from the account.
     Fee,
-    /// Reversal of a credit.
+    /// Money leaves the account, because an earlier credit is reversed.
     ReversalOut,
-    /// Reversal of a debit.
+    /// Money returns to the account, because an earlier debit is reversed.
     ReversalIn,
     /// Closure and payout of the balance.
     Closing,
@@ -72,7 +73,8 @@ pub enum Lifecycle {
     Pending,
     /// The account is in normal use. Every action is permitted unless a block prevents it.
     Active,
-    /// Inactive. Accepts credits; debits require reactivation.
+    /// The account has been inactive for a long time. It accepts credits, but must be reactivated before the customer
+    /// can debit it.
     Dormant,
     /// Closure requested. Interest and fees are settled before the payout.
     Closing,
@@ -141,9 +143,9 @@ pub enum LifecycleTransition {
     FallDormant,
     /// Reactivates a dormant account.
     Revive,
-    /// Requests closure.
+    /// Records the request to close the account. The closure itself is a separate transition.
     GiveNotice,
-    /// Cancels the closure request.
+    /// Cancels an earlier request to close the account.
     WithdrawNotice,
     /// Closes an account with zero balance and no pending items.
     Close,
@@ -237,7 +239,7 @@ pub struct Block {
     pub scope: BlockScope,
     /// Who ordered the block: an authority, the bank or the customer. Only that originator may lift it.
     pub reason: BlockReason,
-    /// Supporting order or note, 1 to 140 characters.
+    /// The reference of the order behind the block, such as a court order, or a note; 1 to 140 characters.
     pub note: String,
     /// The amount that debits must leave in the account; `None` freezes the whole balance. Only for
     /// [`BlockScope::Debits`].
@@ -259,7 +261,7 @@ impl Block {
 /// An operation that the account's state does not allow.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// The lifecycle state does not permit the action.
+    /// The account's lifecycle state does not permit the action, such as a debit of a closed account.
     #[error("the account is {}: {} is not allowed", .0.name(), .1.name())]
     NotPermitted(Lifecycle, AccountAction),
     /// A block prevents the action.
@@ -272,33 +274,33 @@ pub enum StateError {
         /// The action on the account that was refused, such as a debit.
         action: AccountAction,
     },
-    /// The debit would use frozen funds.
+    /// The debit is refused, because it would use funds that a block on the account has frozen.
     #[error("{0} of the balance is frozen by blocks")]
     FundsFrozen(Money),
-    /// Invalid lifecycle transition.
+    /// The account cannot make the given transition from the given lifecycle state.
     #[error("the account is {}: transition '{}' is not allowed", .0.name(), .1.name())]
     InvalidTransition(Lifecycle, LifecycleTransition),
-    /// Closure requires a zero balance.
+    /// The account cannot be closed, because its balance, the given amount, is not zero.
     #[error("the account still has {0}: settle it first")]
     NonZeroBalance(Money),
-    /// Holds or in-flight transfers remain.
+    /// The account cannot be closed yet, because it still has holds, unsettled interest or transfers in transit.
     #[error("the account has pending items; retry after they complete")]
     PendingItems,
-    /// An effective block prevents closure.
+    /// The account cannot be closed, because the block with this ID is still in effect.
     #[error("block {0} prevents closure")]
     StillBlocked(u32),
-    /// The block request is invalid.
+    /// The block cannot be placed on the account, for the given reason, such as a duplicate ID or too many blocks.
     #[error("{0}")]
     InvalidBlock(&'static str),
     /// The account has no block with this ID, so it cannot be lifted.
     #[error("block {0} was not found")]
     BlockNotFound(u32),
-    /// Currency mismatch or overflow.
+    /// A calculation with the account's amounts has failed, because their currencies differ or the result overflows.
     #[error(transparent)]
     Money(#[from] MoneyError),
 }
 
-/// Balance and pending items, checked at closure.
+/// The facts that decide whether an account can be closed: its balance, and whether it has pending items such as holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccountPosition {
     /// The account's current balance, which must be zero for the account to be closed.

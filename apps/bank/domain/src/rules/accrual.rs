@@ -29,7 +29,8 @@ pub struct Accrual {
     /// settlement day. Empty for other products.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     minor_days: Vec<i128>,
-    /// Rounded interest already posted for this period.
+    /// The rounded interest that has already been booked in the general ledger for the current settlement period, in
+    /// minor units.
     booked_minor: i64,
 }
 
@@ -48,7 +49,7 @@ pub struct AccrualParts {
     pub minor_days: Vec<i128>,
 }
 
-/// Result of an interest settlement.
+/// The interest, tax and overdraft interest that are settled with a customer at the end of one interest period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettledInterest {
     /// First day of the period.
@@ -61,9 +62,10 @@ pub struct SettledInterest {
     pub tax: Money,
     /// Overdraft interest of the period, positive if the customer owes it.
     pub overdraft: Money,
-    /// Interest less tax and overdraft interest.
+    /// The net amount for the customer: the interest minus the tax and the overdraft interest.
     pub net: Money,
-    /// Interest not yet posted through [`Accrual::book`].
+    /// The part of the settled interest that has not yet been booked in the general ledger as an accrual through
+    /// [`Accrual::book`].
     pub unbooked: Money,
 }
 
@@ -138,7 +140,7 @@ impl Accrual {
         self.from
     }
 
-    /// The first day that is not accrued.
+    /// Returns the first day for which interest has not yet been accrued.
     pub fn until(&self) -> Date {
         self.until
     }

@@ -10,7 +10,8 @@ pub enum DayCount {
     /// Actual/360 (paragraph e), used by the PBC's accumulated-balance method.
     #[serde(rename = "ACT/360")]
     Act360,
-    /// Actual/365 Fixed (paragraph d), including leap years.
+    /// Actual/365 Fixed (paragraph d): interest counts the actual calendar days, and every year has 365 days, even a
+    /// leap year.
     #[serde(rename = "ACT/365F")]
     Act365F,
     /// 30/360 bond basis (paragraph f): D1 = 31 becomes 30; D2 = 31 becomes 30 only if D1 is then 30.
@@ -47,7 +48,7 @@ impl DayCount {
         self.days(start, to) - self.days(start, from)
     }
 
-    /// Returns the year basis: 360 or 365.
+    /// Returns the number of days by which this convention divides an annual rate: 360 or 365.
     pub fn year(self) -> i32 {
         match self {
             Self::Act365F => 365,

@@ -11,22 +11,23 @@ pub enum RuleError {
     /// An amount or date overflows.
     #[error("the amount or the date is out of range")]
     OutOfRange,
-    /// Currency mismatch or overflow.
+    /// A calculation with amounts has failed, because their currencies differ or the result overflows.
     #[error("amounts cannot be combined")]
     Money(#[from] MoneyError),
-    /// The text is not a rate.
+    /// The text is not a valid interest rate: a percentage from -100% to 1000% with at most 4 decimals, such as
+    /// `0.35%`.
     #[error(
         "invalid rate {0:?}: use a percentage from -100% to 1000% with at most 4 decimals, such as 0.35%"
     )]
     MalformedRate(String),
-    /// The text is not a factor.
+    /// The text is not a valid multiplier for a rate: a number from 0 to 10 with at most 4 decimals, such as `1.5`.
     #[error("invalid factor {0:?}: use a number from 0 to 10 with at most 4 decimals, such as 1.5")]
     MalformedFactor(String),
     /// The rate has too many decimals to be multiplied exactly by a factor, because it is already the result of such a
     /// multiplication.
     #[error("the product of a rate and a factor is not exact")]
     Inexact,
-    /// Effective dates are not strictly increasing.
+    /// In a series of dated values, such as a rate's history, the given date is not later than the date before it.
     #[error("effective dates must be strictly increasing: {0} is out of order")]
     DatesOutOfOrder(Date),
     /// A dated value, such as a published rate or a product's terms, is needed for a day on which it has no value.
@@ -36,7 +37,7 @@ pub enum RuleError {
         name: String,
         on: Date,
     },
-    /// No tier covers the deposit's term.
+    /// The product has no interest rate for a deposit with a term of this many months.
     #[error("no tier of the rate covers a term of {0} months")]
     NoTier(u16),
     /// The end date precedes the start date.
@@ -50,9 +51,9 @@ pub enum RuleError {
     /// The settlement date differs from the end of the accrued period.
     #[error("cannot settle up to {requested}: interest is accrued up to {until}")]
     NotAccruedTo {
-        /// The first day that is not accrued.
+        /// The first day for which interest has not yet been accrued.
         until: Date,
-        /// Requested end of the period, exclusive.
+        /// The day up to which the caller has requested interest, exclusive.
         requested: Date,
     },
     /// Rate tiers changed within a settlement period.
@@ -60,7 +61,7 @@ pub enum RuleError {
         "rate tiers changed within a settlement period; make the change effective after a settlement"
     )]
     TiersChanged,
-    /// No business day was found near a date.
+    /// A date cannot be moved to a business day, because the holiday calendar has no business day within a month of it.
     #[error("no business day within a month of {0}; check the holiday calendar")]
     NoBusinessDay(Date),
     /// A calendar lists a day as both open and closed.
@@ -71,7 +72,7 @@ pub enum RuleError {
         "overdue thresholds and provision rates (0% to 100%) must increase from class to class"
     )]
     ClassesOutOfOrder,
-    /// The amount exceeds the available principal.
+    /// A withdrawal or a repayment is larger than the principal that remains in the deposit or loan.
     #[error("requested {requested_minor} minor units, but only {available_minor} are available")]
     InsufficientPrincipal {
         /// The principal that was to be withdrawn or repaid, in minor units.
@@ -91,7 +92,7 @@ pub enum RuleError {
         "remaining balance of {remaining_minor} minor units is below the minimum of {min_minor}; withdraw in full"
     )]
     RemainderBelowMinimum {
-        /// Balance after the withdrawal.
+        /// The balance that would remain in the notice deposit after the withdrawal, in minor units.
         remaining_minor: i64,
         /// The smallest balance that may remain in the notice deposit, in minor units.
         min_minor: i64,
@@ -109,7 +110,7 @@ pub enum RuleError {
     /// An amount is zero or negative.
     #[error("amount must be positive")]
     NotPositive,
-    /// The number of periods exceeds the limit.
+    /// The calculation would need more periods, such as instalments or interest settlements, than the given limit.
     #[error("more than {0} periods")]
     TooManyPeriods(usize),
 }

@@ -17,9 +17,9 @@ use crate::rules::{DayCount, Interest, Rate, RuleError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TermCount {
-    /// 30 days per whole month, plus odd days.
+    /// Each whole month counts as 30 interest days, and the remaining days are counted one by one.
     WholeMonths,
-    /// Actual calendar days.
+    /// Every calendar day of the deposit counts as one interest day.
     ActualDays,
 }
 
@@ -40,7 +40,8 @@ pub struct FixedDeposit {
     /// Whether the fraction of a major unit earns interest.
     #[serde(default, skip_serializing_if = "BalanceBasis::is_exact")]
     pub balance_basis: BalanceBasis,
-    /// Maturity date, if adjusted for a holiday.
+    /// The maturity date, if it was moved to a business day; `None` if the deposit matures `months` months after
+    /// `opened`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Date>,
 }

@@ -17,7 +17,8 @@ use crate::rules::terms::BalanceBasis;
 use crate::rules::withdrawal::{InterestBreakdown, RateReason, check_available};
 use crate::rules::{Rate, RuleError};
 
-/// Terms of a notice deposit.
+/// The notice period and the minimum amounts of a notice deposit, from which a customer withdraws after giving advance
+/// notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NoticeTerms {
@@ -41,7 +42,7 @@ pub enum NoticeError {
     /// Another notice is pending, for the given withdrawal date.
     #[error("a notice for {0} is pending; cancel it first")]
     Pending(Date),
-    /// No notice is pending.
+    /// The deposit has no pending withdrawal notice that could be cancelled.
     #[error("there is no notice to cancel")]
     NotPending,
     /// The notice is too short, or its amount is out of range.
@@ -62,7 +63,7 @@ pub enum NoticeError {
 pub struct Notice {
     /// The day on which the customer gave notice of the withdrawal.
     pub given: Date,
-    /// Notified withdrawal date.
+    /// The day on which the customer has announced to withdraw the money.
     pub withdraws: Date,
     /// The amount that the customer announced to withdraw, in minor units.
     pub minor: i64,
@@ -80,7 +81,8 @@ pub struct NoticeDeposit {
     pub lapsed: Vec<Notice>,
 }
 
-/// Rates effective on the withdrawal date.
+/// The two annual interest rates of a notice deposit, as of the withdrawal date: one for amounts withdrawn with valid
+/// notice, and one for amounts without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoticeRates {
     /// The annual rate for the part of a withdrawal that a valid notice has announced.

@@ -37,7 +37,7 @@ use crate::rules::{InterestTerms, RateSource};
 use fee::Fee;
 use limit::Limits;
 
-/// One version of a product.
+/// One version of a banking product, such as a current account or a loan, with its interest terms, fees and limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Product {
@@ -47,7 +47,8 @@ pub struct Product {
     pub currency: Currency,
     /// Product type and its terms.
     pub kind: ProductKind,
-    /// Fees, at most one per event.
+    /// The product's fees. There is at most one fee for each kind of event, such as account opening or a cash
+    /// withdrawal.
     #[serde(default)]
     pub fees: Vec<Fee>,
     /// Balance and transaction limits.
@@ -69,7 +70,7 @@ pub enum ProductKind {
     },
     /// A fixed-term deposit.
     FixedTerm {
-        /// Terms on offer, in months.
+        /// The lengths, in months, for which a customer can place the fixed-term deposit.
         months: Vec<u16>,
         /// The annual rates by length of term. A deposit keeps the rate of its opening day for its term.
         rates: Vec<TermTier>,
@@ -97,7 +98,7 @@ pub enum ProductKind {
         notice: NoticeTerms,
         /// The annual interest rate for withdrawals that a valid notice has announced.
         rate: RateSource,
-        /// Demand rate for withdrawals without valid notice.
+        /// The demand deposit rate, which the customer earns on an amount that is withdrawn without valid notice.
         current_rate: RateSource,
     },
     /// A loan with a schedule.
@@ -108,9 +109,9 @@ pub enum ProductKind {
         interest: InterestTerms,
         /// The highest credit limit that can be granted under this product, in minor units.
         credit_max_minor: i64,
-        /// Minimum monthly payment.
+        /// The formula for the amount that each monthly bill requires the borrower to repay.
         minimum_payment: fee::FeeAmount,
-        /// Penalty interest terms.
+        /// The terms of the penalty interest on the credit line's overdue amounts.
         penalty: PenaltyTerms,
         /// The order in which a payment is applied to the parts of the debt, such as penalty interest, interest and
         /// principal.
@@ -118,18 +119,21 @@ pub enum ProductKind {
     },
 }
 
-/// A loan with a schedule.
+/// The terms of a loan product whose principal is paid out once, and repaid in scheduled instalments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TermLoan {
-    /// Available amortization methods.
+    /// The repayment methods that a borrower can choose, such as equal instalments or equal principal.
     pub methods: Vec<Method>,
-    /// Rate source, evaluated on the disbursement date.
+    /// The loan's annual interest rate, fixed or based on a published rate. A new loan takes the value that applies on
+    /// its disbursement date.
     pub rate: RateSource,
-    /// Annual repricing date; `None` for a fixed-rate loan.
+    /// When a floating rate is reset each year: on 1 January or on the loan's anniversary. `None` for a fixed-rate
+    /// loan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repricing: Option<Repricing>,
-    /// Day count of an instalment period.
+    /// How the interest days of each instalment period are counted: as whole months of 30 days, or under a day count
+    /// convention.
     pub count: PeriodCount,
     /// Months between due dates.
     pub every_months: u16,
@@ -144,7 +148,7 @@ pub struct TermLoan {
     pub principal_min_minor: i64,
     /// The largest principal that can be lent under this product, in minor units.
     pub principal_max_minor: i64,
-    /// Penalty interest terms.
+    /// The terms of the penalty interest on the loan's overdue amounts.
     pub penalty: PenaltyTerms,
     /// Prepayment terms; `None` if prepayment is not allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,7 +162,7 @@ pub struct TermLoan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VersionSelector {
-    /// The version at account opening (grandfathered).
+    /// The account keeps the product version with which it was opened, even after newer versions are launched.
     Opening,
     /// An existing account follows the product version that is in force on each day.
     Day,

@@ -15,9 +15,9 @@ const PERCENT_DECIMALS: usize = 4;
 const RATE_ABS_MAX: i64 = 10 * Rate::ONE;
 /// The smallest step of a parsed rate, 0.0001 %, in the internal units of 10⁻¹⁰.
 const RATE_STEP: i64 = 10_000;
-/// Decimal places of a factor.
+/// The number of decimal places that a `Factor`, a multiplier for interest rates such as 1.5, can have.
 const FACTOR_DECIMALS: usize = 4;
-/// Internal representation of the factor 1.
+/// The integer that represents a `Factor` of exactly 1. A factor is stored in ten-thousandths.
 const FACTOR_ONE: i64 = 10_000;
 
 /// An exact rate, annual by default, serialized with a percent sign (`0.72%`).
@@ -118,7 +118,7 @@ impl fmt::Display for Rate {
 pub struct Factor(i64);
 
 impl Factor {
-    /// Creates a factor from units of 10⁻⁴.
+    /// Creates a multiplier for interest rates from a number of ten-thousandths, so that 15,000 gives the factor 1.5.
     pub(crate) const fn ten_thousandths(units: i64) -> Self {
         Self(units)
     }
@@ -184,7 +184,8 @@ pub struct DatedValue<T> {
     pub value: T,
 }
 
-/// An append-only series of effective-dated values.
+/// The history of a value that changes over time, such as an interest rate. Each entry applies from its date until the
+/// next entry, and entries are only appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     try_from = "Vec<DatedValue<T>>",

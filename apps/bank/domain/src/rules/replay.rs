@@ -13,7 +13,8 @@ use crate::rules::{
     Accrual, DatedValue, InterestTerms, Opening, PostedRates, RuleError, SettledInterest, Timeline,
 };
 
-/// Maximum settlements per account: 200 years, monthly.
+/// The maximum number of interest settlements that the recomputation of one account may produce. It is enough for 200
+/// years of monthly settlements.
 const SETTLEMENTS_MAX: usize = 2400;
 
 /// A movement of an account other than settled interest.
@@ -25,14 +26,16 @@ pub struct Movement {
     pub minor: i64,
 }
 
-/// Account state after a replay.
+/// The interest settlements, the accrued interest and the balance that result from recomputing an account from its
+/// movements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayResult {
-    /// All settlements before the end date.
+    /// The interest settlements that the recomputation has produced before its end date.
     pub settled: Vec<SettledInterest>,
     /// Accrual since the last settlement.
     pub accrual: Accrual,
-    /// Final balance, including capitalized interest.
+    /// The account's balance at the end of the recomputation, including the settled interest that was added to the
+    /// account.
     pub balance: Money,
 }
 

@@ -16,7 +16,7 @@ pub enum RateSource {
     Posted {
         /// Name of the posted rate.
         name: String,
-        /// Spread over the posted rate; may be negative.
+        /// The margin that is added to the published rate to give the account's rate. It may be negative.
         #[serde(default = "no_spread")]
         spread: Rate,
     },
@@ -124,14 +124,16 @@ pub enum BalanceBasis {
     MajorUnits,
 }
 
-/// Treatment of the rounding remainder at settlement.
+/// Says whether the fraction of a minor unit that is left after rounding settled interest is carried into the next
+/// period or discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Remainder {
     /// Carried forward, so cumulative settled interest equals the rounded cumulative accrual.
     #[default]
     Carried,
-    /// Discarded; each period is rounded independently.
+    /// The fraction of a minor unit that rounding leaves is discarded, so each period's interest is rounded
+    /// independently.
     Dropped,
 }
 
@@ -144,7 +146,7 @@ pub struct InterestTerms {
     /// Selects the day whose published rate applies to a day's balance: that day, the settlement day or the opening
     /// day.
     pub fixing: Fixing,
-    /// Day count convention.
+    /// The convention by which interest days and the length of the year are counted, such as Actual/360.
     pub day_count: DayCount,
     /// The days on which accrued interest is settled, such as quarterly on the 20th.
     pub settlement: Settlement,
@@ -160,12 +162,13 @@ pub struct InterestTerms {
     /// Withholding tax rate, evaluated on the settlement day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tax: Option<RateSource>,
-    /// Overdraft rate, evaluated daily; `None` means interest-free.
+    /// The annual interest rate on a negative balance, which is looked up for each day; `None` if an overdraft bears no
+    /// interest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overdraft: Option<RateSource>,
 }
 
-/// The account attributes that rates depend on.
+/// The day on which an account was opened, and its term in months. A product's interest rate can depend on both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opening {
     /// Opening date.
@@ -386,7 +389,7 @@ impl BalanceBasis {
 }
 
 impl<'terms> ResolvedRates<'terms> {
-    /// The terms these rates were resolved for.
+    /// Returns the product's interest terms, from which these rates were looked up for an account.
     pub fn terms(&self) -> &'terms InterestTerms {
         self.terms
     }
@@ -451,7 +454,8 @@ impl<'terms> ResolvedRates<'terms> {
         self.rates.changes(from, to)
     }
 
-    /// Returns the tax rate effective on a date.
+    /// Returns the rate of the tax that is withheld from interest on the day `on`. Fails if the rates were not looked
+    /// up for that day.
     pub(crate) fn tax(&self, on: Date) -> Result<Rate, RuleError> {
         let rate = if on <= self.through {
             self.tax.at(on)

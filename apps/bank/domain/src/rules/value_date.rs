@@ -30,7 +30,8 @@ pub enum ValueDateError {
         "the balance would be below its limit on or after {0}; post a debit with today's value date instead"
     )]
     NotCovered(Date),
-    /// A loan was repaid on the given day from the funds that the debit removes.
+    /// A debit with an earlier value date is refused, because it would make the balance negative on the given day, on
+    /// which the account repaid a loan. An overdraft cannot cover a repayment.
     #[error(
         "the funds repaid a loan on {0}; reverse that repayment first, or post a debit with today's value date"
     )]

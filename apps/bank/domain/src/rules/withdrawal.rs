@@ -31,10 +31,11 @@ pub enum RateReason {
     NoticeLapsed,
 }
 
-/// Interest on one amount at one rate.
+/// One part of the interest on a withdrawal from a time deposit: the interest on one amount, at one rate, over one
+/// period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterestSegment {
-    /// Reason for the applied rate.
+    /// Why this part of the withdrawal earns its rate, for example because the money was withdrawn before maturity.
     pub reason: RateReason,
     /// The principal on which the interest is computed, in minor units. It is negative for interest that a lapsed
     /// notice forfeits.
@@ -45,13 +46,14 @@ pub struct InterestSegment {
     pub from: Date,
     /// End date, exclusive.
     pub to: Date,
-    /// Interest days on a 360-day year.
+    /// The number of days for which the segment earns interest. Each day earns 1/360 of the annual rate.
     pub days: i32,
     /// Unrounded interest.
     pub interest: Interest,
 }
 
-/// Itemized interest of a withdrawal, including zero-rate segments.
+/// The interest on a withdrawal from a time deposit, itemized into segments by amount, rate and period. Segments with a
+/// rate of zero are included.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterestBreakdown {
     /// The parts of the withdrawal's interest, each for one amount, rate and span of days. Forfeitures are negative
@@ -65,7 +67,7 @@ impl InterestBreakdown {
         self.exact()?.rounded()
     }
 
-    /// The exact sum of all parts.
+    /// Returns the total interest of all segments, before rounding. Fails on overflow.
     pub fn exact(&self) -> Result<Interest, RuleError> {
         self.parts
             .iter()

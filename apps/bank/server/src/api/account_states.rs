@@ -15,7 +15,7 @@ use crate::operations::accounts::states::{AccountStateView, BlockView};
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
-/// Request to place a block.
+/// The body of a request to place a block on an account, which prevents debits, credits or both.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BlockRequest {
@@ -39,16 +39,17 @@ pub(super) struct BlockRequest {
     pub(crate) until: Option<Date>,
 }
 
-/// Request to lift a block.
+/// The body of a request to lift a block from an account, such as a court's freeze.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LiftRequest {
-    /// The block's originator: `authority`, `bank` or `customer`.
+    /// Who ordered the block that is to be lifted: `authority`, `bank` or `customer`. Only the originator may lift a
+    /// block.
     #[schema(value_type = String, example = "customer", pattern = "^(authority|bank|customer)$")]
     pub(crate) reason: BlockReason,
 }
 
-/// Request to change an account's state.
+/// The body of a request to change an account's lifecycle state, for example to reactivate or to close the account.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StepRequest {
@@ -155,7 +156,7 @@ impl StepRequest {
     }
 }
 
-/// Places a block on an account.
+/// Places a block on an account, which prevents debits, credits or both.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/blocks", tag = "states", request_body = BlockRequest,
     params(("account" = String, Path, description = "Account number")),

@@ -80,19 +80,19 @@ pub(super) async fn get_account(
     Ok(Json(access.account(account).await?))
 }
 
-/// Pagination of account entries.
+/// The query parameters that select one page of an account's entries.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct EntriesQuery {
-    /// Cursor: `next_before` of the previous page.
+    /// The value of `next_before` from the previous page, to continue with older entries. Omit it for the first page.
     before: Option<i64>,
     /// Page size, 1 to 500. Defaults to 50.
     #[param(minimum = 1, maximum = 500)]
     limit: Option<u16>,
 }
 
-/// An entry of an account.
+/// One debit or credit on an account, as the API lists it, with the balance after the entry.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[expect(
     clippy::struct_field_names,

@@ -37,7 +37,7 @@ const SET_ASIDE: &str = "
     SELECT count(DISTINCT account) AS loans FROM skipped_accounts JOIN loan_state USING (account) JOIN accounts USING (account)
     WHERE $1::text IS NULL OR member = $1";
 
-/// Position in the list of arrears.
+/// The query parameter that selects a page in the list of loans in arrears.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

@@ -22,7 +22,8 @@ use crate::tasks::orders::OfficerOrder;
 
 /// The maximum number of transfers in one bulk request: about one second of a busy unit's throughput.
 const TRANSFERS_MAX: usize = 5_000;
-/// Request size limit: about 400 bytes per transfer.
+/// The maximum size of the body of a bulk transfer request, in bytes (2 MiB). This allows about 400 bytes for each of
+/// 5,000 transfers.
 const BYTES_MAX: usize = 2 << 20;
 
 /// A batch of transfers.
@@ -53,7 +54,7 @@ pub(super) struct BulkTransfer {
     text: String,
 }
 
-/// Results of a batch.
+/// The response to a bulk transfer request, with one outcome for each transfer.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct BulkOutcomes {
     /// One outcome for each transfer, in the order of the request.
@@ -69,7 +70,7 @@ pub(super) struct BulkOutcome {
     status: u16,
     /// True if an earlier request with the same key recorded this outcome, so that nothing was executed now.
     replayed: bool,
-    /// Present if the transfer was posted.
+    /// The receipt of the transfer, with its posting ID and state. It is present only if the transfer was booked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     receipt: Option<Receipt>,
     /// Present if the transfer failed or its outcome is unknown.

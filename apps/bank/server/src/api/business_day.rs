@@ -21,10 +21,10 @@ const SET_ASIDE: &str = "
     SELECT account, step, since, error, retried_on FROM skipped_accounts JOIN accounts USING (account)
     WHERE $1::text IS NULL OR member = $1 ORDER BY account, step";
 
-/// The business day of a unit.
+/// A unit's open business day and its last closed day, with the progress of any end-of-day processing.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct BusinessDay {
-    /// The current booking day.
+    /// The open business day, which is the booking date of new postings.
     #[schema(value_type = String, format = Date)]
     pub(super) open: Date,
     /// End-of-day progress of the previous day, until it is closed.
@@ -47,7 +47,7 @@ pub(super) struct SetAsideAccount {
     pub(super) account: String,
     /// The end-of-day step that failed on the account and now skips it, such as `loans`.
     pub(super) step: String,
-    /// The first day that was skipped.
+    /// The first business day on which end-of-day processing skipped the account.
     #[schema(value_type = String, format = Date)]
     pub(super) since: Date,
     /// The cause of the last failure.
@@ -64,11 +64,13 @@ pub(super) struct Closing {
     /// The business day that is being closed.
     #[schema(value_type = String, format = Date)]
     pub(super) day: Date,
-    /// Current step: `loans`, `deposits`, `receivables`, `dormancy` or `trial_balance`.
+    /// The step that end-of-day processing has reached: `loans`, `deposits`, `receivables`, `dormancy` or
+    /// `trial_balance`.
     pub(super) step: String,
     /// Number of account ranges in the step; 0 before it starts and for the trial balance.
     pub(super) ranges: usize,
-    /// Number of completed ranges.
+    /// The number of ranges of accounts that the current end-of-day step has finished. A step divides the unit's
+    /// accounts into ranges, which are processed in parallel.
     pub(super) ranges_done: usize,
 }
 
@@ -133,7 +135,7 @@ pub(super) async fn get_business_day(
     ))
 }
 
-/// Request for a manual cut-off.
+/// The body of a request to end the open business day now, without waiting for the automatic cut-off.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CutOffRequest {

@@ -156,7 +156,7 @@ pub(super) async fn publish_product(
     Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
-/// Rebroadcasts a rate's history to the other units.
+/// Sends the full history of a published interest rate to the other units again.
 #[utoipa::path(
     post, path = "/v1/rates/{name}/publication", tag = "products", request_body = EmptyBody,
     params(("name" = String, Path, description = "Name of the rate")),
@@ -189,7 +189,7 @@ impl TransactionBody for GetProduct<'_> {
     }
 }
 
-/// Returns all versions and launches of a product.
+/// Returns all versions of a product, and the launches that say from when, and for whom, each version is on offer.
 #[utoipa::path(
     get, path = "/v1/products/{code}", tag = "products",
     params(("code" = String, Path, description = "Code of the product")),
@@ -304,7 +304,7 @@ impl TransactionBody for ReadTable<'_> {
     }
 }
 
-/// Returns a reference table's history by effective date.
+/// Returns all values of a reference table, such as the holiday calendar, each with the day from which it applies.
 #[utoipa::path(
     get, path = "/v1/rates/{name}/table", tag = "products",
     params(("name" = String, Path, description = "`loan-risk` or `holidays`")),

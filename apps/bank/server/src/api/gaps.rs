@@ -47,7 +47,8 @@ const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'bank.re
 /// Says whether a unit has a gap: commits that a restore or a forced promotion may have lost without a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GapState {
-    /// The unit has never had a gap.
+    /// The unit has never had a gap: no restore or forced promotion has left a period whose commits may be lost without
+    /// a record.
     Absent,
     /// A gap is open. Balances may include money that was already paid out, and a lost commit may have withdrawn an
     /// authorization.

@@ -24,7 +24,8 @@ const SECONDS_MAX: u32 = 31 * 86_400;
 const ACCOUNT: &str =
     "SELECT currency, limit_minor, balance_minor, held_minor FROM accounts WHERE account = $1";
 
-/// Request to place a hold.
+/// The body of a request to place a hold, which reserves funds in an account until the hold is captured, is released or
+/// expires.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HoldRequest {
@@ -39,7 +40,7 @@ pub(super) struct HoldRequest {
     text: String,
 }
 
-/// Request to capture a hold.
+/// The body of a request to capture a hold, which transfers the reserved funds to a payee.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CaptureRequest {
@@ -58,7 +59,7 @@ pub(super) struct CaptureRequest {
 pub(super) struct Holds {
     /// Ledger balance: the sum of all entries.
     balance: Money,
-    /// Sum of the open holds.
+    /// The total amount that the account's open holds reserve.
     held: Money,
     /// Available balance: the ledger balance plus the overdraft limit, less holds.
     available: Money,
@@ -163,7 +164,7 @@ pub(super) async fn list_holds(
     Ok(Json(access.read(&ListHolds(account)).await?))
 }
 
-/// Returns a hold in any state.
+/// Returns one hold (a reservation of funds) on an account, whether it is still open or has ended.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/holds/{hold}", tag = "holds",
     params(

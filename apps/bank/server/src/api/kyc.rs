@@ -22,7 +22,7 @@ const LIST: &str = "
     SELECT customer, since FROM kyc_expirations JOIN customers USING (customer)
     WHERE state = 'active' AND ($2::text IS NULL OR home_member(customers) = $2) ORDER BY since, customer LIMIT $1";
 
-/// Request to end a relation.
+/// The body of a request to end a relation between two customers, such as a guardianship or a signatory's authority.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RelationEndRequest {
@@ -31,7 +31,7 @@ pub(super) struct RelationEndRequest {
     until: Date,
 }
 
-/// Request to change a customer's state.
+/// The body of a request to change a customer's lifecycle state, for example to verify or to suspend the customer.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CustomerStepRequest {

@@ -187,13 +187,15 @@ impl WriteOffView {
     }
 }
 
-/// Floating rate terms.
+/// The terms of a loan's floating interest rate as the API shows them: the benchmark rate with its spread, and when the
+/// rate is reset.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct FloatingView {
-    /// Reference rate and spread.
+    /// The published benchmark rate and the spread that together give the loan's new rate at each annual repricing.
     #[schema(value_type = Object)]
     rate: RateSource,
-    /// Annual repricing date: `new_year` or `anniversary`.
+    /// When the loan's rate is reset each year: `new_year` for 1 January, or `anniversary` for the anniversary of the
+    /// disbursement.
     #[schema(value_type = String)]
     repricing: Repricing,
     /// The next day on which the floating rate is reset.
@@ -319,7 +321,7 @@ pub(super) async fn get_loan(
     Ok(Json(access.read(&GetLoan(account)).await?))
 }
 
-/// The cost of ending a loan today.
+/// The amounts that the borrower must pay to repay a loan in full today.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct PayoffQuote {
     /// The business day on which the quote is valid.
@@ -334,7 +336,8 @@ pub(super) struct PayoffQuote {
     /// The interest that a credit line has accrued since its last bill. This interest becomes payable with the next
     /// bill.
     unbilled_interest: Money,
-    /// The sum of `repayment`, `early_repayment`, `fee` and `unbilled_interest`.
+    /// The total that the borrower must pay to end the loan today: the sum of `repayment`, `early_repayment`, `fee` and
+    /// `unbilled_interest`.
     total: Money,
 }
 
@@ -417,7 +420,7 @@ pub(super) async fn repay_loan(
         .await?)
 }
 
-/// Request to prepay principal.
+/// The body of a request to repay some or all of a loan's principal ahead of the schedule.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PrepaymentRequest {

@@ -14,7 +14,7 @@ use crate::tasks::task::Task;
 /// The maximum length of the key of a lost posting, in bytes. Every stored idempotency key is shorter.
 const KEY_LEN_MAX: usize = 512;
 
-/// The type of a lost posting.
+/// The type of a posting that was lost with a database's commits, and that is to be booked again from the loss report.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum LostKind {

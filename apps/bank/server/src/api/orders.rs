@@ -37,7 +37,8 @@ pub(super) async fn list_orders(
     ))
 }
 
-/// Returns an officer's order in any state.
+/// Returns an order, a request that an officer has submitted for a second officer's approval, whether it is pending or
+/// decided.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/orders/{order}", tag = "officers",
     params(

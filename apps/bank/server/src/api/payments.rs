@@ -181,7 +181,7 @@ impl TransferRequest {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PaymentRequest {
-    /// Creditor bank's CNAPS code: 12 digits.
+    /// The 12-digit code of the payee's bank in CNAPS, China's interbank payment system.
     #[schema(example = "102651000015", pattern = "^[0-9]{12}$")]
     bank: String,
     /// Creditor account number: 1 to 34 of A-Z, a-z, 0-9 and '-'.
@@ -200,7 +200,8 @@ pub(super) struct PaymentRequest {
     end_to_end_id: Option<String>,
 }
 
-/// Pays to an account at another bank. Poll the posting for the final status.
+/// Pays to an account at another bank. Poll the posting for the final status. If an officer's payment needs approval,
+/// the response is the pending order, and nothing is posted until the approval.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/payments", tag = "postings", request_body = PaymentRequest,
     params(

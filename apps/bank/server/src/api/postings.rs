@@ -56,7 +56,8 @@ pub(super) struct Posting {
     /// Creation time.
     #[schema(value_type = String, format = DateTime)]
     created_at: Timestamp,
-    /// The paying side's posting in another unit.
+    /// The ID of the paying side's posting or payment, if this posting continues a transfer between units or a payment
+    /// between banks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     peer_posting: Option<Uuid>,
     /// The ID of the posting that this posting reverses.
@@ -159,7 +160,7 @@ pub(super) async fn get_posting(
     Ok(Json(access.read(&GetPosting { account, posting }).await?))
 }
 
-/// Request for a reversal.
+/// The body of a request to reverse a posting, which cancels the posting by booking the opposite entries.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ReversalRequest {

@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The response of each unit to the query for a bank-wide report, by unit name; `None` if the unit did not respond.
 pub(super) type UnitResponses<T> = BTreeMap<String, Option<T>>;
 
-/// Reporting date of the consolidated trial balance.
+/// The query parameter that selects the day of the trial balance that is consolidated over all units.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

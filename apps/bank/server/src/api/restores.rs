@@ -46,7 +46,7 @@ const DISCARDED: &str = "
 /// most 200 items.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(super) struct UnitRestores {
-    /// The number of open discrepancies, including unlisted ones.
+    /// The total number of the unit's open discrepancies, including those that do not fit into the list of at most 200.
     pub(super) open_discrepancies: i64,
     /// Open discrepancies. For `cash` and `unreconciled`, a positive amount is owed to the customer.
     pub(super) discrepancies: Vec<RestoreItem>,
@@ -76,7 +76,8 @@ pub(super) struct RestoreSummary {
     pub(super) discarded: i64,
 }
 
-/// A discrepancy or a discarded record.
+/// One item in a unit's report on restores: a discrepancy that people must resolve, or a record, such as a posting,
+/// that a restore has discarded.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct RestoreItem {
     /// The ID or number of the discrepancy or record.
@@ -90,7 +91,8 @@ pub(super) struct RestoreItem {
     pub(super) account: Option<String>,
     /// The amount of money that the discrepancy or discarded record concerns, if it has one.
     pub(super) amount: Option<Money>,
-    /// For a finding, a description of the evidence.
+    /// A description of the evidence, if the item is a finding: a discrepancy that was found in a loss report or in a
+    /// channel's exported records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) detail: Option<String>,
 }
@@ -113,7 +115,8 @@ impl RestoreItem {
     }
 }
 
-/// Request to resolve a discrepancy.
+/// The body of a request to resolve an open discrepancy, such as one that a restore has left, by booking or dismissing
+/// it.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ResolutionRequest {

@@ -25,7 +25,8 @@ use crate::api::events::endpoint;
 )]
 struct Document;
 
-/// The endpoints that are routed to a unit.
+/// Builds the router, with its OpenAPI description, for the bank's HTTP endpoints whose requests the gateway routes to
+/// one unit.
 pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
     OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(customers::put_customer, customers::get_customer))

@@ -18,7 +18,8 @@ use crate::operations::batch::batcher::PostingBatcher;
 /// Concurrent event consumers per instance, limited to keep database connections free for payments.
 const READERS_MAX: usize = 4;
 
-/// State shared by all requests.
+/// The services and settings that all HTTP handlers of a bank instance share, such as the batcher for postings and the
+/// connection to the clearing system.
 pub(crate) struct ApiState {
     pub(crate) postings: PostingBatcher,
     pub(crate) lookups: Batcher<AccountLookup>,

@@ -34,7 +34,7 @@ const ENTRIES: &str = "
         AND (entries.booking_day > $2::date OR entry > $4)
     ORDER BY entries.booking_day, entry LIMIT $5";
 
-/// Statement period and pagination.
+/// The query parameters of an account statement: the booking days that it covers, and the page to return.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -82,7 +82,7 @@ pub(super) struct StatementEntry {
     created_at: Timestamp,
 }
 
-/// Cursor of the next page.
+/// The query parameters with which a client requests the next page of an account statement.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct Next {
     /// The booking day to pass as `from` to get the statement's next page.

@@ -25,7 +25,8 @@ const OPEN: &str = "
     FROM suspense JOIN postings ON posting = item
     WHERE suspense.account = $1 AND ended_by IS NULL ORDER BY item LIMIT $2";
 
-/// Request to place cash in suspense.
+/// The body of a request to hold received cash in the suspense account, because it cannot yet be credited to its
+/// destination.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SuspenseRequest {
@@ -35,7 +36,8 @@ pub(super) struct SuspenseRequest {
     text: String,
 }
 
-/// Request to release a suspense item.
+/// The body of a request to release an amount from the suspense account, by crediting it to an account or refunding it
+/// in cash.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SuspenseReleaseRequest {

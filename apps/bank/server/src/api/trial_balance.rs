@@ -21,12 +21,13 @@ use crate::operations::year_end::{self, is_year_end};
 
 const OPEN_DISCREPANCIES: &str = "SELECT open_discrepancies()";
 
-/// Reporting date of a trial balance.
+/// The query parameter that selects the day of a unit's trial balance.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct TrialBalanceQuery {
-    /// A closed day. Defaults to the current moment.
+    /// The closed business day at whose end the trial balance is taken. If it is omitted, the trial balance shows the
+    /// current totals.
     #[param(value_type = Option<String>, format = Date)]
     day: Option<Date>,
     /// Whether to include the closing entries of the year that ends on `day`.
@@ -37,7 +38,7 @@ pub(super) struct TrialBalanceQuery {
 /// A unit's trial balance.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct TrialBalanceReport {
-    /// The requested day, or else the open day.
+    /// The business day of the trial balance: the requested day, or the open day if the request named none.
     #[schema(value_type = String, format = Date)]
     pub(super) day: Date,
     /// True if every ledger balances. False indicates corruption and needs immediate investigation.
@@ -50,7 +51,7 @@ pub(super) struct TrialBalanceReport {
     pub(super) ledgers: Vec<BranchLedger>,
 }
 
-/// The ledger of one branch in one currency.
+/// The part of a trial balance that covers one branch in one currency, with the totals of each general ledger account.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct BranchLedger {
     /// The member credit union to which this ledger belongs; `0000` is the settlement centre.

@@ -12,7 +12,7 @@ use crate::operations::waivers::WaiveCharge;
 use crate::tasks::orders::OfficerOrder;
 use crate::tasks::task::Task;
 
-/// Request to waive a charge.
+/// The body of a request to waive a charge, such as a fee or overdraft interest, so that the customer does not bear it.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WaiverRequest {

@@ -10,7 +10,8 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// A product class and its general ledger codes.
+/// A class of products, such as personal current accounts, with the general ledger codes on which the auditor expects
+/// its balances and accruals.
 pub(super) struct Class {
     name: &'static str,
     /// The general ledger code that holds the balances of this product class's accounts.
@@ -86,19 +87,21 @@ pub(super) fn in_force(versions: &[Value], opened_under: i32) -> Option<&Value> 
     (!changes).then(|| &own["kind"])
 }
 
-/// The stored agreement of one account.
+/// The contract data of one deposit or loan as the database stores it, before it is translated into the auditor's
+/// model.
 pub(super) struct StoredAgreement {
-    /// Interest that had accrued in a legacy system.
+    /// The interest that had accrued in a legacy system when the account was imported, in minor units.
     pub(super) carried_minor: i64,
     /// The original principal of a loan, in minor units; `None` for other accounts.
     pub(super) lent_minor: Option<i64>,
     pub(super) agreement: Option<Value>,
     /// The loan's early repayments, as a JSON array of dates and amounts; `None` if there are none.
     pub(super) early: Option<Value>,
-    /// Time deposit contract versions by effective date.
+    /// The versions of a time deposit's contract, each with the day from which it applies, as JSON.
     pub(super) contract: Option<Value>,
     pub(super) is_imported: bool,
-    /// The [`LoanTakeover`] of an imported loan.
+    /// For a loan imported from a legacy system, the debt that remained at the import, as the JSON form of a
+    /// [`LoanTakeover`].
     pub(super) takeover: Option<Value>,
 }
 
@@ -280,7 +283,7 @@ struct StoredDeposit {
     opened: Option<Date>,
     rate: Option<String>,
     balance_basis: Option<String>,
-    /// Lapsed or cancelled notices that still forfeit interest.
+    /// The withdrawal notices that have lapsed or were cancelled, and for which the customer still loses interest.
     #[serde(default)]
     lapsed: Vec<NoticeRecord>,
 }

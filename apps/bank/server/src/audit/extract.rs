@@ -509,7 +509,8 @@ fn family_number(number: u64, index: usize, family: &[UnitContext]) -> u64 {
     number * family.len() as u64 + index as u64
 }
 
-/// All versions and launches of a product.
+/// One product's history for the audit: all its versions, and the launches that say from when each version was on
+/// offer.
 #[derive(Default)]
 struct ProductHistory {
     versions: Vec<Value>,

@@ -11,7 +11,8 @@ pub(super) const PENALTY_WAIVERS: &str =
     "SELECT account, day, amount_minor FROM waivers WHERE charge = 'penalty'";
 pub(super) const SET_ASIDE: &str = "SELECT account, since, caught_up_on FROM set_aside_accounts";
 
-/// Decodes the rows of [`LOANS`], [`PENALTY_WAIVERS`] and [`SET_ASIDE`].
+/// Builds the auditor's input on write-offs, waived penalty interest and accounts that end-of-day processing skipped,
+/// from the rows of the queries [`LOANS`], [`PENALTY_WAIVERS`] and [`SET_ASIDE`].
 pub(super) fn read(
     loans: &[Row],
     waivers: &[Row],

@@ -42,7 +42,8 @@ const ADD_RATES: &str = "
 /// The kind of the inter-unit message that replicates a [`CatalogItem`].
 pub(crate) const CATALOG_MESSAGE: &str = "catalog";
 
-/// A catalog change, as replicated to other units.
+/// A change to the catalog of products, rates and reference tables, in the form in which one unit sends it to the other
+/// units.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "item", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum CatalogItem {
@@ -65,7 +66,8 @@ pub(crate) enum CatalogItem {
         code: String,
         /// The number of this launch among the product's launches, from 1.
         launch: i32,
-        /// Version, audience and effective date.
+        /// The product version that is launched, for whom, and from which day. A launch without a version withdraws the
+        /// product from sale.
         terms: Launch,
     },
     /// The full history of a rate. Rates have no sequence numbers, so every message carries all values, and messages
@@ -73,14 +75,14 @@ pub(crate) enum CatalogItem {
     Rate {
         /// The name by which products refer to the published rate.
         name: String,
-        /// Values by effective date, ascending.
+        /// All values of the published rate, each with the day from which it applies, oldest first.
         history: Vec<(Date, Rate)>,
     },
-    /// The full history of a reference table.
+    /// All versions of a reference table, such as the holiday calendar.
     Table {
         /// The name of the reference table: `loan-risk` or `holidays`.
         name: String,
-        /// Values by effective date, ascending.
+        /// All versions of the reference table as JSON, each with the day from which it applies, oldest first.
         history: Vec<(Date, Value)>,
     },
 }
@@ -421,7 +423,8 @@ fn audience_json(audience: &Audience) -> Result<Value, Failure> {
     serde_json::to_value(audience).map_err(|error| internal_error(&error))
 }
 
-/// Applies a catalog message from another unit.
+/// Applies a change of a product, a rate or a reference table that another unit has sent. A message that this release
+/// cannot decode is retried, not rejected.
 pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
     // An unknown payload is retried, not rejected: an instance of a newer release may understand it.
     let item: CatalogItem = serde_json::from_value(message.payload.clone())

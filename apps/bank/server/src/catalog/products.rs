@@ -47,7 +47,8 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// Reads the whole catalog.
+    /// Reads the catalog from the unit's database, including all product versions, their launches and the published
+    /// rates.
     pub(crate) async fn read(tx: &Transaction) -> Result<Self, Failure> {
         let lines = lines_from_rows(
             &tx.query(VERSIONS, &[]).await?,
@@ -73,7 +74,8 @@ impl Catalog {
             .collect()
     }
 
-    /// All versions and launches of a product.
+    /// Returns all versions and launches of the product with this code. Fails with an internal error if the catalog has
+    /// no such product.
     pub(crate) fn line(&self, code: &str) -> Result<&ProductLine, Failure> {
         self.lines
             .get(code)

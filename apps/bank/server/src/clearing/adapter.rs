@@ -55,7 +55,7 @@ pub struct Unreachable(pub String);
 /// The bank's connection to a clearing system. Cheap to clone.
 #[derive(Clone)]
 pub struct ClearingConfig {
-    /// This bank's clearing code.
+    /// The code that identifies this bank in the clearing system.
     pub code: String,
     /// The adapter through which the bank sends messages to the clearing system and receives messages from it.
     pub system: Arc<dyn ClearingSystem>,

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::common::clock::now_in_china;
 
-/// ISO 20022's maximum name length.
+/// The maximum number of characters in a party's name in an ISO 20022 message.
 const NAME_CHARS_MAX: usize = 140;
 const NARRATIVE_CHARS_MAX: usize = 140;
 /// The part of a BIC before the branch code.
@@ -79,7 +79,7 @@ pub(crate) fn domestic_number(account: &Account) -> &str {
     }
 }
 
-/// The identifiers by which messages name this bank.
+/// The clearing code and the BIC by which ISO 20022 payment messages identify this bank.
 #[derive(Debug, Clone, Default)]
 pub struct BankIdentity {
     /// This bank's 12-digit code in CNAPS, China's interbank payment system; `None` if it is not configured.

@@ -14,7 +14,7 @@ pub(crate) struct PaymentIdentity {
     pub(crate) uetr: Option<String>,
     /// The payment's `TxId`, which is unique only within the debtor's bank.
     pub(crate) transaction_id: Option<String>,
-    /// The clearing member ID of the debtor's bank.
+    /// The code that identifies the payer's bank in the clearing system, if the payment message gives one.
     member: Option<String>,
     /// The BIC of the debtor's bank, without the branch code, which is optional in ISO 9362.
     bic: Option<String>,

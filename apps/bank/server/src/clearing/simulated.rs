@@ -37,7 +37,7 @@ const QUEUE_MAX: usize = 10_000;
 /// Prefix of a creditor account that sends the money back.
 const REFUND_PREFIX: &str = "back-";
 
-/// An in-memory clearing system with one counterparty bank.
+/// A simulated clearing system that runs in memory, and stands in for the interbank payment system and one other bank.
 #[derive(Debug, Default)]
 pub struct SimulatedClearing(Mutex<State>);
 

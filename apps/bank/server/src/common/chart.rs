@@ -25,7 +25,7 @@ static TABLES: LazyLock<Result<(Chart, Mapping), TablesError>> = LazyLock::new(|
 /// customers.
 pub(crate) const CENTRE: &str = "0000";
 
-/// A defect in the built-in accounting tables.
+/// An error in the built-in chart of accounts, or in the built-in mapping from business events to general ledger codes.
 #[derive(Debug, thiserror::Error)]
 enum TablesError {
     #[error(transparent)]

@@ -27,7 +27,7 @@ pub(crate) struct EmptyBody {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Amount {
-    /// Count of minor units, 1 to 10^15.
+    /// The amount as a whole number of minor units, such as fen, from 1 to 10^15.
     #[schema(value_type = i64, minimum = 1, example = 1050)]
     pub(crate) minor: serde_json::Number,
     /// The amount's currency, as an ISO 4217 code such as `CNY`.

@@ -18,7 +18,7 @@ macro_rules! text_enum {
         $vis enum $name { $($(#[$variant_doc])* $variant,)* }
 
         impl $name {
-            /// The name in SQL and JSON.
+            /// Returns the name by which this variant is stored in the database and written in JSON.
             $vis fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
@@ -63,7 +63,8 @@ pub(crate) fn created_at(row: &Row) -> Result<Timestamp, Failure> {
     Timestamp::from_microsecond(row.try_get("created_us")?).map_err(|error| internal_error(&error))
 }
 
-/// The stored name of an enum variant.
+/// Returns the name under which an enum variant is stored in the database, which is its serialized form. Fails if that
+/// form is not a string.
 pub(crate) fn enum_to_text(value: &impl Serialize) -> Result<String, Failure> {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => Ok(name),

@@ -1,5 +1,5 @@
 //! The server's work after a split of its unit: waiting for the cleanup, and forwarding broadcasts to the new units.
-//! The split hooks themselves are in `migrations/008_splits.sql`.
+//! The split hooks themselves are in `functions/splits.sql`.
 
 use std::time::Duration;
 

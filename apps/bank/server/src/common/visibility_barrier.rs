@@ -63,7 +63,8 @@ struct AfterBarrier<'a, W> {
 }
 
 impl<W: TransactionBody> TransactionBody for AfterBarrier<'_, W> {
-    /// `None` while an earlier transaction is in flight.
+    /// The result of the wrapped work, or `None` if the work has not run because an earlier transaction is still in
+    /// progress.
     type Output = Option<W::Output>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
         let row = tx.query_one(ENDED, &[&self.xid]).await?;

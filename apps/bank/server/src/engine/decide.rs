@@ -22,7 +22,7 @@ use crate::ledger::writer::{Leg, NewPosting};
 /// The text of a posting that officers have booked again from the loss report, which lacks the original text.
 pub(crate) const REAPPLIED_TEXT: &str = "booked again after a system recovery";
 
-/// The earlier use of an idempotency key.
+/// What an earlier request with the same idempotency key has left behind: a posting, or another recorded outcome.
 #[derive(Debug)]
 pub(crate) enum KeyUse<'a> {
     /// An earlier request with this idempotency key created the given posting.
@@ -31,7 +31,8 @@ pub(crate) enum KeyUse<'a> {
     Recorded(IdempotencyRecord<'a>),
 }
 
-/// The posting that a key created earlier.
+/// The posting that an earlier request with the same idempotency key has created. It is compared with the new request,
+/// to recognize a retry.
 #[derive(Debug, Clone)]
 pub(crate) struct PriorPosting {
     pub(crate) posting: Uuid,
@@ -98,7 +99,7 @@ impl PriorPosting {
 pub(crate) struct Decisions {
     /// One result per instruction, in input order.
     pub(crate) responses: Vec<Result<InstructionResult, Failure>>,
-    /// Postings to write.
+    /// The new postings that the batch has produced, and that must still be written to the database.
     pub(crate) postings: Vec<NewPosting>,
     /// The messages that ask other units to credit transfers, to be queued in the batch's transaction.
     pub(crate) outbox: Outbox,

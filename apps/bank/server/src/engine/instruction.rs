@@ -80,7 +80,7 @@ pub(crate) struct PostingInstruction {
     pub(crate) text: String,
     /// The references, payee name and remittance information that a payment file adds to a transfer or payment.
     pub(crate) details: Option<Box<PaymentDetails>>,
-    /// Trace context, if the request is sampled.
+    /// The distributed tracing context of the client's request; `None` if the request was not sampled for tracing.
     pub(crate) trace: Option<Trace>,
     /// The ID that the posting must get, such as the derived ID of a payment that leaves the bank; `None` if the engine
     /// generates the ID.
@@ -243,12 +243,14 @@ impl Receipt {
     }
 }
 
-/// The final result of an instruction.
+/// The final result of a client's request to move money: a receipt or a permanent rejection, and whether the result is
+/// repeated from an earlier request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InstructionResult {
     /// The receipt, or a permanent rejection.
     pub(crate) outcome: Result<Receipt, Problem>,
-    /// True if an earlier request produced the outcome.
+    /// Whether the request was a retry, whose outcome is repeated from an earlier request with the same idempotency
+    /// key.
     pub(crate) replayed: bool,
 }
 

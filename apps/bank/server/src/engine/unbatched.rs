@@ -65,8 +65,10 @@ impl TransactionBody for UnbatchedInstruction<'_> {
 }
 
 /// Executes a cash movement, transfer or payment on accounts that the caller has locked, with the same limits and fees
-/// as a batch. Writes the postings and any outgoing message, and returns the receipt. The instruction's idempotency key
-/// must be unused.
+/// as a batch. Writes the postings and any outgoing message, and returns the receipt. This function serves postings
+/// that are part of a larger transaction, such as a posting with an earlier value date, or a lost posting.
+///
+/// The caller must ensure that the instruction's idempotency key is unused, because this function does not look it up.
 pub(crate) async fn post_unbatched(
     tx: &Transaction,
     accounts: &mut LockedAccounts,

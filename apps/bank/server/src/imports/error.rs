@@ -2,7 +2,7 @@
 
 use crate::common::chart::CENTRE;
 
-/// The reason for rejecting an imported record, as shown in the rejection report. Each message starts with the name of
+/// The reason for rejecting an imported record, as shown in the rejection report. Most messages start with the name of
 /// the field at fault.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {

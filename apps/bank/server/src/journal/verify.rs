@@ -176,7 +176,7 @@ impl TransactionBody for Name {
     }
 }
 
-/// Reads the ID of a unit's journal.
+/// Reads the ID of the unit's tamper-evident business journal from the unit's database.
 pub async fn journal_name(unit: &UnitContext) -> Result<String, Failure> {
     unit.read(&Name).await
 }

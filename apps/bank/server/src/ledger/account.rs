@@ -221,8 +221,9 @@ impl LockedAccount {
         self.blocks & (BLOCKED_OUT | BLOCKED_IN) != 0
     }
 
-    /// Returns the account's lifecycle state and its loaded blocks as an [`AccountState`], on which state changes and
-    /// new blocks can be validated.
+    /// Returns the account's lifecycle state and its blocks as an [`AccountState`], on which state changes and new
+    /// blocks can be validated. The blocks come from `restrictions`, so the result has no blocks unless that field was
+    /// loaded.
     pub(crate) fn state(&self) -> AccountState {
         let blocks = self
             .restrictions

@@ -22,7 +22,7 @@ pub(crate) struct Conditions {
 /// remaining free transactions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct UsageCounters {
-    /// The day to which the counters refer.
+    /// The business day whose debits, and whose month's transactions, the counters hold.
     pub(crate) day: Date,
     /// The sum of the customer's debits on `day`, in minor units.
     pub(crate) out_minor: i64,

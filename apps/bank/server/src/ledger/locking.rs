@@ -70,7 +70,7 @@ impl FromIterator<LockedAccount> for LockedAccounts {
 }
 
 impl LockedAccounts {
-    /// Decodes the rows of [`LOCK_ACCOUNTS`].
+    /// Builds the set of locked accounts from the rows that the query [`LOCK_ACCOUNTS`] has returned.
     pub(crate) fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
         rows.iter().map(LockedAccount::from_row).collect()
     }

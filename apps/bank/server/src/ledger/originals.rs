@@ -64,7 +64,8 @@ pub(crate) struct Original {
     pub(crate) parties: Parties,
     pub(crate) amount: Money,
     pub(crate) value_day: Date,
-    /// The paying side's posting in another unit.
+    /// The ID of the paying side's posting or payment, if this posting continues a transfer between units or a payment
+    /// between banks.
     pub(crate) peer: Option<Uuid>,
     /// The accounts of the posting's entries.
     booked_to: Vec<String>,

@@ -15,27 +15,29 @@ text_enum! {
         TransferOut = "transfer_out",
         /// The payee's side of a transfer from another unit.
         TransferIn = "transfer_in",
-        /// Reversal of an earlier posting.
+        /// The kind of a posting that cancels an earlier posting by booking the opposite entries. The earlier posting
+        /// stays in the ledger.
         Reversal = "reversal",
-        /// Return of a transfer that another unit rejected.
+        /// A posting that returns a transfer's amount to the payer, because the payee's unit has rejected the credit.
         TransitReturn = "transit_return",
         /// A transaction fee or its refund.
         Fee = "fee",
         /// A payment to an account at another bank.
         PaymentOut = "payment_out",
-        /// Settlement of an outgoing interbank payment.
+        /// A posting that books a payment to another bank as settled, after the clearing system has confirmed it.
         PaymentSettled = "payment_settled",
         /// Return of a payment that another bank rejected.
         PaymentReturn = "payment_return",
         /// A payment from an account at another bank.
         PaymentIn = "payment_in",
-        /// Loan disbursement.
+        /// The kind of a posting that pays a loan out to the customer.
         LoanDrawn = "loan_drawn",
-        /// Aggregate interest accrual on deposits.
+        /// A posting that books the interest that has accrued on a batch of deposits, as totals rather than per
+        /// account.
         DepositAccrual = "deposit_accrual",
         /// Settled interest that is paid to a customer, or overdraft interest that is charged.
         Interest = "interest",
-        /// Withholding tax on interest.
+        /// A posting that withholds tax from the interest that is paid to a customer.
         InterestTax = "interest_tax",
         /// A credit that covers an interest debit for which the account lacks funds. The amount is booked as a
         /// receivable.
@@ -50,9 +52,10 @@ text_enum! {
         TimeDepositPaid = "time_deposit_paid",
         /// Loan repayment, or the recovery of written-off debt.
         Repayment = "repayment",
-        /// Aggregate interest accrual on loans.
+        /// A posting that books the interest that has accrued on a batch of loans, as totals rather than per loan.
         LoanAccrual = "loan_accrual",
-        /// Aggregate penalty interest accrual.
+        /// A posting that books the penalty interest that has accrued on a batch of overdue loans, as totals rather
+        /// than per loan.
         PenaltyAccrual = "penalty_accrual",
         /// The change in the allowance for losses on loans or overdrafts, posted as one sum for many accounts.
         Provision = "provision",
@@ -60,15 +63,16 @@ text_enum! {
         Suspended = "suspended",
         /// Funds that leave the suspense account, because they are credited to an account or refunded in cash.
         SuspenseEnded = "suspense_ended",
-        /// Net settlement of a member through the centre.
+        /// A posting that settles, through the group's clearing centre, the net amount that a member credit union owes
+        /// the other members or is owed by them.
         MemberSettlement = "member_settlement",
-        /// Loan write-off against the allowance.
+        /// A posting that writes off a loan, by charging its principal against the loss allowance.
         WriteOff = "write_off",
         /// Credit of a waived fee, or of waived overdraft interest.
         Waiver = "waiver",
-        /// Manual general ledger voucher.
+        /// A manual posting to the general ledger, which is called a voucher.
         Voucher = "voucher",
-        /// Year-end transfer to retained earnings.
+        /// A posting that transfers the year's income and expenses to retained earnings.
         YearEnd = "year_end",
         /// A currency exchange between two accounts of one customer.
         Exchange = "exchange",
@@ -84,9 +88,9 @@ text_enum! {
 text_enum! {
     /// The state of a posting.
     pub PostingState {
-        /// The posting is complete on both sides.
+        /// Both the debit and the credit of the posting are booked, and no money is in transit.
         Completed = "completed",
-        /// Debited, but the credit is not yet confirmed.
+        /// The payer has been debited, but the other unit or bank has not yet confirmed the credit to the payee.
         InTransit = "in_transit",
         /// Reversed by another posting.
         Reversed = "reversed",

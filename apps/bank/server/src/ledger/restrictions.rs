@@ -54,7 +54,7 @@ impl Restrictions {
     }
 }
 
-/// Decodes a row of `account_blocks`.
+/// Builds a block on an account, such as a court's freeze, from a row of the table `account_blocks`.
 pub(crate) fn block_from_row(row: &Row) -> Result<Block, Failure> {
     let currency = currency_of(row)?;
     let id: i32 = row.try_get("block")?;

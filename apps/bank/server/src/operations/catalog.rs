@@ -138,7 +138,7 @@ pub(crate) fn product_not_found(code: &str) -> Failure {
     )
 }
 
-/// An interest rate with its effective date.
+/// A request to set a new value of an interest rate, with the date from which the value applies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RateRequest {
@@ -173,7 +173,7 @@ impl TransactionBody for AnnounceRate<'_> {
     }
 }
 
-/// A reference table with its effective date.
+/// A request to add a version of a reference table, with the date from which the version applies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TableRequest {

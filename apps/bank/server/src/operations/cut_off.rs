@@ -41,9 +41,9 @@ pub(crate) fn is_due(open: Date, cut_off: Time, now: DateTime) -> bool {
 
 /// The result of ending a business day (a cut-off): the day that is now being closed, and the day that was opened.
 pub(crate) struct Taken {
-    /// The day now being closed.
+    /// The business day that the cut-off has ended, and that end-of-day processing now closes.
     pub(crate) day: Date,
-    /// The current booking day.
+    /// The business day that is open after the cut-off, and on which new postings are booked.
     pub(crate) open: Date,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Taken {
 /// if the server's and the database's clocks disagree, the previous day is still closing, the open day is in the
 /// future, or an import prevents it.
 pub(crate) struct CutOff {
-    /// The server's civil time in China.
+    /// The current date and time in China, according to the bank server's clock.
     pub(crate) now: DateTime,
 }
 
@@ -104,10 +104,10 @@ impl TransactionBody for CutOff {
 /// was opened.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct CutOffTaken {
-    /// The day now being closed.
+    /// The business day that the cut-off has ended, and that end-of-day processing now closes.
     #[schema(value_type = String, format = Date)]
     pub(crate) day: Date,
-    /// The new booking day.
+    /// The business day that the cut-off has opened, and on which new postings are booked.
     #[schema(value_type = String, format = Date)]
     open: Date,
 }

@@ -22,7 +22,7 @@ const RECORD_VERIFICATION: &str = "
 const RESOLVE: &str = "SELECT resolve_discrepancy($1, $2, $3, $4)";
 const CORRECTION: &str = "SELECT correction FROM discrepancies WHERE discrepancy = $1";
 
-/// The way in which a discrepancy is resolved.
+/// How a discrepancy is resolved: by posting its amount to the customer's account, or by dismissing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DiscrepancyResolution {

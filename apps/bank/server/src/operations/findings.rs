@@ -20,7 +20,8 @@ const LOCK: &str = "
 const DISMISS: &str =
     "UPDATE findings SET dismissed_by = $2, dismissed_at = now() WHERE finding = $1";
 
-/// Changes of a unit's findings.
+/// A request to add and close findings in one unit. A finding is a discrepancy that was found in a loss report or in a
+/// channel's exported records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FindingChanges {
@@ -77,7 +78,8 @@ pub(crate) async fn lock_for_dismissal(tx: &Transaction, finding: Uuid) -> Resul
     Ok(true)
 }
 
-/// Dismisses a finding that [`lock_for_dismissal`] has locked.
+/// Closes a finding (a suspected discrepancy) as dismissed by `officer`. The caller must first lock the finding with
+/// [`lock_for_dismissal`].
 pub(crate) async fn dismiss(
     tx: &Transaction,
     finding: Uuid,

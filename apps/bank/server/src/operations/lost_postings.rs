@@ -36,7 +36,7 @@ pub(crate) struct LostPosting {
     pub(crate) key: String,
     pub(crate) movement: LostMovement,
     pub(crate) amount: Money,
-    /// The officer's reason, for the business journal.
+    /// The officer's reason for booking the lost posting again, which is recorded in the business journal.
     pub(crate) text: String,
 }
 

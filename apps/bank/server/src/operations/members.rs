@@ -23,7 +23,7 @@ pub(crate) struct MemberRequest {
     pub(crate) name: String,
 }
 
-/// Fails unless the member exists.
+/// Fails unless the member (a credit union of the group) is registered.
 pub(crate) async fn require(tx: &Transaction, member: &str) -> Result<(), Failure> {
     existing(tx, member).await.map(drop)
 }

@@ -20,7 +20,8 @@ use crate::common::rows::{enum_from_text, enum_to_text};
 /// The kind of the inter-unit message that carries a [`StaffMessage`].
 pub(crate) const STAFF_MESSAGE: &str = "staff";
 
-/// Serializes changes to officers and members.
+/// SQL that takes an advisory lock until the transaction ends, so that changes to officers and members happen one at a
+/// time.
 pub(crate) const LOCK_STAFF: &str = "SELECT pg_advisory_xact_lock(1684826988, 4)";
 const REVISION: &str = "SELECT revision FROM officers WHERE member = $1 AND officer = $2";
 const NEXT_REVISION: &str = "SELECT next_number($1)";
@@ -174,7 +175,7 @@ pub(crate) async fn is_self_managed(tx: &Transaction, member: &str) -> Result<bo
     Ok(head_office_count(tx, member).await? >= 2)
 }
 
-/// Replaces a member's authorization limits and broadcasts them.
+/// Replaces the authorization limits of a member's officers, and sends the new limits to the other units.
 pub(crate) async fn set_limits(
     tx: &Transaction,
     member: &str,
@@ -275,7 +276,7 @@ pub(crate) async fn replication_messages(
     Ok(all)
 }
 
-/// The officers of a member.
+/// Lists the officers (bank employees) of one member credit union.
 pub(crate) async fn list(tx: &Transaction, member: &str) -> Result<Vec<OfficerView>, Failure> {
     let view = |row: &Row| {
         Ok::<_, Failure>(OfficerView {
@@ -311,11 +312,11 @@ pub(crate) struct OfficerView {
     pub(crate) role: Role,
     /// The officer's branch.
     pub(crate) branch: String,
-    /// False once the officer has left.
+    /// Whether the officer still works for the bank.
     pub(crate) active: bool,
 }
 
-/// The authorization limits of a member's officers.
+/// A request to replace the authorization limits of a member credit union's officers. The response has the same form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitsRequest {

@@ -46,7 +46,7 @@ pub(crate) struct TimeDepositView {
     notice: Option<NoticeView>,
 }
 
-/// The current fixed term.
+/// The current term of a fixed-term deposit: its length, interest rate and maturity date, and whether it renews.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct TermView {
     /// Term in months.
@@ -64,7 +64,7 @@ pub(crate) struct TermView {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NoticeView {
-    /// Amount to withdraw.
+    /// The amount that the customer has announced to withdraw.
     pub(crate) amount: Amount,
     /// The day on which the customer has announced to withdraw the amount.
     #[schema(value_type = String, format = Date)]
@@ -326,7 +326,7 @@ pub(crate) struct InterestPeriod {
     /// The principal on which this period's interest is computed, in minor units. It is negative for interest that a
     /// lapsed notice forfeits.
     minor: i64,
-    /// The yearly rate.
+    /// The annual interest rate that the amount earned in this period.
     rate: String,
     /// The first day that earns interest in this period.
     #[schema(value_type = String, format = Date)]

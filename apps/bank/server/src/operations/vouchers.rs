@@ -83,7 +83,7 @@ pub(crate) struct VoucherRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = Date)]
     value_day: Option<Date>,
-    /// 2 to 100 balanced entries in one currency.
+    /// The voucher's 2 to 100 entries. They must be in one currency, and the debits must equal the credits.
     #[schema(min_items = 2, max_items = 100)]
     entries: Vec<VoucherEntry>,
 }
@@ -114,11 +114,11 @@ pub(crate) struct VoucherView {
     /// The ID of the posting that reverses this voucher.
     #[serde(skip_serializing_if = "Option::is_none")]
     reversed_by: Option<Uuid>,
-    /// Entries in posting order.
+    /// The voucher's debits and credits, in the order in which they were posted.
     entries: Vec<BookedEntry>,
 }
 
-/// A posted voucher entry.
+/// One debit or credit of a general ledger account in a voucher that has been posted, as the API returns it.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct BookedEntry {
     /// Code of the general ledger account, such as `100101`.

@@ -22,7 +22,7 @@ pub(crate) enum PrincipalType {
     Channel,
 }
 
-/// An authenticated caller. Cheap to clone.
+/// The authenticated caller of the bank's API: the kind of caller, and the claims of its access token. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal {
     kind: PrincipalType,
@@ -37,7 +37,7 @@ pub(crate) enum Resource<'a> {
     Member(&'a str),
 }
 
-/// Whether a resource is read or changed.
+/// Whether an access check asks for permission to read a resource or to change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     Read,

@@ -10,7 +10,8 @@ use super::random::{Distribution, draw, nth, one_of, sample};
 
 const FEN_PER_YUAN: u64 = 100;
 
-/// The distribution of personal account balances, in yuan.
+/// The distribution from which the balances of sample personal accounts are drawn. Each pair is a percentage of
+/// accounts and a range in yuan.
 const PERSONAL_BALANCES: &Distribution = &[
     (35, 300..3_000),
     (33, 3_000..15_000),
@@ -29,7 +30,8 @@ const MONTHS: [u16; 6] = [3, 6, 12, 24, 36, 60];
 /// One in this many personal customers has a time deposit. `PER_BORROWER` is the same for loans.
 const PER_SAVER: u64 = 8;
 const PER_BORROWER: u64 = 200;
-/// Loan principal in thousands of yuan.
+/// The distribution from which the principal of sample loans is drawn. Each pair is a percentage of loans and a range
+/// in thousands of yuan.
 const LENT: &Distribution = &[(70, 5..30), (30, 30..100)];
 
 const BETWEEN_COMPANIES: Reason = reason("货款", 2_000..60_000, 1);

@@ -70,7 +70,7 @@ const SEQUENCES: u64 = 1_000;
 /// The first day on which a sample identity card was issued. Cards are issued within `CARD_DAYS` days from this day.
 const FIRST_CARD: Date = date(2020, 1, 1);
 const CARD_DAYS: u64 = 2_000;
-/// One in this many customers is a company.
+/// In the sample data, one in this many customers is a company. The other customers are persons.
 const PER_COMPANY: u64 = 30;
 
 /// A sample customer, derived entirely from its number.
@@ -79,7 +79,8 @@ pub(super) struct Customer {
     pub(super) number: u64,
 }
 
-/// A customer's data for insertion.
+/// The generated data of one sample customer, such as the name and identity document, ready to be inserted into the
+/// database.
 #[derive(Serialize)]
 pub(super) struct CustomerRow {
     customer: String,

@@ -16,7 +16,7 @@ pub(super) const fn reason(text: &'static str, yuan: Range<u64>, fen: u64) -> Re
 
 /// The industry of a sample company, which determines the company's name and its typical payments.
 pub(super) struct Trade {
-    /// Suffix of the company name.
+    /// The last part of a sample company's name, which indicates the industry.
     pub(super) name: &'static str,
     /// Credit code prefix: 91 for a company, 93 for a farmers' cooperative.
     pub(super) register: &'static str,

@@ -235,7 +235,8 @@ impl<'t> Onboarding<'t> {
         })
     }
 
-    /// Opens accounts, given as (holder, product, block bits).
+    /// Opens accounts for sample customers, and returns the account numbers. Each tuple has the holder, the product,
+    /// and the bit mask of the account's blocks.
     async fn open_accounts(
         &self,
         accounts: Vec<(Customer, &'static str, i16)>,

@@ -28,7 +28,7 @@ const CLAIMS: usize = 2_000;
 const INSERT_CLAIMS: &str = "INSERT INTO identity_claims (digest, customer) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 /// Concurrent transactions per unit: one works while the other waits for its commit.
 const LANES: usize = 2;
-/// Payments attempted per account after its opening deposit.
+/// The number of sample payments that seeding attempts for each account, after the account's opening deposit.
 const PAYMENTS: u64 = 2;
 /// Minimum balance after a payment, in fen, so that every account can still pay.
 const RESERVE_MINOR: i64 = 10_000;
@@ -118,7 +118,7 @@ impl TransactionBody for SetFillFactor {
     }
 }
 
-/// Idempotently adds member names and sample products.
+/// A transaction that gives the member credit unions their names, and adds the sample products. It is safe to repeat.
 struct SeedReferenceData;
 
 impl TransactionBody for SeedReferenceData {
@@ -161,7 +161,7 @@ impl TransactionBody for SeedBatch {
     }
 }
 
-/// Posts opening deposits, time deposit funding and payments.
+/// Posts the sample transactions of a batch of accounts: opening deposits, the funding of time deposits, and payments.
 async fn post(
     tx: &Transaction,
     batch: &[CurrentAccount],

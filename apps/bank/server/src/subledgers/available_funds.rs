@@ -21,7 +21,8 @@ const LATER: &str = "
     SELECT account, sum(amount_minor)::bigint AS minor FROM entries
     WHERE account = ANY($1) AND booking_day > $2::date - 31 AND (booking_day > $2::date AND amount_minor > 0 OR value_day > $2::date)
     GROUP BY account";
-/// Accounts of customers suspended for expired KYC documents.
+/// SQL that selects, among the accounts `$1`, the accounts whose customer is suspended because of expired
+/// know-your-customer (KYC) documents.
 const KYC_SUSPENDED: &str = "
     SELECT account FROM accounts JOIN kyc_expirations USING (customer) WHERE account = ANY($1) AND suspended";
 

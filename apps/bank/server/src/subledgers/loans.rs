@@ -107,7 +107,9 @@ pub(crate) async fn candidates(
     account_numbers(&tx.query(IN_RANGE, &[after, through, &day, &limit]).await?)
 }
 
-/// Runs end-of-day processing of `day` for the next slice of loans in a range.
+/// Runs end-of-day processing of `day` for the next slice of loans in a range of account numbers. A slice is the batch
+/// that one transaction handles: it selects at most `size` loans, and never more than 256 (`LOANS`). Returns how many
+/// loans were selected, and where the next slice continues.
 ///
 /// Loans that share a repayment account compete for that account's funds. If one of these loans has an amount due, the
 /// slice processes all of them, even loans from another range.

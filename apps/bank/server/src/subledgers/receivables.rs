@@ -202,7 +202,8 @@ async fn charge(
     post_receivables(tx, &postings, &ends).await
 }
 
-/// Posts fees and records them as receivables.
+/// Posts fees during end-of-day processing, and records each fee as a receivable: an amount that the customer still
+/// owes.
 async fn post_receivables(
     tx: &Transaction,
     postings: &[Posting],

@@ -81,7 +81,7 @@ pub(crate) struct OfficerOrder {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     expires_at: Option<Timestamp>,
-    /// The task's response body, once executed.
+    /// The body of the response that the ordered task has produced; `None` until the task is executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     response: Option<Value>,

@@ -128,7 +128,7 @@ pub(crate) enum Task {
         amount: Option<Money>,
         until: Option<Date>,
     },
-    /// A block is removed from an account.
+    /// Removes one block, which is a restriction on an account's use, from the account.
     Lift {
         account: AccountNumber,
         block: i32,
@@ -216,14 +216,14 @@ pub(crate) enum Task {
     Rate { name: String, rate: RateRequest },
     /// A new version of a parameter table, such as the holidays or the risk parameters, is added to the catalog.
     Table { name: String, table: TableRequest },
-    /// A member is registered or renamed.
+    /// Registers a member (a credit union of the group), or changes its name.
     Member {
         member: String,
         request: MemberRequest,
     },
     /// An officer is registered or updated.
     Officer(OfficerChange),
-    /// A member's authorization limits are replaced.
+    /// Replaces the authorization limits of a member credit union's officers.
     Limits { member: String, rules: Vec<Rule> },
     /// A voucher, a manual posting between general ledger accounts, is posted.
     Voucher {

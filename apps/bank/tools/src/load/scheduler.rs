@@ -31,7 +31,7 @@ pub struct ClientRequest<R> {
     pub gateway_index: usize,
 }
 
-/// The source of a load's requests.
+/// Creates the requests that a load test sends, one for each operation that the scheduler starts.
 pub trait Generator<R: HttpRequest>: Debug + Send {
     /// Creates the next request of the load, and chooses the gateway to try first. The scheduler calls this once for
     /// each operation that it starts.
@@ -56,13 +56,13 @@ pub struct Options {
     pub journal: PathBuf,
     /// The name of this run, which is the prefix of all its idempotency keys.
     pub run: String,
-    /// Operations started per second.
+    /// The number of operations that the load generator starts per second.
     pub rate: u32,
     /// Seed for all random choices.
     pub seed: u64,
     /// The timeout and the number of attempts for one operation.
     pub retry: RetryPolicy,
-    /// Concurrent requests per unit and gateway.
+    /// The maximum number of requests in flight for each combination of unit and gateway.
     pub concurrency: usize,
 }
 
@@ -95,7 +95,7 @@ impl Options {
     }
 }
 
-/// Operation counts of a running load.
+/// How many operations a running load test has started so far, and how many have ended with each outcome.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
     /// The number of operations started.

@@ -145,11 +145,12 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalReport>,
 
-    /// Seconds spent waiting for messages in flight.
+    /// The seconds that the checker spent waiting for messages in flight to be delivered.
     pub settled_s: f64,
     /// Transfers and payments that have been in transit for less than five minutes, and are otherwise consistent.
     pub backlog: u64,
-    /// Number of violations, including unlisted ones.
+    /// The total number of violations found, including the violations that `violations` omits because a rule has more
+    /// than ten.
     pub violation_count: u64,
     /// The first ten violations of each rule. Further violations are only counted in `violation_count`.
     pub violations: Vec<Violation>,
@@ -165,7 +166,7 @@ impl Report {
         })
     }
 
-    /// True if every rule holds.
+    /// Whether the ledger checker found no violation of any invariant.
     pub fn is_clean(&self) -> bool {
         self.violation_count == 0
     }
@@ -178,7 +179,7 @@ pub struct UnitReport {
     pub dc: DcId,
     /// The epoch of the primary that was read.
     pub epoch: u64,
-    /// False until the bank has created its tables.
+    /// Whether the bank has created its tables in this unit's database.
     pub initialized: bool,
     /// The number of customer accounts in the unit's ledger.
     pub accounts: usize,

@@ -34,7 +34,7 @@ pub(super) struct Ledger {
     pub(super) slots: Vec<SlotRange>,
     /// The ID that is shared by all units that came from the same split; `None` if the unit was never split.
     pub(super) family: Option<String>,
-    /// False until the bank has created its tables.
+    /// Whether the bank has created its tables in this unit's database.
     pub(super) initialized: bool,
     /// The numbers of all customers that the unit stores.
     pub(super) customers: BTreeSet<String>,
@@ -49,11 +49,11 @@ pub(super) struct Ledger {
     pub(super) incoming: BTreeMap<Uuid, IncomingPayment>,
     /// State of each recall of a cross-unit transfer, by the reversal's ID.
     pub(super) recalls: BTreeMap<Uuid, String>,
-    /// Entries whose posting does not exist.
+    /// The entries that refer to a posting that does not exist, each with the ID of that missing posting.
     pub(super) orphans: Vec<(Uuid, Entry)>,
     /// The unit's outbox messages to other units, pending or delivered, by ID.
     pub(super) messages: BTreeMap<Uuid, Message>,
-    /// Open and resolved discrepancies of restores.
+    /// The differences that reconciliations after restores have recorded, both open and resolved.
     pub(super) discrepancies: Vec<Discrepancy>,
 }
 
@@ -63,9 +63,10 @@ pub(super) struct Discrepancy {
     /// The kind of discrepancy. Where an amount is owed, this is also the name of the bank's own account, such as
     /// `unreconciled`, against which the correction is booked. `gap` marks a period whose commits may be lost.
     pub(super) kind: String,
-    /// Minor units that are owed to the customer.
+    /// The amount that is owed to the customer, in minor units of the currency.
     pub(super) amount_minor: i64,
-    /// Currency code; empty for a gap.
+    /// The currency code of the amount. It is empty if the discrepancy records a gap: a period whose commits may be
+    /// lost.
     pub(super) currency: String,
     pub(super) is_open: bool,
     /// The posting that resolved the discrepancy.
@@ -91,7 +92,8 @@ pub(super) struct Account {
     pub(super) legacy_number: Option<String>,
 }
 
-/// The references of a credited interbank payment.
+/// The identifiers of a payment from another bank that was credited: the sending bank's IDs, its transaction ID and the
+/// end-to-end reference.
 #[derive(Debug, Clone)]
 pub(super) struct IncomingPayment {
     /// Clearing member ID, BIC or LEI of the debtor's bank.
@@ -354,7 +356,7 @@ async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failur
     Ok(())
 }
 
-/// Reads holds, incoming payments, recalls and the outbox.
+/// Reads a unit's holds, incoming payments, recalls and outbox messages from `primary` into `ledger`.
 async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
     let query = "SELECT hold, account, amount_minor, currency::text, state::text, idempotency_key, capture FROM holds";
     for_each_row(primary, "holds", query, |row| {

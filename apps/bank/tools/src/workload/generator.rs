@@ -38,7 +38,7 @@ type OpenHold = (String, String, i64);
 pub(super) struct BankGenerator {
     rng: StdRng,
     mix: Mix,
-    /// Account numbers by unit.
+    /// The account numbers that generated requests can use, in one list for each unit.
     accounts: Vec<Vec<String>>,
     reversible: VecDeque<(String, String)>,
     held: VecDeque<OpenHold>,

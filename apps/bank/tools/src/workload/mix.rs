@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-/// A defect in a list of `KIND=WEIGHT` pairs.
+/// Why a load's mix of operations, written as a list of `KIND=WEIGHT` pairs, is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum MixError {
@@ -72,7 +72,7 @@ impl Default for Mix {
 impl FromStr for Mix {
     type Err = MixError;
 
-    /// Parses `KIND=WEIGHT,...`. Omitted kinds have weight 0.
+    /// Parses the relative frequencies of a load's operations from `KIND=WEIGHT,...`. Omitted kinds have weight 0.
     fn from_str(text: &str) -> Result<Self, MixError> {
         let names = KINDS.map(|(_, name, _)| name);
         let mut mix = Self([0; KINDS.len()]);

@@ -69,7 +69,7 @@ impl TaskHandle {
         self.set(TaskState::Running(progress));
     }
 
-    /// Reports why the task cannot start yet.
+    /// Reports to the control plane that the task cannot start yet, and gives the reason.
     pub fn set_blocked(&self, reason: String) {
         self.set(TaskState::Blocked(reason));
     }

@@ -17,7 +17,8 @@ use crate::inventory::{Component, Ecosystem, Inventory, ReadError};
 const PYTHON_UNLOCKED: &str =
     "only a lock file has all dependencies; commit poetry.lock or uv.lock";
 
-/// A kind of file that declares dependencies.
+/// A kind of file that declares a project's dependencies, such as a Maven POM, an npm package file or a Cargo lock
+/// file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "`Manifest::of` has the file names")]
 pub enum Manifest {

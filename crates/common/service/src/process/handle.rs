@@ -70,7 +70,8 @@ impl Priority {
     }
 }
 
-/// The command that runs a program as the leader of a new process group and, on the lease and request paths, of a new session.
+/// Builds the command that runs a program as the leader of a new process group. A program with the priority `Critical`
+/// or `Serving`, such as an agent or a gateway, also gets its own session.
 ///
 /// Outside a cgroup with a CPU controller, Linux divides CPU time equally among sessions (`sched(7)`, autogroups), and every
 /// PostgreSQL backend has its own. In one session, all other processes together would get only as much as one backend.
@@ -154,7 +155,7 @@ pub struct Record {
     pub fingerprint: String,
 }
 
-/// How a process ended.
+/// How a process ended: with an exit status or by a signal, if that is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exit {
     /// The exit status. `None` if a signal ended the process, or if an earlier parent started it, because only the

@@ -30,7 +30,8 @@ pub(super) struct RateLimit {
     is_skipping: bool,
     /// The number of lines dropped since the last logged line.
     dropped_lines: usize,
-    /// The last bytes of the dropped lines.
+    /// The last bytes of the output that was dropped because of the rate limit. They are kept so that the program's
+    /// last lines can still be logged.
     dropped_text: Vec<u8>,
 }
 

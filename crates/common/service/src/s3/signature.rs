@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 /// The name of the HTTP header that states when an S3 request was signed.
 pub const DATE: &str = "x-amz-date";
-/// The `strftime` format of the [`DATE`] header.
+/// The `strftime` format of the timestamp in the [`DATE`] header of a signed S3 request, such as `20260105T083000Z`.
 pub const DATE_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// The name of the HTTP header that carries the SHA-256 of an S3 request's body, in hexadecimal.
 pub const PAYLOAD_HASH: &str = "x-amz-content-sha256";

@@ -55,10 +55,10 @@ const FILTER_DESCRIPTORS: [&str; 3] = ["3", "4", "5"];
 /// The program's PID in its namespace, after bubblewrap's init.
 const PROGRAM_PID: i32 = 2;
 
-/// The isolation that a host can provide.
+/// Which kinds of isolation this host can give to sandboxed programs: namespaces, and resource limits through cgroups.
 #[derive(Debug, Clone)]
 pub struct Support {
-    /// Whether programs get their own namespaces.
+    /// Whether the host can isolate sandboxed programs in their own Linux namespaces.
     pub has_namespaces: bool,
     /// Whether the host can limit the CPU time, memory and disk space of programs, which needs cgroups.
     pub has_cgroups: bool,
@@ -135,7 +135,8 @@ pub struct Sandbox {
     eviction: Arc<OnceLock<Eviction>>,
 }
 
-/// A sandbox's disk limit, and what enforces it.
+/// The number of bytes that a sandboxed program may store, with the fixed-size volume that enforces this limit if the
+/// host could provide one.
 #[derive(Debug)]
 struct DiskLimit {
     bytes: u64,

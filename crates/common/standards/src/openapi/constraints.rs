@@ -11,7 +11,8 @@ const MATCH_ALL: [&str; 3] = ["", ".*", "^.*$"];
 const WIDER_FORMATS: [(&str, &str); 3] =
     [("int32", "int64"), ("int32", "double"), ("float", "double")];
 
-/// Keywords that do not restrict values.
+/// The JSON Schema keywords, such as `title` and `description`, that do not restrict values and therefore cannot make
+/// an API change incompatible.
 const ANNOTATIONS: [&str; 15] = [
     "title",
     "description",

@@ -19,7 +19,8 @@ const SUBSCHEMAS: [(&str, &str, &str); 2] = [
     ("items", "array", "[]"),
     ("additionalProperties", "object", ".*"),
 ];
-/// Keywords whose removal can make another keyword stricter.
+/// The JSON Schema keywords that modify the meaning of other keywords, so that their removal can make a schema
+/// stricter. For example, without `prefixItems`, `items` applies to all elements.
 const MODIFIERS: [&str; 4] = ["prefixItems", "patternProperties", "minContains", "xml"];
 const PROBLEMS_MAX: usize = 10;
 
@@ -57,7 +58,8 @@ impl Sender {
 /// Compares old and new schemas for the values that one side, the client or the server, sends.
 pub(super) struct Schemas<'a> {
     pub(super) sender: Sender,
-    /// The sender's document, followed by the receiver's document.
+    /// The two OpenAPI documents that are compared: first the document of the side that sends the values, then the
+    /// document of the side that receives them.
     documents: [&'a Document<'a>; 2],
     pub(super) equality: Equality<'a>,
     results: HashMap<Pair, Problems>,

@@ -134,7 +134,8 @@ impl Constraint {
         self.kind == ConstraintType::Check && self.is_validated && self.columns == [column]
     }
 
-    /// The constraint that a node defines on `table`, if the node is a definition.
+    /// Reads the constraint that `node`, a node of a migration's SQL syntax tree, defines on `table`. Returns `None`
+    /// unless the node is a check, primary key, unique, exclusion or foreign key constraint.
     fn of(node: &SyntaxNode, table: &str) -> Option<Self> {
         let (kind, columns, suffix) = match node.kind() {
             SyntaxKind::CHECK_CONSTRAINT => (

@@ -24,7 +24,8 @@ const FAILED_PRECONDITION: i32 = 9;
 const OUT_OF_RANGE: i32 = 11;
 const UNAUTHENTICATED: i32 = 16;
 
-/// The retry policy of a request.
+/// Whether a failed request to etcd is retried after any temporary error, or only if the request certainly was not
+/// sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Retry {
     /// Retry after any temporary error, because the request is idempotent.
@@ -33,7 +34,7 @@ pub(super) enum Retry {
     IfNotSent,
 }
 
-/// Why a call failed.
+/// Why a request to etcd failed, for example with an error from the server or with a timeout.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The etcd server answered the request with an error, or the connection to it failed.
@@ -129,7 +130,8 @@ fn is_final(error: &etcd_client::Error) -> bool {
     }
 }
 
-/// True if there was no connection to send the request over.
+/// True if an etcd request failed because no connection could be opened. etcd has then not seen the request, so even a
+/// write is safe to retry.
 fn was_not_sent(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else {
         return false;
@@ -146,7 +148,7 @@ fn was_not_sent(error: &etcd_client::Error) -> bool {
     false
 }
 
-/// True if the requested revision was compacted.
+/// Whether etcd refused a request because compaction has already discarded the requested revision.
 pub(super) fn is_compacted(failure: &Failure) -> bool {
     has_status(failure, OUT_OF_RANGE, "compacted")
 }

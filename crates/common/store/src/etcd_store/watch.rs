@@ -22,7 +22,7 @@ const BATCHES_MAX: usize = 64;
 /// How many places must be free in a watch's buffer before the watch resumes after its reader fell behind. It waits for
 /// this many because each resumption discards some data.
 const BATCHES_RESUME: usize = BATCHES_MAX / 2;
-/// Delay before resuming a broken stream.
+/// How long a watch waits after its stream from etcd breaks, before it resumes the stream.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 struct Follower {

@@ -30,7 +30,8 @@ const CACHE_BYTES: usize = 16 * 1024 * 1024;
 pub(super) struct OpenFile {
     pub(super) database: Database,
     pub(super) revision: Revision,
-    /// All leases, with their TTLs restarted.
+    /// The leases that were found in the store's file. Each lease's full time to live starts again when the file is
+    /// opened.
     pub(super) leases: Leases,
 }
 
@@ -116,7 +117,8 @@ fn create(path: &Path) -> Result<Database> {
     Ok(database)
 }
 
-/// Creates a file with `entries`, all at `revision`.
+/// Creates the embedded store's redb file at `path`, and fills it with `entries`, which all get the revision
+/// `revision`. This is how a backup of the store is restored.
 pub(super) fn create_with(
     path: &Path,
     revision: Revision,

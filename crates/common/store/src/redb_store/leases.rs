@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::LeaseId;
 
-/// The deadlines of all leases.
+/// Tracks in memory when each lease of the embedded store expires.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     by_id: HashMap<LeaseId, (Duration, Instant)>,

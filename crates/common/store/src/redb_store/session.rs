@@ -28,7 +28,8 @@ pub(super) struct Session<'t> {
     compacted: u64,
     history_bytes: u64,
     last_lease: u64,
-    /// Position of the next event within `revision`.
+    /// The index that the next change gets among the changes of the current `revision`, in the history that watches
+    /// read.
     event: u32,
     dirty: bool,
 }
@@ -163,7 +164,7 @@ impl<'t> Session<'t> {
         Ok(true)
     }
 
-    /// Discards the history up to and including `revision`.
+    /// Discards the store's change history up to and including `revision`. Fails if `revision` is in the future.
     pub(super) fn compact(&mut self, revision: Revision) -> RedbResult<Result<()>> {
         if revision.0 > self.revision {
             let detail = format!(

@@ -15,7 +15,7 @@ pub(super) struct Shared {
     pub(super) database: Database,
     /// The revision committed last.
     pub(super) revision: watch::Receiver<Revision>,
-    /// The error that stopped the writer.
+    /// The error that stopped the embedded store's writer. It is unset until such an error occurs.
     pub(super) fault: OnceLock<Error>,
 }
 

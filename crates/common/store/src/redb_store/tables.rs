@@ -12,7 +12,7 @@ pub(super) type RedbResult<T> = Result<T, redb::Error>;
 /// A row of the entries table: the revision of the write, the revision of the key's creation, the lease (0 for none),
 /// and the value.
 pub(super) type EntryRow = (u64, u64, u64, &'static [u8]);
-/// The current entries by key.
+/// The redb table that holds the current value, revisions and lease of each key in the store.
 pub(super) const ENTRIES: TableDefinition<&str, EntryRow> = TableDefinition::new("entries");
 
 /// A row of the history table: the key, the revision of the key's creation (0 if the key was deleted), the lease (0 for

@@ -18,7 +18,8 @@ use crate::{Error, LeaseId, Result, Txn, TxnOutcome};
 /// Queue capacity and batch size, so a queued write waits for at most two commits.
 pub(super) const COMMANDS_MAX: usize = 64;
 
-/// A write request with its response channel.
+/// A request to the embedded store's writer, such as a transaction or a lease grant, with the channel on which the
+/// writer answers.
 #[derive(Debug)]
 pub(super) enum Command {
     Transact(Txn, oneshot::Sender<Result<TxnOutcome>>),

@@ -15,7 +15,8 @@ use ring::hmac;
 use super::sessions::{cookie_of, set_cookie};
 
 const COOKIE: &str = "dujiang_browser";
-/// Lifetime of a device cookie: 90 days.
+/// How long a device cookie lasts, in seconds: 90 days. The cookie keeps a password-guessing attack from locking a user
+/// out of a known browser.
 const LIFETIME_S: u32 = 90 * 24 * 60 * 60;
 
 fn key(secret: &Secret) -> hmac::Key {

@@ -96,7 +96,8 @@ pub(crate) struct OidcCallback {
     nonce: String,
 }
 
-/// A user authenticated by the provider.
+/// The identity of a user whom the OpenID Connect provider has authenticated: the name on the platform, and the
+/// provider's permanent ID of the user.
 #[derive(Debug)]
 pub(crate) struct OidcIdentity {
     /// The user's name on the platform, taken from the ID token's claim that the setting `username_claim` names.

@@ -57,7 +57,7 @@ pub(crate) struct Session {
     pub(crate) scope: Option<Scope>,
 }
 
-/// The roles and origin of an API token.
+/// The details that an API token has in addition to a login session: its label, its roles, and who created it and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scope {
     pub(crate) label: String,
@@ -71,7 +71,8 @@ pub(crate) struct Scope {
     pub(crate) creator: Option<Creator>,
 }
 
-/// What kind of person created a service account's token.
+/// Whether a service account's token was created by a user with an account, or with a break-glass certificate. Only in
+/// the first case does the token need its creator's account in order to stay valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Creator {
@@ -118,7 +119,7 @@ impl Scope {
     }
 }
 
-/// A valid session with its user.
+/// A login session or API token that was found to be valid, together with the account of its user.
 #[derive(Debug, Clone)]
 pub(crate) struct ActiveSession {
     pub(crate) token: String,

@@ -43,7 +43,8 @@ type Parameters = BTreeMap<String, String>;
 /// The cache entry of one report. The request that holds the lock fetches the report, while identical requests wait.
 type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedReport>>>;
 
-/// Recent reports by application, path and parameters.
+/// A cache in memory of the reports that this server has recently fetched from applications, keyed by application, path
+/// and parameters.
 #[derive(Clone, Default)]
 pub(crate) struct ReportCache(Arc<Mutex<BTreeMap<String, CacheSlot>>>);
 

@@ -41,7 +41,7 @@ pub(super) async fn agent(
         .map(axum::Json)
 }
 
-/// Records a gateway's report.
+/// Records the status report that a host's gateway sends to the control plane.
 #[utoipa::path(post, path = "/v1/gateways/{host}/report", tag = "gateways", params(("host" = String, Path,)),
     request_body = GatewayReportRequest, responses((status = 204)))]
 pub(super) async fn gateway(

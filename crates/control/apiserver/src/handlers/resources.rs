@@ -67,7 +67,7 @@ pub(super) fn page_size(limit: Option<usize>) -> ApiResult<usize> {
     Ok(limit)
 }
 
-/// Returns the JSON Schema of a kind.
+/// Returns the JSON Schema that describes the documents of one resource kind.
 #[utoipa::path(get, path = "/v1/schemas/{kind}", tag = "resources", params(("kind" = String, Path)),
     responses((status = 200, body = Value)))]
 pub(super) async fn schema(

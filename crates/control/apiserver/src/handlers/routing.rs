@@ -25,7 +25,7 @@ use crate::state::App;
 /// acknowledges each table, so the spacing limits all gateways together to 1,000 acknowledgements per second.
 const SPACING_PER_GATEWAY: Duration = Duration::from_millis(1);
 
-/// Returns the current routing table.
+/// Returns the current routing table, which tells the gateways where to forward requests.
 #[utoipa::path(get, path = "/v1/routing", tag = "gateways", responses((status = 200, body = RoutingTable)))]
 pub(super) async fn table(State(app): State<App>) -> axum::Json<RoutingTable> {
     let table = app.routing_tables().borrow().clone();

@@ -97,9 +97,11 @@ pub(super) async fn search(
     }))
 }
 
-/// Whether a resource matches a search. Every word must occur in the resource's path, display name or address, and at
-/// least one word must match more than the scope. The scope only narrows a search, so that a tenant's name does not
-/// find everything that the tenant owns.
+/// Whether a resource matches a search. Every word must be a substring of the resource's path, display name or
+/// `address` field, and at least one word must match more than the scope. The scope only narrows a search, so that a
+/// tenant's name does not find everything that the tenant owns.
+///
+/// `words` must be in lowercase. Without words, every resource matches.
 fn is_match(document: &Document, words: &[&str]) -> bool {
     if words.is_empty() {
         return true;

@@ -33,7 +33,7 @@ pub(super) async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// Readiness probe: checks that the store responds.
+/// The readiness probe of a control server. It succeeds if the control store answers a read within one second.
 #[utoipa::path(get, path = "/readyz", tag = "platform",
     responses((status = 200, body = String)))]
 pub(super) async fn readyz(State(app): State<App>) -> ApiResult<&'static str> {

@@ -138,8 +138,8 @@ async fn read_visible(app: &App, request: Request) -> ApiResult<Response> {
     }))
 }
 
-/// Streams a telemetry response to the client, and frees the tenant's query slot when the transfer ends or has taken
-/// `time_max`.
+/// Streams a telemetry response to the client, and frees the tenant's query slot when the transfer ends. After
+/// `time_max`, the slot is freed too, and the response is cut off with an error.
 ///
 /// The copying needs a task of its own, because nothing polls the body while the client does not read.
 fn transfer(body: Body, slot: Slot, time_max: Duration) -> Body {

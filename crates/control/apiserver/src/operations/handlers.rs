@@ -155,7 +155,7 @@ fn idempotency_key(headers: &HeaderMap) -> ApiResult<Option<String>> {
     }
 }
 
-/// Approves another user's operation.
+/// Approves an operation that another user has requested, and that waits for four-eyes approval.
 #[utoipa::path(post, path = "/v1/operations/{name}/approve", tag = "operations", params(("name" = String, Path,)),
     responses((status = 200, body = OperationResponse), (status = 409, description = "Own, expired or no longer valid")))]
 async fn approve(

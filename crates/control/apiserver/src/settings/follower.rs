@@ -41,7 +41,8 @@ pub(crate) struct Follower {
     /// The API router that the console's listener serves. `None` if the command line has configured the console instead
     /// of the settings.
     api: Option<Router>,
-    /// The address and certificate of the open console.
+    /// The address on which the web console currently listens, and the path of its certificate if one is configured;
+    /// `None` if the console is not served.
     console: Option<(SocketAddr, Option<PathBuf>)>,
     listener: JoinSet<()>,
 }

@@ -101,7 +101,8 @@ impl<'a> AdmissionRequest<'a> {
         self.kind.is_harmless(self.old.as_ref(), self.new.as_ref())
     }
 
-    /// Whether the admitted write must wait for approval.
+    /// Whether this write, which has passed the admission checks, must be approved by a second person before it is
+    /// committed.
     pub async fn needs_approval(&self, cluster: &Cluster) -> ApiResult<bool> {
         if self.is_harmless() && self.deleted_parts(cluster).is_empty() {
             return self.requirement.applies(cluster, self.caller, false).await;
@@ -126,7 +127,7 @@ impl<'a> AdmissionRequest<'a> {
             .await
     }
 
-    /// What the admitted write changes, with secrets redacted.
+    /// The fields that differ between the resource's old and new versions, with secrets redacted.
     pub fn diff(&self) -> Diff {
         self.kind.diff(self.old.as_ref(), self.new.as_ref())
     }

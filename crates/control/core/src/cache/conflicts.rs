@@ -112,7 +112,7 @@ pub(super) struct Commit {
     pub(super) writes: Vec<Footprint>,
 }
 
-/// Why a transaction must be repeated.
+/// The error for a transaction that must be repeated, because a concurrent write has changed what the transaction read.
 #[derive(Debug)]
 pub(super) struct Conflict {
     /// The conflicting commit, if the store has not answered it yet. A retry before that commit ends would conflict

@@ -40,7 +40,7 @@ pub struct Cache(pub(super) Arc<Shared>);
 
 pub(super) struct Shared {
     pub(super) kinds: Registry,
-    /// Signalled whenever the store has answered a commit.
+    /// Wakes the waiting tasks whenever the control store has answered a commit of this server.
     pub(super) commit_ended: Notify,
     store: Arc<dyn Store>,
     term: Box<dyn Fn() -> Option<Revision> + Send + Sync>,
@@ -54,7 +54,8 @@ pub(super) struct Shared {
     barrier: tokio::sync::Mutex<()>,
 }
 
-/// What this server knows about its own writes.
+/// The cache's record of this server's own writes to the control store. It is used to detect conflicts between
+/// transactions, and to tell whether the cache includes those writes.
 #[derive(Default)]
 pub(super) struct Writes {
     pub(super) log: CommitLog,

@@ -29,7 +29,8 @@ pub struct UnitCell {
     waiting: Mutex<String>,
 }
 
-/// Exclusive permission to write the unit.
+/// The guard of a unit's write lock. It is held during a read-modify-write of the unit's record, so that this server
+/// makes only one such change at a time.
 pub type WriteGuard = OwnedMutexGuard<()>;
 
 #[derive(Debug)]

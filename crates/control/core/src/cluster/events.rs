@@ -17,9 +17,9 @@ pub enum Event {
     Resync,
     /// A record was written or deleted. The cache already contains the change.
     Changed(Change),
-    /// A host's agent has reported.
+    /// The agent of this host has sent a status report to the control plane.
     AgentReport(HostId),
-    /// A host's gateway has reported.
+    /// The gateway of this host has sent a status report to the control plane.
     GatewayReport(HostId),
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn host(name: &str) -> HostId {
     HostId::new(name).unwrap()
 }
 
-/// An empty report from the agent of `a`.
+/// Builds an agent's report for tests, from the data center `a` and without units, instances or lease renewals.
 pub(crate) fn report(session: &str, sequence: u64) -> AgentReport {
     let report = json!({"dc": "a", "session": session, "sequence": sequence, "units": {}, "instances": {}, "renew": {}});
     serde_json::from_value(report).unwrap()

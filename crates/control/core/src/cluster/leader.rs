@@ -60,7 +60,7 @@ struct State {
     leadership: Leadership,
     /// The name of the server that this server last saw in the leader's record. Empty if unknown.
     leader: String,
-    /// When the store last responded.
+    /// When the control store last responded to this server.
     last_contact: Instant,
 }
 

@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 /// Labels of a request. `route` is the path pattern, which bounds the cardinality.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestLabels {
-    /// The HTTP method, or `other`.
+    /// The request's HTTP method as a metric label, or `other` for an uncommon method.
     pub method: &'static str,
     /// The path pattern, such as `/v1/{kind}`.
     pub route: String,

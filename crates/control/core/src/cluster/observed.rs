@@ -37,11 +37,11 @@ pub struct Observed {
     /// By unit, the recent successful and failed responses that all gateways have reported. The unit's health verdict
     /// uses these counts.
     pub(crate) responses: BTreeMap<UnitId, Responses>,
-    /// Replica state transitions, used only for evidence.
+    /// The recent state changes of each unit's replicas. They are used only for the timelines of evidence reports.
     pub transitions: Transitions,
 }
 
-/// An agent's latest report.
+/// The latest status report that this server has received from one host's agent, with its time of arrival.
 #[derive(Debug)]
 pub struct AgentObservation {
     /// The latest report received from the agent.
@@ -51,7 +51,7 @@ pub struct AgentObservation {
     ended_sessions: VecDeque<String>,
 }
 
-/// A gateway's latest report.
+/// The latest status report that this server has received from one host's gateway, with its time of arrival.
 #[derive(Debug)]
 pub struct GatewayObservation {
     /// The latest report received from the gateway.

@@ -359,8 +359,9 @@ impl Cluster {
         Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
     }
 
-    /// Stores a report from the gateway of an existing host, adds its response counts to the units' health data, and
-    /// wakes the controllers.
+    /// Stores a gateway's report, adds its response counts to the units' health data, and wakes the controllers.
+    ///
+    /// The caller must have checked that `host` exists, because this method stores the report of any host.
     pub fn record_gateway_report(&self, host: &HostId, report: GatewayReport) {
         let cache = self.unguarded_snapshot();
         let mut observed = self.observed();

@@ -8,7 +8,8 @@ use dujiang_api::report::ReplicaState;
 use dujiang_types::{DcId, Epoch, UnitId};
 use jiff::Timestamp;
 
-/// Transitions retained per unit: enough for several failovers.
+/// The maximum number of replica state changes that are kept in memory for each unit. This is enough for several
+/// failovers.
 const TRANSITIONS_MAX: usize = 64;
 
 /// A change of a replica's state, such as becoming primary, as the control plane first saw it in an agent's report.
@@ -64,7 +65,7 @@ impl Transitions {
         }
     }
 
-    /// The transitions of a unit's replicas, oldest first.
+    /// The recorded state changes of a unit's replicas, such as becoming primary, oldest first.
     pub fn of(&self, unit: &UnitId) -> Vec<Transition> {
         self.0.get(unit).into_iter().flatten().cloned().collect()
     }

@@ -76,7 +76,8 @@ pub enum Action {
     RequeueAfter(Duration),
 }
 
-/// How the runtime runs a controller.
+/// The settings with which the runtime runs one controller: its name, whether it runs only on the leader, its
+/// concurrency and its longest retry delay.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
 pub struct Settings {

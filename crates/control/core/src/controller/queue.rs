@@ -12,7 +12,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// clock steps move, and are shortened to this limit.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
-/// The keys that a controller has to reconcile.
+/// The work queue of one controller: the keys of the objects that it must reconcile, and when each key is due.
 #[derive(Debug)]
 pub struct Queue {
     now: Instant,

@@ -28,7 +28,7 @@ fn deleted(name: &str) -> ApiError {
     ))
 }
 
-/// Fails with 409 if the resource is deleted.
+/// Fails with 409 if the resource is marked as deleted, although its record still exists.
 pub fn require_live(metadata: &ObjectMeta) -> ApiResult<()> {
     metadata
         .deleted_at

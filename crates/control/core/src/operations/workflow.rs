@@ -146,7 +146,8 @@ pub trait Workflow: Send + Sync + 'static {
     }
 }
 
-/// Where the steps of a workflow run.
+/// How the steps of a workflow are run: beginning within the HTTP request, entirely in the background on the leader, or
+/// by another process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Execution {
     /// The first step commits together with the request or its approval, and an error of that step fails the HTTP call.
@@ -425,7 +426,7 @@ pub struct Registration {
     schema: fn() -> Value,
 }
 
-/// The workflows of a server, by operation type.
+/// The registry of the workflows that a control server can run, keyed by the operation's type.
 #[derive(Clone, Default)]
 pub struct Workflows(BTreeMap<&'static str, Registration>);
 

@@ -29,7 +29,8 @@ pub(super) enum RequestError {
 pub struct Object {
     /// Plural name of the kind, such as `applications`; empty if there is no target.
     pub kind: String,
-    /// The access class that the kind declares.
+    /// The access class of the target's resource kind, which tells the policies who may read and write resources of
+    /// that kind.
     pub class: AccessClass,
     /// Resource name; empty for a collection.
     pub name: String,

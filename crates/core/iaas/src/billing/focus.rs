@@ -64,7 +64,7 @@ pub struct Row {
 /// need.
 #[derive(Debug)]
 pub struct Export<'a> {
-    /// The platform's name.
+    /// The platform's name, which the export gives as the provider of the services.
     pub provider: &'a str,
     /// The tenant's name.
     pub tenant: &'a str,

@@ -35,7 +35,7 @@ pub type Quantities = BTreeMap<Meter, u64>;
 pub struct Interval {
     /// The name of the tenant that pays for this usage, or [`UNALLOCATED`] if no tenant does.
     pub payer: String,
-    /// The resource's store key.
+    /// The key, in the control store, of the resource whose usage this interval records.
     pub resource: String,
     /// The resource's environment, or `applications/ID` for a share of an application that is not the payer's.
     pub scope: String,

@@ -279,7 +279,7 @@ pub struct CostReport {
     pub days: BTreeMap<String, BTreeMap<Meter, Decimal>>,
 }
 
-/// The expected cost of a resource.
+/// The expected hourly and monthly cost of a cloud resource, according to a price list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Estimate {
     /// The currency code of the estimated costs.

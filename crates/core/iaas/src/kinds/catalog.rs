@@ -17,7 +17,7 @@ use crate::allocation::{Allocation, Quota};
 /// The only names that a security zone can have.
 pub const ZONES: [&str; 3] = ["dev-test", "dmz", "internal"];
 
-/// The zone of the built-in environment.
+/// The name of the security zone `internal`, to which the built-in environment belongs.
 pub const INTERNAL: &str = "internal";
 
 /// A security zone, which spans data centers: `dev-test`, `dmz` or `internal`.
@@ -26,7 +26,7 @@ pub const INTERNAL: &str = "internal";
 pub struct ZoneSpec {
     /// Whether changes in the zone, and of the zone, need four-eyes approval unless they are harmless.
     pub approval: bool,
-    /// The flavors that machines may have.
+    /// The flavors (machine sizes) that machines in this zone may have.
     #[serde(default)]
     pub flavors: BTreeSet<String>,
     /// The images that machines may be created from.
@@ -193,17 +193,17 @@ impl Kind for ImageSpec {
     }
 }
 
-/// The defaults and initial machines of an environment.
+/// A template for new environments, with their default quota and the machines that are created in them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TemplateSpec {
     /// A description of the environment template, which users see in the catalog.
     #[serde(default)]
     pub description: String,
-    /// The quota of an environment that sets none.
+    /// The quota of an environment that is created from this template and sets no quota of its own.
     #[serde(default)]
     pub quota: Quota,
-    /// The machines to create, by name.
+    /// The machines to create in each new environment that uses this template, by name.
     #[serde(default)]
     pub machines: BTreeMap<String, TemplateMachine>,
 }

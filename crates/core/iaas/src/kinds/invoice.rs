@@ -23,7 +23,7 @@ const PRICE_MAX: Decimal = Decimal(1_000_000 * Decimal::ONE.0);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Meter {
-    /// Virtual CPUs of running machines.
+    /// Measures the virtual CPUs of machines while the machines are running.
     Cpu,
     /// Memory of running machines and durable caches; measured in MiB and priced per GiB.
     Memory,
@@ -35,7 +35,7 @@ pub enum Meter {
     Database,
     /// External addresses: the NAT address of each network, and floating addresses.
     Address,
-    /// Load balancers, each with its address.
+    /// Measures the number of load balancers. A load balancer's external address is included.
     Balancer,
 }
 
@@ -106,7 +106,7 @@ pub struct PriceListSpec {
     pub effective_from: Timestamp,
     /// An ISO 4217 code of a currency with two decimal places; the same in all lists.
     pub currency: String,
-    /// The price of one hour of each meter.
+    /// For each meter, the price of using one unit, such as one CPU or one GiB, for one hour.
     pub prices: BTreeMap<Meter, Decimal>,
 }
 
@@ -201,7 +201,7 @@ pub struct InvoiceLine {
     pub price_list: String,
     /// The usage in priced units, such as GiB-hours.
     pub quantity: Decimal,
-    /// The price of one unit.
+    /// The price of one unit of `quantity`, such as one GiB-hour.
     pub price: Decimal,
     /// Quantity times price, rounded half up.
     pub amount: Money,

@@ -198,7 +198,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The message for a text that [`Self::parse`] rejects.
+    /// The error message for a flow rule's source or destination that [`Self::parse`] rejects. It states the accepted
+    /// forms.
     pub const SYNTAX: &str =
         "must be TENANT/PROJECT/ENVIRONMENT[/NAME], or a name in the same environment";
 
@@ -268,9 +269,9 @@ pub struct FlowRuleSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct FlowRuleStatus {
-    /// The source's zone.
+    /// The security zone of the environment from which the connections come.
     pub from_zone: String,
-    /// The destination's zone.
+    /// The security zone of the environment to which the connections go.
     pub to_zone: String,
     /// The UID of the source's environment. The rule does not apply to a later environment with the same name.
     pub from_uid: String,

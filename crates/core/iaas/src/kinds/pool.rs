@@ -51,7 +51,7 @@ fn default_cpu_overcommit() -> u8 {
 pub struct IncusSpec {
     /// The API's URL, such as `https://10.1.0.5:8443`.
     pub url: String,
-    /// The server's `certificate_fingerprint` from `incus info`.
+    /// The fingerprint of the Incus server's TLS certificate, which `incus info` prints as `certificate_fingerprint`.
     pub fingerprint: String,
     /// The Incus storage pool for root disks and volumes.
     pub storage_pool: String,
@@ -85,7 +85,7 @@ pub struct PoolStatus {
     pub virtual_machines: bool,
     /// Whether the storage driver enforces disk sizes.
     pub disk_limits_enforced: bool,
-    /// Whether all members share one storage system.
+    /// Whether all servers of the pool's Incus cluster share one storage system.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shared_storage: bool,
     /// The uplink's gateway, with the prefix length of its subnet.
@@ -115,7 +115,7 @@ pub struct PoolStatus {
 pub struct Orphan {
     /// The orphan's type and name in the engine.
     pub name: String,
-    /// The network of an instance.
+    /// If the orphan is an Incus instance, the network to which the instance is attached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
     /// The orphaned instance's address in its network.
@@ -135,7 +135,7 @@ pub enum PoolMemberState {
     Online,
     /// The member accepts no new machines, and still runs some.
     Draining,
-    /// The member runs no machines.
+    /// The server has been drained, and runs no machines.
     Drained,
     /// The member does not respond to the other members.
     Offline,

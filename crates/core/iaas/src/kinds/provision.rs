@@ -33,7 +33,7 @@ pub enum ProvisionState {
     Deleted,
     /// The engine reported an error, which the `Ready` condition describes.
     Failed,
-    /// The engine or the host is unreachable.
+    /// The resource's state cannot be observed, because the engine (Incus) or the resource's host is unreachable.
     Unknown,
 }
 
@@ -78,7 +78,8 @@ pub struct ProvisionStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub provisioned_at: Option<Timestamp>,
-    /// The engine's fingerprint of an imported machine's disk.
+    /// For an imported machine, the fingerprint of the Incus image that holds the uploaded disk, from which the machine
+    /// is created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub imported_image: Option<String>,
     /// For a backup, its start time. For a machine or volume, the start time of its newest backup that can be restored.
@@ -91,10 +92,10 @@ pub struct ProvisionStatus {
     /// Whether a machine is known to be stopped, so that another machine with the same origin may run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub confirmed_stopped: bool,
-    /// The disk that a backup copies.
+    /// For a disk backup, the machine or volume that the backup copies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<DiskBackupSource>,
-    /// A complete backup's objects in the repository.
+    /// For a complete disk backup, the description of the objects that store its data in the backup repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content: Option<DiskBackupContent>,
     /// The rules of a machine's ACL in the engine.
@@ -125,14 +126,14 @@ pub struct DiskBackupSource {
     pub scheduled: bool,
 }
 
-/// The objects of a backup in the repository.
+/// Describes the encrypted objects that store the data of a disk backup in the backup repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskBackupContent {
     /// The prefix of the names of the backup's objects. Each attempt has a different prefix.
     pub attempt: String,
-    /// The size of the export before compression.
+    /// The size of the exported disk in bytes, before compression.
     pub bytes: u64,
-    /// The number of objects that hold the export.
+    /// The number of objects into which the exported disk is divided in the backup repository.
     pub chunks: u64,
     /// The version of the platform secret that encrypts the backup's objects.
     pub key_version: u32,

@@ -19,7 +19,7 @@ use crate::money::Money;
 /// The status of a tenant, project or environment, which shows how much of its quota is used.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ScopeStatus {
-    /// The resources that count toward this scope's quota.
+    /// The amounts of cloud resources, such as CPUs and memory, that currently count toward this scope's quota.
     pub used: Allocation,
 }
 
@@ -35,7 +35,7 @@ fn validate_name(name: &str, errors: &mut FieldErrors) {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TenantSpec {
-    /// The name on invoices.
+    /// The tenant's display name, which appears on its invoices.
     #[serde(default)]
     pub display: String,
     /// The limits on the resources of all the tenant's projects together.

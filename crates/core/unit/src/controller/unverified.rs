@@ -17,9 +17,9 @@ use crate::view::View;
 /// The maximum number of unverified intervals in a unit's record. Older intervals remain in the signed evidence.
 const RETAINED_MAX: usize = 16;
 
-/// Updates the unit's list of periods whose commits are not proven to be replicated. A period opens when the home
-/// reports that synchronous replication was overridden, and is removed once the sync set is confirmed again. Returns
-/// `None` if nothing changes.
+/// Returns the decision that updates the unit's list of periods whose commits are not proven to be replicated, or
+/// `None` if the list stays the same. A period opens when the home reports that synchronous replication was overridden.
+/// A period that is still open is removed once the sync set is confirmed again.
 pub(super) fn track(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
     let report = &view.reports.get(&status.home)?.report;

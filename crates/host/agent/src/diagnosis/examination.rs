@@ -163,7 +163,8 @@ fn blocking(
     bounded(check, Box::pin(task))
 }
 
-/// Checks that each bundle is readable, unexpired, and was renewed when it was due.
+/// Checks the host's certificate bundles, which are the files that hold a process's certificate and key. Each bundle
+/// must be readable, unexpired, and not overdue for renewal.
 fn check_certificates(bundles: &[PathBuf], now: SystemTime) -> Finding {
     let problem = |file: &PathBuf| {
         let times =

@@ -13,7 +13,8 @@ use super::state::Maintenance;
 use crate::cache::ResourceCache;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The largest `temp_file_limit` that a unit may have.
+/// The upper bound, in MiB, of the `temp_file_limit` that the agent derives from an application's database size limit.
+/// This PostgreSQL parameter limits each process's temporary files.
 const TEMP_FILE_LIMIT_MIB_MAX: u32 = 1 << 20;
 
 impl Maintenance {

@@ -34,7 +34,8 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// A confirmation that begins at `now_ms`, and lasts for `CONFIRMATION_TTL`.
+    /// Creates a confirmation that the etcd member's store generation is the latest, which lets the member run. The
+    /// confirmation begins at `now_ms`, in milliseconds of `CLOCK_BOOTTIME`, and lasts for `CONFIRMATION_TTL`.
     pub(super) fn at(now_ms: u64) -> Self {
         Self {
             expires_ms: now_ms + CONFIRMATION_TTL_MS,

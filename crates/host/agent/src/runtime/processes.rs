@@ -86,7 +86,8 @@ pub(crate) struct Processes {
     /// The directory of the process records. `None` until the agent has begun to stop the instances that an earlier
     /// agent left behind.
     records: Option<PathBuf>,
-    /// Whether the last [`Runtime::apply`] has written every application's credentials.
+    /// Whether the last [`Runtime::apply`] has written every application's credentials; false before the first call.
+    /// The agent reports a rotated key as delivered only if this field is true.
     pub(crate) has_written_files: bool,
 }
 

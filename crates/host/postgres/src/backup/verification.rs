@@ -39,7 +39,7 @@ pub(super) struct Findings {
     /// The stanza at the start of the verification. Later backups and segments are not judged.
     stanza: Stanza,
     history: History,
-    /// The numbers of the segments that restores need.
+    /// The range of the numbers of the WAL segments that are needed to restore the stanza's backups.
     needed: Range<u64>,
     /// The name of the oldest segment in the archive.
     first_segment: String,

@@ -120,7 +120,7 @@ impl CopyServer {
         }
     }
 
-    /// Whether the copy's server was started by [`Self::start_writable`].
+    /// Whether the server of this database copy accepts writes, because it was started by [`Self::start_writable`].
     pub fn is_writable(&self) -> bool {
         self.is_writable
     }

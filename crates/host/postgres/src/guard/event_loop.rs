@@ -36,7 +36,8 @@ const CONNECTIONS_MAX: usize = 8;
 /// Interval between rounds of killing the remaining PostgreSQL processes.
 const KILL_ROUND_MS: u64 = 10;
 
-/// Why the guard refuses a lease deadline.
+/// Why the guard, PostgreSQL's parent process, refuses a new deadline for a primary's lease: the lease has already
+/// expired, or the deadline is too late or in the past.
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
     #[error("the lease has expired and cannot be renewed")]
@@ -182,7 +183,7 @@ struct Guard {
     postmaster: Pid,
     /// The postmaster's exit status and terminating signal.
     postmaster_exit: Option<(Option<i32>, Option<i32>)>,
-    /// True once every child has been reaped.
+    /// Whether all of the guard's child processes, which are PostgreSQL's processes, have exited and been reaped.
     all_exited: bool,
     until_ms: Option<u64>,
     lease_expired: bool,

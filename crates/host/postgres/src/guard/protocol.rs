@@ -20,7 +20,8 @@ pub(super) const ENV_CGROUP_FILES: &str = "DUJIANG_CGROUP_FILES";
 /// Longest line of the protocol; commands have less than a hundred bytes.
 pub(super) const LINE_BYTES_MAX: usize = 1024;
 
-/// The guard's configuration, passed as a JSON file.
+/// The configuration of the guard, the parent process that starts PostgreSQL and stops it when its lease expires. It is
+/// passed as a JSON file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     /// Unique ID of this run, used in the socket name and the exit record.
@@ -130,7 +131,7 @@ pub struct Status {
     pub running: bool,
     /// The state of the primary's lease, which says whether and for how long the server may still act as the primary.
     pub lease: Lease,
-    /// Why the command was rejected, if it was.
+    /// Why the guard rejected the command to which this status responds; `None` if the guard did not reject it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<String>,
 }
@@ -146,7 +147,7 @@ pub enum Lease {
         /// The milliseconds until the lease expires and the guard stops PostgreSQL, unless the lease is extended.
         remaining_ms: u64,
     },
-    /// The lease has expired and cannot be renewed.
+    /// The primary's lease has expired, so the guard stops PostgreSQL. An expired lease cannot be renewed.
     Expired,
 }
 
@@ -164,7 +165,7 @@ pub struct Exit {
     pub lease_expired: bool,
 }
 
-/// A fatal error of the guard.
+/// An error that ends the guard, the parent process that supervises PostgreSQL and enforces its lease.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum GuardError {

@@ -32,7 +32,8 @@ const OMITTED_LINES: [&str; 3] = [
     "\\unrestrict ",
     "SET transaction_timeout = 0;",
 ];
-/// The major version that introduced the privilege `MAINTAIN`.
+/// The first major version of PostgreSQL that has the privilege `MAINTAIN`. The privilege is removed from the grants of
+/// a schema dump for an earlier version.
 const MAINTAIN_SINCE: u32 = 17;
 
 /// Converts a schema dump into SQL that the application's role can run on a server of `major_version`.

@@ -39,7 +39,8 @@ pub(crate) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
     }
 }
 
-/// Removes the publication, and permits schema changes again.
+/// Drops the publication of a logical replication from the source database, together with the event triggers that
+/// rejected schema changes.
 pub(crate) async fn unpublish(session: &Session) -> Result<(), PostgresError> {
     session
         .rows_within(SETUP_TIMEOUT, "drop the publication", DROP_PUBLICATION)

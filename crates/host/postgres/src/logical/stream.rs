@@ -141,7 +141,7 @@ pub(crate) fn marker_sql(token: &str) -> String {
 }
 
 impl LogicalReplication<'_> {
-    /// Opens a maintenance session on the publisher.
+    /// Connects as the maintenance role to the publisher, the other unit's primary from which the data is replicated.
     pub(crate) async fn connect_publisher(
         self,
         publisher: &Publisher,

@@ -65,7 +65,7 @@ impl Runtime {
     }
 }
 
-/// How a file states a version.
+/// How a project's file states the version of a language runtime that it needs: by leading numbers, or as a range.
 #[derive(Debug, Clone, Copy)]
 enum Syntax {
     /// The version is given by its leading numbers, so `20` admits 20.11.1.

@@ -86,7 +86,7 @@ enum Command {
     /// Shut a machine down; only its disk is billed while it is stopped
     #[command(after_help = "Example:\n  dujiang machine stop web")]
     Stop(Existing),
-    /// Change a machine's flavor; its disk cannot shrink
+    /// Change a machine's flavor; a flavor with a smaller disk is refused
     #[command(after_help = "Example:\n  dujiang machine resize web --flavor medium")]
     Resize {
         #[command(flatten)]

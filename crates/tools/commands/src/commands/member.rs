@@ -45,10 +45,10 @@ enum Command {
     /// Replace a member's roles
     #[command(after_help = "Example:\n  dujiang member roles li --role tenant-admin@emei/loans")]
     Roles(Roles),
-    /// Replace a member's credentials with a one-time password, and end their sessions
+    /// Replace a member's credentials with a one-time password, and end all their sessions and credentials
     #[command(after_help = "Example:\n  dujiang member reset li")]
     Reset(Target),
-    /// Disable a member, and end their sessions
+    /// Disable a member, and end all their sessions and credentials
     #[command(after_help = "Example:\n  dujiang member disable li")]
     Disable(Target),
     /// Enable a disabled member

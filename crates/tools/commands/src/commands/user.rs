@@ -43,10 +43,10 @@ enum Command {
     /// Replace a user's roles
     #[command(after_help = "Example:\n  dujiang user roles li --role operator --role approver")]
     Roles(Roles),
-    /// Replace a user's credentials with a one-time password and end their sessions
+    /// Give a user a one-time password, and end their other credentials, including the tokens that they created
     #[command(after_help = "Example:\n  dujiang user reset li")]
     Reset(UserArgs),
-    /// Disable a user and end their sessions
+    /// Disable a user, and end all their credentials and requests, including the tokens that they created
     #[command(after_help = "Example:\n  dujiang user disable li")]
     Disable(UserArgs),
     /// Enable a disabled user

@@ -70,7 +70,7 @@ struct VolumeArgs {
 struct SizeArgs {
     #[command(flatten)]
     volume: VolumeArgs,
-    /// The size in GiB
+    /// The volume's total size in GiB
     #[arg(long, value_name = "GIB")]
     size_gib: u64,
 }

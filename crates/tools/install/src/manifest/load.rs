@@ -119,7 +119,7 @@ pub(crate) fn specs<I: FromStr + Ord, K: Kind>(resources: &[Document]) -> BTreeM
 struct Loader {
     registry: Registry,
     admitted: ResourceSet,
-    /// The documents that could be decoded, without duplicates.
+    /// The resource documents of the manifest that could be decoded so far, without duplicates.
     resources: Vec<Document>,
     checker: Checker,
 }

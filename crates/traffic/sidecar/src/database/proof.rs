@@ -56,8 +56,9 @@ pub(super) struct CheckSettings {
     /// Whether the session's transactions may be `DEFERRABLE` by default. A check could then wait for the transactions
     /// of other sessions, so the barrier is used instead.
     pub(super) may_defer: bool,
-    /// Whether the primary is on this host. If so, reads are proven by the barrier: concurrent reads share one check,
-    /// at the cost of one more local round trip.
+    /// Whether the primary is on this host. If so, reads are proven in a separate session, the barrier: concurrent
+    /// reads share one check, at the cost of one more local round trip. Otherwise each session normally runs its own
+    /// check.
     pub(super) is_local: bool,
 }
 

@@ -35,9 +35,10 @@ pub(super) struct Tracker {
     /// Whether the server waits for the client to end a `COPY`.
     is_copying: bool,
     /// Whether a running `COPY` is assumed to have consumed a `Sync`. The assumption is wrong if the `COPY` fails
-    /// before reading the `Sync`.
+    /// before reading the `Sync`, so the sidecar inserts no replication check into the session while this is true.
     has_ignored_sync: bool,
-    /// Whether the server may have skipped a request, so that `awaiting` can be wrong from then on.
+    /// Whether the server may have skipped a request, so that `awaiting` can be wrong from then on. The sidecar then
+    /// inserts no further replication check into the session.
     is_ambiguous: bool,
 }
 

@@ -39,7 +39,7 @@ pub struct JournalAction {
     pub at: Timestamp,
     /// Action name, such as `account.block`.
     pub name: String,
-    /// Object type, such as `account`.
+    /// The type of the object that the action affected, such as `account`.
     pub kind: String,
     /// The ID of the object that the action concerns, such as an account number.
     pub object: String,
@@ -79,7 +79,8 @@ pub enum AppendError {
     /// The action names the same person as its actor and as its approver, which is not allowed.
     #[error("self-approval is not allowed")]
     SelfApproval,
-    /// Sequence numbers are exhausted.
+    /// No record can be appended, because the journal has reached the highest possible sequence number. A new journal
+    /// must be started.
     #[error("the journal is full; start a new one")]
     Full,
 }

@@ -107,7 +107,8 @@ impl Chain {
         &self.journal
     }
 
-    /// Returns a checkpoint of the last record.
+    /// Returns the sequence number and the digest of the journal's last record, as a checkpoint. The number is 0 for an
+    /// empty journal.
     pub fn head(&self) -> Checkpoint {
         self.head
     }

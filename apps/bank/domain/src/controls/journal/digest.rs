@@ -61,7 +61,8 @@ impl FromStr for Digest {
     }
 }
 
-/// Incremental hasher of length-prefixed fields.
+/// Computes a SHA-256 digest over a sequence of fields. Each field is prefixed with its length, so that different
+/// sequences never give the same input.
 pub(super) struct FieldHasher(sha2::Sha256);
 
 impl FieldHasher {

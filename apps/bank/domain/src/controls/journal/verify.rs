@@ -46,7 +46,8 @@ pub enum Tampering {
     /// were therefore rewritten and their digests recomputed.
     #[error("checkpoint {position} does not match: the chain was rewritten after record {after}")]
     Rewritten {
-        /// The last record that a checkpoint proves.
+        /// The sequence number of the last record that a matching checkpoint proves to be unchanged. The rewritten
+        /// records come after this record.
         after: u64,
         /// The sequence number of the checkpoint whose digest differs from the journal's record.
         position: u64,
@@ -57,12 +58,12 @@ pub enum Tampering {
         "checkpoint {checkpoint} lies in the gap after record {after}; omit it if the evidence of a restore accounts for that loss"
     )]
     Lost {
-        /// The last record before the gap.
+        /// The sequence number of the last record before the range of numbers that the journal has skipped.
         after: u64,
-        /// The first checkpoint in the gap.
+        /// The sequence number of the first checkpoint that refers to a record in the skipped range.
         checkpoint: u64,
     },
-    /// The journal ends before a checkpoint.
+    /// The journal ends before the record to which a checkpoint refers, so its last records are missing.
     #[error("the journal ends at record {last}, before checkpoint {checkpoint}")]
     Truncated {
         /// The sequence number of the last record that the truncated journal still has.

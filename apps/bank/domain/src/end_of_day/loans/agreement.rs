@@ -18,7 +18,8 @@ use crate::rules::{InterestTerms, PostedRates, Rate, RateRule, RuleError, Timeli
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoanAgreement {
-    /// Amortization terms, with the initial rate.
+    /// The terms from which the loan's repayment schedule is computed, with the interest rate that applied at the
+    /// start.
     pub terms: LoanTerms,
     /// Floating-rate terms, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +47,7 @@ pub struct LoanAgreement {
 pub struct Takeover {
     /// The first day of the loan that this bank processes, instead of the legacy system.
     pub on: Date,
-    /// The unpaid penalty interest of earlier days.
+    /// The penalty interest that had accrued in the legacy system and was unpaid at the import, in minor units.
     pub penalty_minor: i64,
     /// The allowance for losses on the loan that was imported from the legacy system, in minor units.
     pub allowance_minor: i64,
@@ -58,7 +59,8 @@ pub struct Takeover {
 pub struct CreditTerms {
     /// Interest on the drawn balance, billed on settlement days.
     pub interest: InterestTerms,
-    /// Minimum payment, computed on the unbilled balance.
+    /// The formula for the amount that each monthly bill requires the borrower to repay. It is applied to the drawn
+    /// balance that is not yet billed.
     pub minimum_payment: FeeAmount,
 }
 

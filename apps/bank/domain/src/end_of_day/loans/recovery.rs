@@ -20,7 +20,8 @@ impl LoanState {
         }
     }
 
-    /// Returns the written-off debt, before recoveries.
+    /// Returns the principal, interest and penalty interest that the borrower owed at the write-off, without
+    /// subtracting what was repaid afterwards.
     fn written_off_debt(&self, write_off: &WriteOff) -> Result<Debt, RuleError> {
         let last_accrued = write_off
             .on

@@ -31,7 +31,7 @@ pub struct ReplayedLoan {
     /// The recomputed state on the open day. The posted totals are left unchanged, so the next end of day posts the
     /// difference.
     pub state: LoanState,
-    /// The amounts that the replay collected, by day.
+    /// The amounts that the recomputation has collected from the repayment account, grouped by the day of collection.
     pub collections: Vec<(Date, Vec<AmountDue>)>,
 }
 
@@ -64,7 +64,7 @@ impl ReplayedLoan {
 pub struct LoanHistory<'a> {
     /// Contract terms.
     pub agreement: &'a LoanAgreement,
-    /// The state on the open day.
+    /// The loan's current state, as of the open business day, before any recomputation.
     pub state: &'a LoanState,
     /// Repayments and prepayments that are not reversed.
     pub repayments: &'a [Repayment],

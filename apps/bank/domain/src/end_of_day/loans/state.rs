@@ -21,7 +21,8 @@ use crate::rules::{Accrual, Interest, Opening, PostedRates, RuleError};
 pub struct InstalmentState {
     /// The scheduled instalment, identified by its number.
     pub instalment: Instalment,
-    /// Due date after business-day adjustment.
+    /// The day on which the instalment must be paid: its contractual due date, moved to a business day if the loan's
+    /// terms say so.
     pub payable: Date,
     /// The part of the instalment's principal that has been paid so far, in minor units.
     pub principal_paid_minor: i64,
@@ -44,7 +45,8 @@ pub struct PostedTotals {
     pub provision_minor: i64,
 }
 
-/// Persisted state of a loan.
+/// What the bank stores about a loan from one day to the next: its instalments and their payments, penalty interest,
+/// risk class and booked totals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoanState {
@@ -60,7 +62,8 @@ pub struct LoanState {
     /// Penalty interest that the bank has waived.
     #[serde(default)]
     pub penalty_waived_minor: i64,
-    /// Amounts posted to the general ledger.
+    /// The interest income, penalty interest income and loss allowance that are already booked in the general ledger
+    /// for this loan.
     pub booked: PostedTotals,
     /// The loan's risk class, from normal to loss, as determined by the days overdue.
     pub class: RiskClass,
@@ -125,24 +128,26 @@ impl Debt {
     }
 }
 
-/// Drawn balance of revolving credit.
+/// The amount that a borrower has drawn on a revolving credit line, with the interest that has accrued since the last
+/// monthly bill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RevolvingBalance {
-    /// Outstanding principal, billed or not.
+    /// The principal that is drawn and not yet repaid, in minor units, whether or not a monthly bill already includes
+    /// it.
     pub minor: i64,
     /// Interest accrued since the last bill.
     pub accrual: Accrual,
 }
 
-/// Amounts charged for a prepayment.
+/// The amounts that a borrower pays for repaying a loan's principal early, including the prepayment fee.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PrepaymentAmounts {
     /// The principal that the borrower repays early, in minor units.
     pub principal_minor: i64,
     /// Interest on the prepaid principal since the last due date.
     pub interest_minor: i64,
-    /// Prepayment fee.
+    /// The fee for repaying the principal early, in minor units.
     pub fee_minor: i64,
 }
 

@@ -31,11 +31,12 @@ pub struct Balance {
 /// ISO 20022 bank transaction code, such as `PMNT` `RCDT` `DMCT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionCode {
-    /// Domain: `PMNT` are payments, `ACMT` account management.
+    /// The first and broadest level of the transaction code, such as `PMNT` for payments or `ACMT` for account
+    /// management.
     pub domain: String,
-    /// Family: `RCDT` are received credit transfers.
+    /// The second level of the transaction code, such as `RCDT` for received credit transfers.
     pub family: String,
-    /// Sub-family: `DMCT` are domestic credit transfers.
+    /// The third and most specific level of the transaction code, such as `DMCT` for domestic credit transfers.
     pub subfamily: String,
 }
 
@@ -53,13 +54,16 @@ impl TransactionCode {
 /// Transaction details of an entry (`TxDtls`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
-    /// Instruction ID (`InstrId`).
+    /// The ID that the sender of the payment instruction gave to it, for use between the sender and the next party
+    /// (`InstrId`).
     pub instruction_id: Option<String>,
-    /// End-to-end ID, assigned by the customer.
+    /// The reference that the paying customer gave to the payment, and that every bank passes on unchanged
+    /// (`EndToEndId`).
     pub end_to_end_id: Option<String>,
-    /// Unique end-to-end transaction reference.
+    /// The unique end-to-end transaction reference (UETR): a UUID that identifies the payment at every bank that
+    /// handles it.
     pub uetr: Option<String>,
-    /// Transaction ID, assigned by the first agent.
+    /// The ID that the first bank in the payment chain gave to the transaction (`TxId`).
     pub transaction_id: Option<String>,
     /// The party that made the payment (`Dbtr`).
     pub debtor: Option<Party>,
@@ -90,7 +94,8 @@ pub struct Entry {
     pub booked_on: Date,
     /// The day from which the entry counts for interest (`ValDt`).
     pub value_on: Date,
-    /// Account servicer reference: the posting ID.
+    /// The reference that the bank which keeps the account gives to the entry (the account servicer reference). This
+    /// bank uses the posting ID.
     pub servicer_reference: Option<String>,
     /// The ISO 20022 classification of the entry, such as a received domestic credit transfer (`BkTxCd`).
     pub code: TransactionCode,

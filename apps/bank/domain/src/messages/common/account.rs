@@ -112,7 +112,7 @@ impl fmt::Debug for AccountId {
 pub struct Account {
     /// The account's IBAN, or the bank's own number for the account.
     pub id: AccountId,
-    /// Account type.
+    /// The type of the account, such as a current or savings account, as an ISO 20022 code or a proprietary value.
     pub kind: Option<CodeChoice>,
     /// Currency, for multi-currency accounts.
     pub currency: Option<Currency>,

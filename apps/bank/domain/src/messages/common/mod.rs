@@ -46,8 +46,8 @@ pub(crate) const AMOUNT: Content = Content::Amount { zero: false };
 pub(crate) const CODED: Content =
     Content::Choice(&[one("Cd", value(Value::External(4))), one("Prtry", ID)]);
 
-/// The schema of a payment's priority, service level and purpose in customer messages (ISO 20022 type
-/// `PaymentTypeInformation26`).
+/// The schema of a payment's priority, service level and purpose in a customer's message to the bank, `pain.001`
+/// (ISO 20022 type `PaymentTypeInformation26`).
 pub(crate) const PAYMENT_TYPE: Content = Content::Sequence(&[
     optional("InstrPrty", URGENCY),
     zero_or_more("SvcLvl", CODED),
@@ -113,7 +113,7 @@ pub enum ChargeBearer {
 }
 
 impl ChargeBearer {
-    /// All variants.
+    /// All ways of dividing a payment's charges between the debtor and the creditor.
     pub const ALL: [Self; 4] = [
         Self::Debtor,
         Self::Creditor,
@@ -146,7 +146,7 @@ pub struct PaymentType {
     pub service_levels: Vec<CodeChoice>,
     /// The type of payment as defined by a national or local payment scheme (`LclInstrm`).
     pub local_instrument: Option<CodeChoice>,
-    /// Category purpose, such as `SALA` for salaries.
+    /// The general purpose of the payment, which banks may use to choose its processing, such as `SALA` for salaries.
     pub category_purpose: Option<CodeChoice>,
 }
 

@@ -56,7 +56,8 @@ pub(super) const ADDRESS: Content = Content::Sequence(&[
     up_to(7, "AdrLine", text(70)),
 ]);
 
-/// Postal address element, in schema order.
+/// The kind of one part of a postal address, such as the street or the town. The variants are in the order of the ISO
+/// 20022 schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressLine {
     /// The department (`Dept`).
@@ -83,9 +84,9 @@ pub enum AddressLine {
     TownLocation,
     /// The district name (`DstrctNm`).
     District,
-    /// `CtrySubDvsn`: a province.
+    /// A subdivision of the country, such as a province (`CtrySubDvsn`).
     Subdivision,
-    /// `Ctry`: ISO 3166, two letters.
+    /// The country, as a two-letter ISO 3166 code (`Ctry`).
     Country,
     /// A line of free address text (`AdrLine`). An address has at most seven.
     Free,
@@ -135,7 +136,7 @@ impl AddressLine {
 /// A postal address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Address {
-    /// Elements and their values, in schema order.
+    /// The parts of the address, such as street and town, each with its text, in the order of the ISO 20022 schema.
     pub lines: Vec<(AddressLine, String)>,
 }
 
@@ -202,7 +203,7 @@ impl OtherId {
     }
 }
 
-/// Organisation or private identification of a party.
+/// The identifiers of a party in a payment message. The party is either an organisation or a natural person.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartyId {
     /// A company or authority.

@@ -37,7 +37,7 @@ impl Remittance {
         }
     }
 
-    /// True if there is no information.
+    /// Returns whether the payment's remittance information has neither text lines nor references.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty() && self.references.is_empty()
     }

@@ -20,7 +20,8 @@ pub use write::write;
 
 /// The XML namespace that identifies a `pacs.008.001.08` message, a customer payment between banks.
 pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08";
-/// Message name, as quoted in status reports.
+/// The ISO 20022 name and version of the interbank credit transfer message, by which a status report refers to such a
+/// message.
 pub const NAME: &str = "pacs.008.001.08";
 
 /// How two banks settle a transfer between them. Cover payments (`COVE`) are unsupported.
@@ -35,7 +36,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// All variants.
+    /// All methods by which two banks can settle the transfers of a `pacs.008` message.
     pub const ALL: [Self; 3] = [
         Self::InstructedAgent,
         Self::InstructingAgent,
@@ -57,9 +58,9 @@ impl Method {
 pub struct Settlement {
     /// Whether the transfers are settled on an account at one of the two banks, or through a clearing system.
     pub method: Method,
-    /// Settlement account; not allowed with [`Method::Clearing`].
+    /// The account through which the two banks settle the transfers. It is not allowed with [`Method::Clearing`].
     pub account: Option<Account>,
-    /// Clearing system; only with [`Method::Clearing`].
+    /// The clearing system through which the transfers are settled. It is allowed only with [`Method::Clearing`].
     pub clearing_system: Option<CodeChoice>,
 }
 
@@ -72,7 +73,7 @@ pub struct Charge {
     pub agent: Agent,
 }
 
-/// Settlement priority (`SttlmPrty`).
+/// How urgently an interbank transfer is to be settled: urgent, high or normal (`SttlmPrty`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     /// The sender asks for urgent settlement, the highest priority (`URGT`).
@@ -102,17 +103,20 @@ impl Priority {
 pub struct Transfer {
     /// The ID that the sending bank gave the transfer for the next bank in the chain (`InstrId`).
     pub instruction_id: Option<String>,
-    /// End-to-end ID, assigned by the customer.
+    /// The reference that the paying customer gave to the payment, and that every bank passes on unchanged
+    /// (`EndToEndId`).
     pub end_to_end_id: String,
     /// The transaction ID that the first bank in the payment chain assigned (`TxId`).
     pub transaction_id: Option<String>,
-    /// Unique end-to-end transaction reference (UUID v4).
+    /// The unique end-to-end transaction reference (UETR): a UUID v4 that identifies the payment at every bank that
+    /// handles it.
     pub uetr: Option<String>,
     /// The reference that the clearing system assigned to the transfer (`ClrSysRef`).
     pub clearing_reference: Option<String>,
     /// The transfer's priority, service level and category; `None` if absent or set in the group header.
     pub payment_type: Option<PaymentType>,
-    /// Interbank settlement amount; positive.
+    /// The amount that moves between the two banks for this transfer (the interbank settlement amount); always
+    /// positive.
     pub amount: Money,
     /// Interbank settlement date, from the transfer or the group header.
     pub settled_on: Date,
@@ -120,11 +124,11 @@ pub struct Transfer {
     pub priority: Option<Priority>,
     /// The time at which the debtor's bank accepted the payment order.
     pub accepted: Option<IsoDateTime>,
-    /// Instructed amount, before charges and currency conversion.
+    /// The amount that the customer ordered to be paid, before charges and currency conversion.
     pub instructed: Option<Money>,
     /// The party that pays the banks' charges for the transfer (`ChrgBr`).
     pub charge_bearer: ChargeBearer,
-    /// Charges deducted by agents.
+    /// The charges that banks in the payment chain have deducted from the transfer.
     pub charges: Vec<Charge>,
     /// The bank that sends the transfer to the next bank, unless the message's group header names it.
     pub instructing_agent: Option<Agent>,
@@ -180,7 +184,7 @@ pub struct Transfers {
     pub created: IsoDateTime,
     /// How the two banks settle all transfers of the message (`SttlmInf`).
     pub settlement: Settlement,
-    /// Payment type of all transfers.
+    /// The priority, service level and category that apply to all transfers of the message (`PmtTpInf`).
     pub payment_type: Option<PaymentType>,
     /// The bank that sends the message, if it is stated once for all transfers.
     pub instructing_agent: Option<Agent>,

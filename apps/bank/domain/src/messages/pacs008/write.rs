@@ -8,7 +8,8 @@ use crate::messages::totals::sum;
 use crate::messages::value::ExactDecimal;
 use crate::messages::xml::Element;
 
-/// Serializes the valid transfers with count and control sum. Applies all validation except date checks.
+/// Serializes the transfers as a `pacs.008` message, with their count and control sum. The whole message is rejected if
+/// any part is invalid. Applies all validation except date checks.
 pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
     let amounts: Vec<_> = message
         .transfers

@@ -15,9 +15,9 @@ use crate::messages::{pacs008, pain001};
 pub use codec::{read_pacs002, read_pain002};
 pub use schema::{BANK_SCHEMA, CUSTOMER_SCHEMA};
 
-/// Namespace of the customer status report.
+/// The XML namespace of `pain.002`, the report that tells a customer the status of ordered payments.
 pub const CUSTOMER_NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pain.002.001.10";
-/// Namespace of the FI-to-FI status report.
+/// The XML namespace of `pacs.002`, the report in which one bank tells another the status of interbank payments.
 pub const BANK_NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pacs.002.001.10";
 /// Maximum reasons per transfer, which bounds the report's size.
 const REASONS_MAX: usize = 5;
@@ -159,7 +159,8 @@ impl Reason {
     }
 }
 
-/// Processing result of a transfer.
+/// What the bank has done with one transfer, for a status report: the transfer's status, and the reasons if it is
+/// rejected or pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// How far the transfer has come, such as pending, settled or rejected.
@@ -258,7 +259,7 @@ impl OriginalMessage {
 pub struct InstructionStatus {
     /// The ID of the original payment instruction (`OrgnlPmtInfId`).
     pub id: String,
-    /// Aggregate status of the transfers.
+    /// The overall status of the payment instruction, which summarizes the statuses of its transfers.
     pub status: Option<Status>,
     /// The reasons for the status of the batch as a whole, such as why it was rejected.
     pub reasons: Vec<Reason>,
@@ -279,13 +280,14 @@ pub struct Report {
     pub status: Option<Status>,
     /// The reasons for the status of the original message as a whole, such as why it was rejected.
     pub reasons: Vec<Reason>,
-    /// Instruction statuses (`pain.002` only).
+    /// The status of each payment instruction (batch of transfers) in the customer's original message. Only a
+    /// `pain.002` report uses this list.
     pub instructions: Vec<InstructionStatus>,
-    /// Transfer statuses (`pacs.002` only).
+    /// The status of each transfer in the other bank's original message. Only a `pacs.002` report uses this list.
     pub transfers: Vec<TransferStatus>,
 }
 
-/// Group header of a status report.
+/// The ID and the creation time of a payment status report itself, for the report's group header (`GrpHdr`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupHeader {
     /// Message ID, at most 35 characters.

@@ -4,7 +4,8 @@ use std::fmt;
 
 /// The standard's alphabet: digits and uppercase letters except I, O, S, V and Z.
 const ALPHABET: &[u8; 31] = b"0123456789ABCDEFGHJKLMNPQRTUWXY";
-/// Position of the check character.
+/// The index of the check character in a company's 18-character unified social credit code, counted from 0. It is the
+/// last character.
 const CHECK: usize = 17;
 
 /// A company's unified social credit code (GB 32100-2015): 18 validated uppercase characters. It is public information,
@@ -12,10 +13,10 @@ const CHECK: usize = 17;
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct CreditCode(String);
 
-/// Credit code validation errors.
+/// The reason why a text is not a valid unified social credit code, the registration number of a Chinese organisation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CreditCodeError {
-    /// Not 18 characters.
+    /// The unified social credit code does not have exactly 18 characters.
     #[error("expected 18 characters")]
     Length,
     /// The character at this position, counted from 1, is not allowed in a credit code.
@@ -30,7 +31,7 @@ pub enum CreditCodeError {
 }
 
 impl CreditCode {
-    /// Parses a code, case-insensitively.
+    /// Parses and validates an organisation's 18-character unified social credit code. Lowercase letters are accepted.
     pub fn parse(text: &str) -> Result<Self, CreditCodeError> {
         let text = text.to_ascii_uppercase();
         if text.chars().count() != CHECK + 1 {

@@ -18,7 +18,7 @@ pub const NUMBER_CHARS_MAX: usize = 30;
 pub enum IdentityDocument {
     /// Identity card or residence permit: the number of GB 11643-1999.
     Resident(ResidentId),
-    /// Business licence: the code of GB 32100-2015.
+    /// An organisation's business licence, identified by its unified social credit code (GB 32100-2015).
     CreditCode(CreditCode),
     /// A passport, identified by its issuing country and number.
     Passport {
@@ -43,21 +43,23 @@ pub struct DocumentNumber(String);
 /// Document validation errors. They never include the number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// Not a resident identity number.
+    /// The number is not a valid Chinese resident identity number, for the given reason.
     #[error("not a resident identity number: {0}")]
     Resident(#[from] ResidentIdError),
-    /// Not a unified social credit code.
+    /// The number is not a valid unified social credit code (the registration number of an organisation), for the given
+    /// reason.
     #[error("not a unified social credit code: {0}")]
     CreditCode(#[from] CreditCodeError),
-    /// Malformed document number.
+    /// The number of an identity document is empty or too long, has leading or trailing spaces, or contains control
+    /// characters.
     #[error(
         "a document number must have 1 to {NUMBER_CHARS_MAX} characters, without padding or control characters"
     )]
     Number,
-    /// Malformed passport number.
+    /// The passport number does not consist of 5 to 20 uppercase letters and digits.
     #[error("a passport number must have 5 to 20 characters of A-Z and 0-9")]
     Passport,
-    /// Malformed country code.
+    /// The document's country is not an uppercase, two-letter ISO 3166 code.
     #[error("country must be an uppercase ISO 3166 alpha-2 code")]
     Country,
 }

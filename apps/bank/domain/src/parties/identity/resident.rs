@@ -16,19 +16,21 @@ const PROVINCES: &[u8] = &[
 ];
 /// The highest plausible age, in years. An identity number with an earlier year of birth is rejected.
 const AGE_MAX: i16 = 130;
-/// Position of the check character.
+/// The index of the check character in an 18-character resident identity number, counted from 0. It is the last
+/// character.
 const CHECK: usize = 17;
 
 /// Sex, encoded by the parity of the sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sex {
-    /// The sequence number is even.
+    /// The holder is female: the 17th digit of the resident identity number, which ends its sequence number, is even.
     Female,
-    /// The sequence number is odd.
+    /// The holder is male: the 17th digit of the resident identity number, which ends its sequence number, is odd.
     Male,
 }
 
-/// A validated 18-character identity number.
+/// The validated 18-character number of a Chinese resident identity card, which includes the holder's date of birth and
+/// sex.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ResidentId {
     text: String,
@@ -38,16 +40,17 @@ pub struct ResidentId {
 /// Identity number validation errors. They never include the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ResidentIdError {
-    /// A 15-digit first-generation number.
+    /// The number has the 15 digits of a first-generation identity card. Such cards expired in 2013, and are not
+    /// accepted.
     #[error("15-digit first-generation cards expired in 2013; use a current card")]
     FirstGeneration,
-    /// Not 17 digits and a digit or X.
+    /// The identity number does not consist of 17 digits followed by a digit or `X`.
     #[error("expected 17 digits followed by a digit or X")]
     Format,
     /// The identity number does not begin with a known province code, or with 9 and such a code.
     #[error("it does not begin with a GB/T 2260 province code, or with 9 and such a code")]
     Region,
-    /// Invalid or implausible date of birth.
+    /// Digits 7 to 14 of the identity number are not a valid and plausible date of birth.
     #[error("digits 7 to 14 are not a valid date of birth")]
     Birth,
     /// The last character of the identity number does not match the checksum of its 17 digits.
@@ -106,7 +109,7 @@ impl ResidentId {
         self.born
     }
 
-    /// Sex, derived from the sequence number.
+    /// Returns the holder's sex, from the 17th digit of the identity number: odd for male, even for female.
     pub fn sex(&self) -> Sex {
         if self.text.as_bytes()[16].is_multiple_of(2) {
             Sex::Female
@@ -128,7 +131,8 @@ impl fmt::Debug for ResidentId {
     }
 }
 
-/// ISO 7064 MOD 11-2 check character.
+/// Computes the last character of a resident identity number, a digit or `X`, from its first 17 digits (ISO 7064 MOD
+/// 11-2).
 fn check_character(digits: &[u8]) -> u8 {
     let sum = digits
         .iter()

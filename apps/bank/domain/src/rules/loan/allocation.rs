@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules::RuleError;
 
-/// Component of a loan debt.
+/// A kind of amount that a borrower owes, such as fees, interest or principal. A product applies a payment to these
+/// kinds in a set order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DebtComponent {
@@ -27,7 +28,7 @@ pub enum DebtComponent {
 }
 
 impl DebtComponent {
-    /// All components, in the customary order.
+    /// All components of a loan's debt, in the customary order in which a payment is applied to them.
     pub const ALL: [Self; 6] = [
         Self::Fee,
         Self::Penalty,
@@ -102,7 +103,8 @@ pub enum Sequence {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AllocationOrder {
-    /// Every component exactly once, highest priority first.
+    /// The components of the debt, such as fees and interest, in the order in which a payment is applied to them. Each
+    /// component must appear exactly once.
     pub kinds: Vec<DebtComponent>,
     /// Whether the due date or the debt component decides first which amount is paid.
     pub sequence: Sequence,
@@ -111,9 +113,9 @@ pub struct AllocationOrder {
 /// How a loan payment was divided among the amounts due, and what is left of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allocation {
-    /// Non-zero allocated amounts, in allocation order.
+    /// The amounts that the payment has paid, in the order in which it was applied. Amounts of zero are left out.
     pub paid: Vec<AmountDue>,
-    /// Unallocated remainder of the payment.
+    /// The part of the payment that is left after all amounts due were paid, in minor units.
     pub unallocated_minor: i64,
 }
 

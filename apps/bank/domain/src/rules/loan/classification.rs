@@ -15,7 +15,8 @@ use crate::rules::{Rate, RuleError};
 /// delays in CBIRC and PBC order 1 of 2023.
 pub const OVERDRAFT_GRACE_DAYS: u32 = 7;
 
-/// Loan risk category.
+/// The regulatory risk class of a loan: normal, special mention, substandard, doubtful or loss. The class determines
+/// the loan's loss allowance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RiskClass {
@@ -24,7 +25,7 @@ pub enum RiskClass {
     Normal,
     /// Special mention: the second of the five categories, for a loan that is overdue but not yet non-performing.
     SpecialMention,
-    /// Substandard: the first non-performing category.
+    /// The third of the five risk classes, and the least severe class in which a loan counts as non-performing.
     Substandard,
     /// Doubtful: the non-performing category between substandard and loss.
     Doubtful,
@@ -58,7 +59,8 @@ impl ClassTable {
         }
     }
 
-    /// Classifies an overdraft by its consecutive days overdrawn.
+    /// Returns the risk class of an account that has been overdrawn for `days_below_zero` consecutive days. Up to
+    /// `OVERDRAFT_GRACE_DAYS` days do not count as overdue.
     pub fn overdraft(&self, days_below_zero: u32) -> RiskClass {
         self.class(if days_below_zero > OVERDRAFT_GRACE_DAYS {
             days_below_zero
@@ -117,7 +119,8 @@ impl ProvisionTable {
     }
 }
 
-/// Bank-wide classification and provisioning parameters.
+/// The bank-wide parameters that determine a loan's risk class from its days overdue, and the loss allowance for each
+/// class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RiskTables {

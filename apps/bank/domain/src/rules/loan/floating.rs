@@ -19,11 +19,11 @@ pub enum Repricing {
     Anniversary,
 }
 
-/// Floating-rate terms.
+/// The terms of a loan whose interest rate follows a published benchmark rate, and is reset once a year.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingRate {
-    /// Benchmark rate and spread.
+    /// The published benchmark rate and the spread that together give the loan's new rate at each annual repricing.
     pub rate: RateSource,
     /// Whether the rate is reset each year on 1 January or on the anniversary of the disbursement.
     pub repricing: Repricing,
@@ -32,7 +32,8 @@ pub struct FloatingRate {
 }
 
 impl FloatingRate {
-    /// Returns the first repricing date after `after`.
+    /// Returns the first day after `after` on which the loan's rate is reset: 1 January, or an anniversary of the
+    /// disbursement.
     pub fn next(&self, after: Date) -> Result<Date, RuleError> {
         match self.repricing {
             Repricing::NewYear => {

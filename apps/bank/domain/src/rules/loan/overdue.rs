@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::rules::day_count::calendar_days;
 use crate::rules::{DayCount, Factor, Interest, Rate, RuleError};
 
-/// Penalty interest terms.
+/// The terms of the penalty interest that a borrower pays on a loan's overdue amounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PenaltyTerms {
@@ -36,7 +36,8 @@ pub struct Arrears {
     pub interest_minor: i64,
 }
 
-/// Unrounded penalty interest.
+/// The penalty interest on a loan's overdue amounts, before rounding, divided into the parts on overdue principal and
+/// on overdue interest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Penalty {
     /// Penalty interest on overdue principal.

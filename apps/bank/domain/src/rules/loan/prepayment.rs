@@ -19,7 +19,7 @@ pub enum PrepaymentEffect {
     SmallerInstalments,
 }
 
-/// Prepayment terms.
+/// The conditions under which a borrower may repay a loan's principal early, such as the fee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PrepaymentTerms {

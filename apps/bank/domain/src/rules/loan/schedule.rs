@@ -12,7 +12,7 @@ use crate::rules::{DayCount, Interest, Rate, RuleError, Timeline};
 /// Maximum number of instalments: 50 years, monthly.
 pub const PERIODS_MAX: u16 = 600;
 
-/// Amortization method.
+/// How the repayment of a loan's principal is spread over its instalments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Method {
@@ -24,7 +24,8 @@ pub enum Method {
     Bullet,
 }
 
-/// Day count of an instalment period.
+/// How the interest days of a loan's instalment period are counted: as whole months of 30 days, or under a day count
+/// convention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeriodCount {
@@ -34,7 +35,8 @@ pub enum PeriodCount {
     Days(DayCount),
 }
 
-/// Amortization terms of a term loan.
+/// The terms from which a term loan's repayment schedule is computed, such as the rate, the method and the number of
+/// instalments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoanTerms {
@@ -42,7 +44,8 @@ pub struct LoanTerms {
     pub method: Method,
     /// Annual rate.
     pub rate: Rate,
-    /// Day count of an instalment period.
+    /// How the interest days of each instalment period are counted: as whole months of 30 days, or under a day count
+    /// convention.
     pub count: PeriodCount,
     /// Months between due dates.
     pub every_months: u16,
@@ -80,11 +83,12 @@ impl Instalment {
 /// Rule that determines an instalment's principal portion.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum PaymentRule {
-    /// Fixed total of principal and interest.
+    /// Each instalment has this total of principal and interest, in minor units. The principal is what remains after
+    /// the period's interest.
     Amount(i64),
     /// Every instalment but the last repays this principal, in minor units.
     Principal(i64),
-    /// All principal at maturity.
+    /// The last instalment repays the whole principal, and earlier instalments contain only interest.
     AtEnd,
 }
 
@@ -256,7 +260,8 @@ impl LoanTerms {
         })
     }
 
-    /// Computes interest on `minor` from the period start to `until` at each day's rate, rounded once.
+    /// Computes the interest on a principal of `minor` minor units from the period's start to `until` (exclusive), at
+    /// each day's rate. Only the total is rounded.
     pub(super) fn interest_until(
         &self,
         minor: i64,
@@ -281,7 +286,8 @@ impl LoanTerms {
         sum.rounded()
     }
 
-    /// Computes rounded interest on `minor` for `days`.
+    /// Computes the interest at the loan's rate on a principal of `minor` minor units for `days` interest days, rounded
+    /// to minor units.
     pub(super) fn interest(&self, minor: i64, days: i32) -> Result<i64, RuleError> {
         Interest::earned(i128::from(minor) * i128::from(days), self.rate, self.year())?.rounded()
     }

@@ -5,13 +5,14 @@ use serde::{Deserialize, Serialize};
 use crate::rules::interest::percentage_of;
 use crate::rules::{Rate, RuleError};
 
-/// A chargeable event. [`super::Product::validate`] rejects unsupported ones.
+/// An event for which a product can charge a fee, such as a cash withdrawal. [`super::Product::validate`] rejects a fee
+/// for an event that is not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FeeEvent {
     /// An account is opened.
     Opening,
-    /// Month-end account maintenance.
+    /// A month ends, and the account's maintenance fee is charged.
     Month,
     /// Cash deposit.
     Deposit,
@@ -57,7 +58,7 @@ pub struct Fee {
     pub event: FeeEvent,
     /// How the fee is computed: as a fixed amount, or as a percentage of the transaction.
     pub amount: FeeAmount,
-    /// Free transactions per month.
+    /// The number of transactions per month for which this fee is not charged.
     #[serde(default)]
     pub free_per_month: u32,
 }

@@ -13,7 +13,8 @@ use super::{Product, ProductError, ProductKind, VersionSelector};
 use crate::rules::terms::Fixing;
 use crate::rules::{DatedValue, InterestTerms, RateRule, RuleError, Timeline};
 
-/// All versions and launches of a product.
+/// One product over time: all its versions, and the launches that say from when, and for whom, each version is on
+/// offer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProductLine {
@@ -66,7 +67,7 @@ pub struct Agreement {
     pub version: u32,
 }
 
-/// The terms of an account on a day.
+/// The product terms, such as fees and limits, that apply to one account on one day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms<'line> {
     /// The terms that depend on the product's type, such as interest or penalty terms.
@@ -104,7 +105,7 @@ pub enum LineError {
         "with settlement-day fixing, tiers and day count can only change the day after a settlement, not on {0}"
     )]
     WithinPeriod(Date),
-    /// No version is on sale.
+    /// No version of the product is on offer to the account's member credit union and customer cohort on the given day.
     #[error("no version is in force for that member and cohort on {0}")]
     NotOnOffer(Date),
     /// The version, which release 0.1 stored, has a negative fixed rate.

@@ -12,11 +12,11 @@ use crate::rules::loan::schedule::PERIODS_MAX;
 use crate::rules::terms::{BalanceTier, Fixing, TermTier};
 use crate::rules::{Factor, InterestTerms, Rate, RateRule, RateSource, Settlement};
 
-/// Maximum number of rate tiers.
+/// The maximum number of tiers, by balance or by term, that a product's interest rate may have.
 const TIERS_MAX: usize = 16;
 /// The maximum number of characters in a product's display name.
 const NAME_CHARS_MAX: usize = 100;
-/// Maximum term: 50 years.
+/// The longest term that a deposit or loan product may offer, in months: 600 months, or 50 years.
 const MONTHS_MAX: u16 = PERIODS_MAX;
 /// Permitted range of penalty factors for CNY loans (Yinfa (2003) 251).
 const PENALTY_CHINA: (Factor, Factor) = (
@@ -27,7 +27,7 @@ const PENALTY_CHINA: (Factor, Factor) = (
 /// A product validation error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProductError {
-    /// Field path within the document.
+    /// The path of the invalid field within the product's definition.
     pub field: String,
     /// Description of the error.
     pub message: String,

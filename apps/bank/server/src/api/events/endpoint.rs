@@ -27,7 +27,8 @@ const PAGE_MAX: u16 = 1_000;
 /// drains its requests during a move.
 const WAIT_MS_MAX: u16 = 1_000;
 
-/// Cursor and limits of an event query.
+/// The query parameters for reading the bank's event feed: where to continue, how many events to return, and how long
+/// to wait.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

@@ -17,10 +17,10 @@ use crate::operations::payments::holds::HoldState;
 /// The version of the `CloudEvents` specification that every event of the feed declares in `specversion`.
 const SPECIFICATION: &str = "1.0";
 
-/// A `CloudEvents` 1.0 event.
+/// One event of the bank's event feed, such as a new posting or a closed business day, in the `CloudEvents` 1.0 format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Event {
-    /// Version of `CloudEvents`.
+    /// The version of the `CloudEvents` specification that the event follows: `1.0`.
     #[schema(example = "1.0")]
     specversion: String,
     /// The event's sequence number within its unit. Pass this number as the cursor `after` to read the following
@@ -61,7 +61,8 @@ pub(crate) enum Data {
     Hold(HoldChanged),
 }
 
-/// A posting as of its creation.
+/// The details of the event for a new posting. They show the posting as it was created, without later changes of its
+/// state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = PostedEvent)]
 pub(crate) struct Posted {
@@ -86,7 +87,8 @@ pub(crate) struct Posted {
     /// Value date, from which interest accrues.
     #[schema(value_type = String, format = Date)]
     value_day: Date,
-    /// The counterparty's posting or payment.
+    /// The ID of the related posting or payment on the other side of a transfer between units or a payment between
+    /// banks.
     #[serde(skip_serializing_if = "Option::is_none")]
     peer_posting: Option<Uuid>,
     /// The ID of the posting that this posting reverses.
@@ -141,7 +143,7 @@ pub(crate) struct StateChanged {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(example = "dormant")]
     state: Option<String>,
-    /// Number of the record in the business journal.
+    /// The sequence number of the record in the tamper-evident business journal that documents this change of state.
     record: i64,
 }
 

@@ -76,7 +76,8 @@ const SOURCES: [(&str, Decoder); 5] = [
     (ENDED_HOLDS, Event::hold_changed),
 ];
 
-/// Cursor and limits of an event query.
+/// Selects the events to read from a unit's event feed: where to continue, how many events to return, and how long to
+/// wait for a new event.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EventQuery {
     /// The number of the last event that the consumer has processed; `None` starts at the oldest retained event.

@@ -39,7 +39,8 @@ const LAST_ACTIVITY: &str = "
     SELECT entries.booking_day FROM entries JOIN postings USING (posting)
     WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entries.booking_day DESC LIMIT 1";
 const OPENED: &str = "SELECT opened_on FROM accounts WHERE account = $1";
-/// The maximum number of blocks that are listed with an account's state.
+/// The maximum number of blocks, including lifted blocks, that are listed with an account's state. The newest blocks
+/// are listed, and older blocks are left out.
 const LIST_MAX: i64 = 100;
 
 macro_rules! blocks {
@@ -81,7 +82,7 @@ pub(super) fn require_current_account(account: &LockedAccount) -> Result<(), Fai
     Err(Failure::rejected(Code::Rejected, detail))
 }
 
-/// Places a block on an account.
+/// The database transaction that places a block on an account, to prevent debits, credits or both.
 pub(crate) struct PlaceBlock<'a> {
     pub(crate) account: AccountNumber,
     pub(crate) scope: BlockScope,
@@ -188,7 +189,8 @@ impl TransactionBody for LiftBlock<'_> {
     }
 }
 
-/// Applies any account state transition except closure.
+/// The database transaction that changes an account's lifecycle state, for example to dormant. It handles every
+/// transition except closure.
 pub(crate) struct ChangeAccountState {
     pub(crate) account: AccountNumber,
     pub(crate) step: LifecycleTransition,
@@ -326,10 +328,10 @@ pub(crate) struct AccountStateView {
     pub(crate) settled: Option<ClosureSettlement>,
 }
 
-/// The final settlement of a closed account.
+/// The interest, the tax and the payout that were booked when an account was closed.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ClosureSettlement {
-    /// Interest since the last settlement.
+    /// The final interest of the closed account, for the time since its last regular interest settlement.
     pub(crate) interest: Money,
     /// The tax that was withheld from the final interest.
     pub(crate) tax: Money,

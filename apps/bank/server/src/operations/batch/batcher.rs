@@ -57,7 +57,8 @@ impl PostingBatcher {
         outcomes.into_iter().map(posted).collect()
     }
 
-    /// Places, captures or releases a hold.
+    /// Submits a command that places, captures or releases a hold (a reservation of funds) to the unit's next batch,
+    /// and returns the HTTP reply.
     pub(crate) async fn hold(
         &self,
         unit: &UnitContext,

@@ -18,7 +18,7 @@ pub(super) enum Command {
     Post(Principal, PostingInstruction),
     Hold(Principal, HoldCommand),
     Reverse(Principal, ReversalCommand),
-    /// The payee's side of a transfer between units.
+    /// Credits the payee of a transfer whose payer is in another unit, as that unit's message requests.
     Credit(Box<Received<CreditMessage>>),
     /// The payee's side of a recall: takes back the credit of a transfer from another unit.
     Recall(Box<Received<RecallMessage>>),
@@ -38,11 +38,12 @@ pub(super) struct Received<T> {
 }
 
 pub(super) enum Outcome {
-    /// The result of a [`Command::Post`].
+    /// The result of a cash movement, transfer or interbank payment, which a [`Command::Post`] has requested.
     Posted(InstructionResult),
     /// The HTTP reply to a hold command or a reversal.
     Replied(Reply),
-    /// The message has taken effect, now or earlier.
+    /// The message from another unit, such as a credit or a recall, has taken effect, either in this batch or at an
+    /// earlier delivery.
     Applied,
     /// The command had no effect, and needs a transaction of its own.
     Declined,

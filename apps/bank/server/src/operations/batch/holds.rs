@@ -51,7 +51,7 @@ pub(crate) enum HoldAction {
         text: String,
     },
     Capture(Capture),
-    /// Releases the whole hold.
+    /// Cancels the whole hold, so that the reserved funds become available again.
     Release {
         hold: Uuid,
     },
@@ -148,7 +148,7 @@ pub(super) struct HoldBook {
     holds: HashMap<Uuid, Hold>,
     /// False if the batch did not wait for locks, so that `holds` may lack holds that other transactions have locked.
     is_complete: bool,
-    /// The number of open holds by account.
+    /// The number of open holds (reservations of funds) of each account, by account number.
     open: HashMap<String, i64>,
     used_keys: Vec<String>,
     pub(super) rows: HoldRows,

@@ -56,16 +56,16 @@ pub(super) struct Reads {
 #[derive(Default)]
 struct Parameters<'a> {
     accounts: Vec<String>,
-    /// The accounts whose holder's name is needed.
+    /// The accounts whose holder's name the batch must read, for example for a credit that names its creditor.
     named: Vec<String>,
     entries: i64,
     keys: Vec<&'a str>,
     hold_keys: Vec<&'a str>,
     /// The IDs of the holds that the batch's commands capture or release, and that must be locked.
     holds: Vec<Uuid>,
-    /// The accounts to place holds on.
+    /// The accounts in which the batch's commands want to reserve funds with a new hold.
     placing: Vec<String>,
-    /// The postings to reverse, recall or refund.
+    /// The IDs of the earlier postings that the batch's commands reverse, recall or refund.
     originals: Vec<Uuid>,
     /// The IDs of the transfers whose credit the payer's unit asks this unit to take back.
     recalled: Vec<Uuid>,

@@ -36,7 +36,7 @@ pub(crate) struct ReversalCommand {
     pub(crate) account: AccountNumber,
     pub(crate) posting: Uuid,
     pub(crate) text: String,
-    /// Trace context, if the request is sampled.
+    /// The context for distributed tracing, if the request was sampled for tracing.
     pub(crate) trace: Option<Trace>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum DocumentBody {
         /// The resident identity number: 17 digits, then a digit or X.
         number: String,
     },
-    /// Business licence: the code of GB 32100.
+    /// A company's business licence, identified by its unified social credit code (GB 32100).
     CreditCode {
         /// The company's unified social credit code, which has 18 characters.
         number: String,
@@ -68,7 +68,7 @@ impl DocumentBody {
         }
     }
 
-    /// Validates the document's number as of `today`.
+    /// Validates the document's number as of `today`, and returns the parsed identity document.
     pub(crate) fn check(&self, today: Date) -> Result<IdentityDocument, Problem> {
         match self {
             Self::Resident { number } => ResidentId::parse(number, today)
@@ -102,7 +102,7 @@ pub(crate) fn identity_key(document: &IdentityDocument) -> String {
     }
 }
 
-/// A related person with an identity document.
+/// The name, date of birth and identity document of a person who has a role for a customer, such as a guardian.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PersonBody {

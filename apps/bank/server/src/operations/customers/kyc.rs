@@ -157,7 +157,7 @@ impl TransactionBody for AddIdentityDocument<'_> {
     }
 }
 
-/// Responds with the updated KYC record.
+/// Reads the customer's updated know-your-customer (KYC) record, and returns the record in a 201 response.
 async fn party_response(
     tx: &Transaction,
     customer: &str,
@@ -344,7 +344,7 @@ impl fmt::Debug for KindBody {
     }
 }
 
-/// Request to add an identity document.
+/// A request to add an identity document to a customer's know-your-customer (KYC) record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DocumentRequest {
@@ -366,7 +366,7 @@ pub(crate) struct DocumentRequest {
     pub(crate) valid_until: Option<Date>,
 }
 
-/// Request to add a related party.
+/// A request to record that a person has a role for a customer, such as guardian or legal representative.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RelationRequest {
@@ -384,7 +384,7 @@ pub(crate) struct RelationRequest {
     /// the relation grants no access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) holder_customer: Option<String>,
-    /// The first day of the relation.
+    /// The first day on which the person has this role for the customer.
     #[schema(value_type = String, format = Date)]
     pub(crate) from: Date,
     /// The last day of the relation; absent if the relation has no end.

@@ -25,7 +25,7 @@ const RELATIONS: &str = "
     SELECT relation, kind, share_bp, holder, person, from_day, until_day FROM relations WHERE customer = $1 ORDER BY relation";
 const DAY: &str = "SELECT day FROM business_day";
 
-/// A relation with its holder's identity data.
+/// A stored record that a person has a role for a customer, such as guardian, with that person's identity data.
 struct StoredRelation {
     number: i32,
     relation: Relation,
@@ -194,7 +194,8 @@ pub(super) fn relation_kind_name(kind: RelationKind) -> &'static str {
     }
 }
 
-/// A customer's KYC record.
+/// A customer's know-your-customer (KYC) record as the API returns it, including identity documents and related
+/// persons.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct PartyView {
     /// Whether the customer is a `person` or a `company`.
@@ -203,16 +204,16 @@ pub(crate) struct PartyView {
     /// `closed`.
     #[schema(value_type = String, example = "active")]
     state: PartyState,
-    /// Documents, the oldest first.
+    /// The customer's identity documents, the oldest first.
     documents: Vec<DocumentView>,
     /// The customer's representatives, signatories, beneficial owners and guardians, including those whose relation has
     /// ended.
     relations: Vec<RelationView>,
-    /// KYC requirements that are not met today.
+    /// The know-your-customer (KYC) requirements that the customer does not meet today.
     missing_requirements: Vec<String>,
 }
 
-/// An identity document with a masked number.
+/// A customer's identity document as the API returns it, with the document's number masked.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DocumentView {
     /// The type of the identity document, such as `passport`.
@@ -232,7 +233,7 @@ pub(crate) struct DocumentView {
 /// A person who has a role for a customer, such as guardian or legal representative, with the period of that role.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RelationView {
-    /// Relation number within the customer.
+    /// The number that identifies this relation among the relations of the same customer.
     relation: i32,
     /// The role that the person has for the customer: `legal_representative`, `authorised_signatory`,
     /// `beneficial_owner` or `guardian`.
@@ -244,7 +245,7 @@ pub(crate) struct RelationView {
     holder: String,
     /// The related person's name.
     name: String,
-    /// The first day of the relation.
+    /// The first day on which the person has this role for the customer.
     #[schema(value_type = String, format = Date)]
     from: Date,
     /// The last day of the relation; absent if the relation has no end.

@@ -43,7 +43,7 @@ pub(crate) struct AppliedRates {
 }
 
 impl AppliedRates {
-    /// Reads the rates of an exchange posting.
+    /// Reads the buying and selling rates that were applied in the currency exchange with the ID `posting`.
     pub(crate) async fn read(tx: &Transaction, posting: Uuid) -> Result<Self, Failure> {
         let row = tx.query_one(RATES_OF, &[&posting]).await?;
         let price = |column| rates::price(row.try_get(column)?);
@@ -54,15 +54,15 @@ impl AppliedRates {
     }
 }
 
-/// A completed exchange.
+/// The response to a currency exchange: the posting, the amounts debited and credited, and the rates applied.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ExchangeReceipt {
     /// The posting's ID, type and state.
     #[serde(flatten)]
     receipt: Receipt,
-    /// Amount debited.
+    /// The amount that was debited, in the currency that the customer sold.
     given: Money,
-    /// Amount credited, rounded down to a minor unit.
+    /// The amount that was credited in the currency that the customer bought, rounded down to a minor unit.
     received: Money,
     /// The bank's buying and selling rates at which the currency was exchanged.
     #[serde(flatten)]
@@ -74,7 +74,8 @@ pub(crate) struct ExchangeReceipt {
 pub(crate) struct ExchangeCurrency<'a> {
     pub(crate) from: AccountNumber,
     pub(crate) to: AccountNumber,
-    /// Amount to sell.
+    /// The amount that the customer sells. It is debited from the account `from`, and must be in that account's
+    /// currency.
     pub(crate) amount: Money,
     pub(crate) text: &'a str,
     pub(crate) key: &'a str,

@@ -17,7 +17,7 @@ const PRICE_MAX: u64 = 1_000_000;
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Price(u64);
 
-/// A malformed or out-of-range price.
+/// The error for an exchange rate that is malformed or out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a price is in yuan, above 0 and below {PRICE_MAX}, with at most {DECIMALS} decimals, as 7.1234"

@@ -34,7 +34,7 @@ const NOW: &str = "
 const LIST: &str = "
     SELECT since, buying, selling FROM exchange_rates WHERE currency = $1 ORDER BY since DESC LIMIT $2";
 
-/// Request to announce an exchange rate.
+/// A request to set the bank's buying and selling rates for one foreign currency, from a given time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ExchangeRateRequest {
@@ -56,10 +56,10 @@ pub(crate) struct ExchangeRate {
     /// The time from which the rate applies, until a later rate supersedes it.
     #[schema(value_type = String, format = DateTime)]
     from: Timestamp,
-    /// The bank's buying rate in CNY.
+    /// The price in CNY that the bank pays when it buys one unit of the foreign currency.
     #[schema(value_type = String, example = "7.1234")]
     pub(crate) buying: Price,
-    /// The bank's selling rate in CNY.
+    /// The price in CNY that the bank charges when it sells one unit of the foreign currency.
     #[schema(value_type = String, example = "7.1534")]
     pub(crate) selling: Price,
 }
@@ -138,7 +138,8 @@ pub(crate) fn currency(name: &str) -> Result<Currency, Failure> {
     Err(Failure::rejected(BankCode::CurrencyUnknown, detail))
 }
 
-/// Stores and broadcasts an exchange rate.
+/// A transaction that stores the bank's new buying and selling rates for one currency, and sends them to the other
+/// units.
 pub(crate) struct AnnounceExchangeRate<'a> {
     pub(crate) name: &'a str,
     pub(crate) request: &'a ExchangeRateRequest,

@@ -19,7 +19,7 @@ use crate::common::errors::internal_error;
 use crate::operations::accounts::linked::ParentAccount;
 use crate::subledgers::locked_loan::LockedLoan;
 
-/// An opened credit line.
+/// The response to opening a credit line: the number of its new account, and its limit.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct CreditOpened {
     /// The number of the new credit line's own account.

@@ -165,7 +165,7 @@ impl DisburseLoan {
     }
 }
 
-/// A payout of principal into a current account.
+/// The payout of a loan's principal from the loan account into the customer's current account.
 pub(crate) struct Disbursement<'a> {
     pub(crate) loan: AccountNumber,
     pub(crate) product: &'a str,

@@ -19,7 +19,7 @@ fn reject<T>(detail: impl Into<String>) -> Result<T, Failure> {
 /// The response to a loan repayment: how the payment was divided among the amounts due, and what is still due.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RepaymentReceipt {
-    /// Allocations in the product's repayment order.
+    /// How the payment was divided among the amounts due, in the order in which the loan product repays them.
     paid: Vec<RepaymentAllocation>,
     /// Amount still due.
     remaining: Money,
@@ -46,7 +46,7 @@ pub(crate) struct RepayLoan {
     pub(crate) amount: Money,
 }
 
-/// Rejects a currency other than the loan's.
+/// Rejects the request if `amount` is not in the loan's currency.
 pub(crate) fn check_currency(loan: &LockedLoan, amount: Money) -> Result<(), Failure> {
     if loan.row().currency == amount.currency {
         return Ok(());
@@ -184,7 +184,7 @@ impl TransactionBody for PrepayLoan {
 /// The response to a loan's write-off, which states the principal that was written off.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct WrittenOff {
-    /// Principal written off against the allowance.
+    /// The unpaid principal that was written off, and charged to the allowance for loan losses.
     pub(crate) principal: Money,
 }
 

@@ -56,12 +56,13 @@ const SCHEDULED_MAX: i64 = 100;
 pub(crate) struct FileDates {
     /// The valid execution dates, which are fixed at the first receipt.
     pub(crate) window: DateWindow,
-    /// The last execution date that is due now.
+    /// The latest execution date that is already due. Transfers with a later date wait until that date is due.
     pub(crate) due_through: Date,
 }
 
 impl FileDates {
-    /// Decodes the columns `first_day`, `last_day` and `due_through`.
+    /// Reads a payment file's valid and due dates from the columns `first_day`, `last_day` and `due_through` of a
+    /// query's row.
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
         let first: Date = row.try_get("first_day")?;
         let last: Date = row.try_get("last_day")?;
@@ -128,11 +129,12 @@ pub(crate) struct RegisterFile<'a> {
     /// The debtor accounts whose transfers are rejected without a lookup, because the account is in another unit or the
     /// sender may not debit it.
     pub(crate) excluded: &'a BTreeSet<AccountNumber>,
-    /// The file's `MsgId`.
+    /// The identifier that the sender gave to the payment file: the ISO 20022 element `MsgId`.
     pub(crate) message_id: &'a str,
     /// SHA-256 of the file.
     pub(crate) digest: &'a [u8],
-    /// The file's earliest execution date.
+    /// The earliest execution date among the file's transfers. A file that is resent after 30 days is rejected if this
+    /// date is about as old, because the stored outcomes of its transfers have expired.
     pub(crate) earliest: Option<Date>,
 }
 

@@ -46,9 +46,9 @@ pub(crate) async fn read(
 }
 
 text_enum! {
-    /// State of a hold.
+    /// The state of a hold, which is a reservation of funds in an account.
     pub(crate) HoldState {
-        /// The funds are reserved.
+        /// The hold still reserves its funds: it has not been captured or released, and has not expired.
         Open = "open",
         /// The hold has ended because all or part of its amount was paid to a payee. Any remainder was released.
         Captured = "captured",

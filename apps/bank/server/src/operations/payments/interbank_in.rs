@@ -122,7 +122,8 @@ type Outcome = Result<Receipt, Problem>;
 struct Credit<'a> {
     identity: PaymentIdentity,
     content: Uuid,
-    /// A digest of the identity and the content.
+    /// An ID that is derived from the payment's references and content, so that each repeated delivery of the same
+    /// payment has the same ID.
     delivery: Uuid,
     to: AccountNumber,
     transfer: &'a Transfer,

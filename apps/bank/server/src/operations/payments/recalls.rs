@@ -45,13 +45,13 @@ const REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $
 const ALREADY_REVERSED: &str = "the transfer is already reversed";
 
 text_enum! {
-    /// The state of a recall.
+    /// The progress of a recall, which is a request to take back a transfer to another unit: pending, done or rejected.
     pub(crate) RecallState {
         /// The payee's unit has been asked to take the transfer back, and its answer has not been applied yet.
         Pending = "pending",
         /// The payee was debited, and the transfer's amount was refunded.
         Done = "done",
-        /// The payee's unit rejected the recall.
+        /// The payee's unit refused to take the transfer back, so the payer gets no refund.
         Rejected = "rejected",
     }
 }

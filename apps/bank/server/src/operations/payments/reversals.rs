@@ -40,7 +40,8 @@ pub(crate) fn require_refundable(
         .map_err(Failure::Rejected)
 }
 
-/// How a posting is undone.
+/// How a reversal undoes a posting: within this unit, by recalling the money from another unit, or together with a
+/// correction of a loan.
 pub(crate) enum Method {
     /// One posting in this unit undoes the original. A cash movement has no payee.
     Local {

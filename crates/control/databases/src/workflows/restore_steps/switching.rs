@@ -142,8 +142,11 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Builds an optional job for the primary of each unit in `ids`. Returns `None` while any of these units does not
-    /// serve. If a later restore has superseded this restore, also marks the operation as failed.
+    /// Builds one job for each unit in `ids`, which runs `command` on the unit's primary. The failure of such a job
+    /// does not fail the step, and is only logged as a warning with `consequence`.
+    ///
+    /// Returns `None` while any of these units does not serve, so that the step waits. If a later restore has
+    /// superseded this restore, marks the operation as failed and returns `None`.
     fn primary_jobs(
         &mut self,
         ids: &[UnitId],

@@ -25,7 +25,7 @@ Examples:
   dujiang unit losses unit-1
   dujiang unit losses unit-1 -o csv > losses.csv")]
 pub(super) struct Args {
-    /// The unit
+    /// The unit whose lost commits are listed
     unit: UnitId,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
