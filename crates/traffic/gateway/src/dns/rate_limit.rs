@@ -19,6 +19,9 @@ const RATE: Rate = Rate::new(BURST, Duration::from_millis(1_000 / PER_SECOND as 
 /// The most client networks for which the DNS server tracks a separate rate limit. Further networks share one token
 /// bucket.
 const NETWORKS_MAX: usize = 10_000;
+/// The shortest time between two searches for idle networks. A search visits the whole table, so a flood of spoofed
+/// addresses must not cause one search for each query.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The rate limiter's decision on a DNS response over UDP: send it, send it truncated, or drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +60,8 @@ pub(super) struct ResponseRateLimiter {
     started: Instant,
     networks: HashMap<IpAddr, Bucket>,
     others: Bucket,
+    /// The time since `started` at which idle networks may next be removed from a full table.
+    next_eviction: Duration,
 }
 
 impl ResponseRateLimiter {
@@ -65,6 +70,7 @@ impl ResponseRateLimiter {
             started,
             networks: HashMap::new(),
             others: Bucket::default(),
+            next_eviction: Duration::ZERO,
         }
     }
 
@@ -74,8 +80,12 @@ impl ResponseRateLimiter {
         let network = network_of(client_ip);
         let now = now - self.started;
         if !self.networks.contains_key(&network) && self.networks.len() >= NETWORKS_MAX {
-            self.networks
-                .retain(|_, bucket| !bucket.limiter.is_idle(now));
+            if now >= self.next_eviction {
+                self.next_eviction = now + EVICTION_INTERVAL;
+                self.networks
+                    .retain(|_, bucket| !bucket.limiter.is_idle(now));
+            }
+
             if self.networks.len() >= NETWORKS_MAX {
                 return self.others.take(now);
             }
@@ -145,6 +155,10 @@ mod tests {
 
         assert_eq!(limiter.networks.len(), NETWORKS_MAX);
         assert_eq!(sent, u32::try_from(NETWORKS_MAX).unwrap() + BURST);
+
+        // The networks are idle by now, but the table has just been searched.
+        limiter.take([192, 0, 2, 1].into(), start + EVICTION_INTERVAL / 2);
+        assert_eq!(limiter.networks.len(), NETWORKS_MAX);
 
         let later = start + Duration::from_secs(10);
         assert_eq!(
