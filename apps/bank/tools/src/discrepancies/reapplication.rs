@@ -157,7 +157,8 @@ fn select(lost: &[LostWrite]) -> (Vec<Row>, Vec<String>) {
             unresolved.push(row.unresolved("only its channel can repeat it; a payment that has left the bank needs Original-Posting"));
         } else if write.record.is_key_reused {
             unresolved.push(row.unresolved(
-                "a later request has used its key; have its channel repeat it under a new key",
+                "a later request has used its key, so a repetition is not recognized; ask its channel whether it has \
+                 repeated it under a new key, have it repeated once if not, and then dismiss this row by its ID",
             ));
         } else if reversed.contains(row.id.as_str()) {
             // Booking a deposit without its refund would create money.

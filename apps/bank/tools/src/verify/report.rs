@@ -157,12 +157,12 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns one line of text for each unit that has open discrepancies from a restore. The ledger of such a unit is
-    /// consistent only if these discrepancies are counted.
+    /// Returns one line of text for each unit that has open discrepancies, for example after a restore. The ledger of
+    /// such a unit is consistent only if these discrepancies are counted.
     pub fn notes(&self) -> impl Iterator<Item = String> {
         self.units.iter().filter_map(|(name, unit)| {
             let open = unit.open_discrepancies;
-            (open > 0).then(|| format!("{name}: open discrepancies of a restore: {open}"))
+            (open > 0).then(|| format!("{name}: open discrepancies: {open}"))
         })
     }
 
@@ -187,8 +187,8 @@ pub struct UnitReport {
     pub postings: usize,
     /// The number of entries, which are single debits or credits, in the unit's ledger.
     pub entries: usize,
-    /// The number of the unit's discrepancies from restores that are not yet resolved.
-    pub open_discrepancies: usize,
+    /// The number of the unit's discrepancies that are not yet resolved: of restores, forced promotions and gaps.
+    pub open_discrepancies: i64,
     /// Balances of all customers together, in minor units by currency.
     pub balances_minor: BTreeMap<String, i128>,
 }

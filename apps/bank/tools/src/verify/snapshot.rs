@@ -55,6 +55,8 @@ pub(super) struct Ledger {
     pub(super) messages: BTreeMap<Uuid, Message>,
     /// The differences that reconciliations after restores have recorded, both open and resolved.
     pub(super) discrepancies: Vec<Discrepancy>,
+    /// The length of the bank's list of open discrepancies, which also has the findings of loss reports.
+    open_discrepancies: i64,
 }
 
 /// A difference that the reconciliation after a restore could not resolve automatically.
@@ -219,11 +221,7 @@ impl Ledger {
             accounts: self.accounts.len(),
             postings: self.postings.len(),
             entries: self.entries().count(),
-            open_discrepancies: self
-                .discrepancies
-                .iter()
-                .filter(|discrepancy| discrepancy.is_open)
-                .count(),
+            open_discrepancies: self.open_discrepancies,
             balances_minor,
         }
     }
@@ -280,6 +278,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         orphans: Vec::new(),
         messages: BTreeMap::new(),
         discrepancies: Vec::new(),
+        open_discrepancies: 0,
     };
 
     if !ledger.initialized {
@@ -407,6 +406,10 @@ async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(
 
 /// Reads the open and resolved discrepancies of restores into `ledger`.
 async fn read_discrepancies(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
+    ledger.open_discrepancies = primary
+        .value("discrepancies", "SELECT open_discrepancies()", &[])
+        .await?;
+
     let query = "SELECT kind, coalesce(amount_minor, 0), coalesce(currency, ''), resolution IS NULL, correction FROM discrepancies";
     for_each_row(primary, "discrepancies", query, |row| {
         ledger.discrepancies.push(Discrepancy {

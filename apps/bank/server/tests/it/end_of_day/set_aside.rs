@@ -119,6 +119,8 @@ async fn a_retry_that_is_requested_during_a_failing_retry_is_not_lost() {
     let release = "SELECT pg_advisory_unlock(4711)";
     admin.batch_execute(release).await.unwrap();
     await_gauge(&world, 0).await;
+
+    until_open(&world, &admin, date(2026, 3, 21)).await;
     clean_audit(&admin).await;
 }
 
