@@ -256,19 +256,48 @@ pub fn parse(cli: &mut clap::Command, args: &[OsString]) -> Result<clap::ArgMatc
             .mut_args(|argument| argument.env(None))
             .try_get_matches_from(args)
             .and(Err(error)),
-        result => result.map_err(suggest_scope),
+        Err(error) => match separate_scope(&error, args) {
+            Some(separated) => cli.try_get_matches_from_mut(separated),
+            None => Err(error),
+        }
+        .map_err(suggest_scope),
+        matches => matches,
     }
 }
 
-/// Adds the working form to the error for a name that was given as `SCOPE/NAME`, the form in which the CLI shows names.
+/// Returns the scope and the name if `error` rejects a name that was given as `SCOPE/NAME`, the form in which the CLI
+/// shows names.
+fn rejected_path(error: &clap::Error) -> Option<(&str, &str)> {
+    let invalid = error.source()?.downcast_ref::<NameError>()?;
+    let (scope, name) = invalid.value.rsplit_once('/')?;
+    (!name.is_empty() && scope.parse::<Scope>().is_ok()).then_some((scope, name))
+}
+
+/// Rewrites the unit or application that `error` rejects from `SCOPE/NAME` to `NAME --scope SCOPE`. Returns `None` for
+/// any other error, and if `args` already select a scope.
+fn separate_scope(error: &clap::Error, args: &[OsString]) -> Option<Vec<OsString>> {
+    let (scope, name) = rejected_path(error)?;
+    let argument = error.get(ContextKind::InvalidArg)?.to_string();
+    let is_scoped_kind = argument.contains("UNIT") || argument.contains("APP");
+    let has_scope = args
+        .iter()
+        .any(|word| word.to_string_lossy().starts_with("--scope"));
+    if !is_scoped_kind || has_scope {
+        return None;
+    }
+
+    let path = format!("{scope}/{name}");
+    let position = args.iter().position(|word| *word == *path)?;
+    let mut separated = args.to_vec();
+    separated[position] = name.into();
+    separated.insert(position + 1, format!("--scope={scope}").into());
+    Some(separated)
+}
+
+/// Adds the working form to the error for a name that was given as `SCOPE/NAME`.
 fn suggest_scope(mut error: clap::Error) -> clap::Error {
-    let tip = error
-        .source()
-        .and_then(|source| source.downcast_ref::<NameError>())
-        .and_then(|invalid| invalid.value.rsplit_once('/'))
-        .filter(|(scope, name)| !name.is_empty() && scope.parse::<Scope>().is_ok())
-        .map(|(scope, name)| format!("give the scope separately: `{name} --scope {scope}`"));
-    if let Some(tip) = tip {
+    if let Some((scope, name)) = rejected_path(&error) {
+        let tip = format!("give the scope separately: `{name} --scope {scope}`");
         error.insert(
             ContextKind::Suggested,
             ContextValue::StyledStrs(vec![tip.into()]),

@@ -96,8 +96,19 @@ fn first_page_is_shown_although_a_variable_sets_an_option() {
 }
 
 #[test]
-fn error_for_a_name_with_a_scope_gives_the_working_form() {
-    let error = page(&["unit", "allow-failover", "emei/loans/dev/web"]);
+fn units_and_applications_are_accepted_as_they_are_shown() {
+    let parse = |line: &str| {
+        let args: Vec<_> = line.split(' ').map(Into::into).collect();
+        cli::parse(&mut cli::command(), &args).map_err(|error| error.to_string())
+    };
+    for command in ["db backups", "db psql", "unit losses", "app logs"] {
+        let matches = parse(&format!("dujiang {command} emei/loans/dev/web")).unwrap();
+        let scope: Vec<_> = matches.get_raw("scope").unwrap().collect();
+        assert_eq!(scope, ["emei/loans/dev"], "{command}");
+    }
+
+    // Neither of two scopes may win silently.
+    let error = parse("dujiang --scope emei db psql emei/loans/dev/web").unwrap_err();
     assert!(error.contains("`web --scope emei/loans/dev`"), "{error}");
 }
 

@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, clap::Args)]
 pub(super) struct ExecArgs {
     /// The application
+    #[arg(value_name = "APPLICATION")]
     name: AppId,
     /// Stop the command after this time, with status 124
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = parse_duration)]
@@ -30,6 +31,7 @@ pub(super) struct ExecArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct AttachArgs {
     /// The application
+    #[arg(value_name = "APPLICATION")]
     name: AppId,
     /// The command's operation
     operation: OperationId,

@@ -70,6 +70,7 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang app rollback hello")]
     Rollback {
         /// The application
+        #[arg(value_name = "APPLICATION")]
         name: AppId,
         #[command(flatten)]
         options: StartOptions,
@@ -86,6 +87,7 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang app logs hello -f")]
     Logs {
         /// The application
+        #[arg(value_name = "APPLICATION")]
         name: AppId,
         /// Stream new lines until Ctrl-C
         #[arg(short, long)]
@@ -107,6 +109,7 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang app restart hello")]
     Restart {
         /// The application
+        #[arg(value_name = "APPLICATION")]
         name: AppId,
         #[command(flatten)]
         options: StartOptions,
@@ -115,6 +118,7 @@ enum Command {
     #[command(after_help = "Example:\n  dujiang app scale hello --instances 2")]
     Scale {
         /// The application
+        #[arg(value_name = "APPLICATION")]
         name: AppId,
         /// Instances per host
         #[arg(long, value_name = "N")]

@@ -21,6 +21,7 @@ use crate::scopes;
   dujiang app restore shop --into emeishan/web/staging")]
 pub(super) struct RestoreArgs {
     /// The application
+    #[arg(value_name = "APPLICATION")]
     name: AppId,
     /// The time to restore to, with a UTC offset [default: the end of the archive]
     #[arg(long, value_name = "TIME")]
