@@ -142,7 +142,11 @@ pub(crate) async fn persist(
 /// Writes the agent's saved assignment to `path`, and returns the written content. The write runs on a blocking thread,
 /// so that a slow disk cannot delay the watch.
 async fn write(path: PathBuf, file: CacheFile) -> io::Result<CacheFile> {
-    let written = spawn_blocking(move || files::write_json(&path, &file).map(|()| file));
+    let written = spawn_blocking(move || {
+        // The file has tenants' configuration values.
+        let json = serde_json::to_vec_pretty(&file)?;
+        files::write_durably(&path, &json, files::MODE_SECRET).map(|()| file)
+    });
     written.await.map_err(io::Error::other)?
 }
 
@@ -187,6 +191,9 @@ mod tests {
             assert!(Instant::now() < deadline, "the file was not written");
             sleep(Duration::from_millis(10)).await;
         }
+
+        let mode = std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap());
+        assert_eq!(mode & 0o077, 0, "other users can read the file");
 
         let loaded = load(&path);
         let names: Vec<&str> = loaded
