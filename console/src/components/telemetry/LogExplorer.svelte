@@ -14,6 +14,7 @@
   import Loading from '../ui/Loading.svelte';
   import LogLines from './LogLines.svelte';
   import TelemetryError from './TelemetryError.svelte';
+  import TelemetryWarnings from './TelemetryWarnings.svelte';
   import TraceView from './TraceView.svelte';
 
   /** `hoveredTime` is the time of the line under the pointer. */
@@ -97,6 +98,7 @@
   const trace = (id: string) => withQuery({ logs: `trace=${id}`, dc: '', unit: '', level: '' });
 </script>
 
+<TelemetryWarnings />
 <section>
   <h2>{t().fields.logs}</h2>
   <form onsubmit={search}>

@@ -1,4 +1,4 @@
-<!-- Says why metrics and alerts may be missing, so that an empty list does not pass for good news. -->
+<!-- Says why metrics, alerts and logs may be missing, so that an empty list does not pass for good news. -->
 <script lang="ts">
   import { alerts } from '../../api/alerts.svelte';
   import { serverText } from '../../i18n/index.svelte';

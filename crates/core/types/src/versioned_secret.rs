@@ -20,7 +20,8 @@ pub struct SecretVersion {
     /// Whether this version is retired: it still decrypts old data, but is no longer accepted for authentication.
     #[serde(default)]
     pub is_retired: bool,
-    /// The secret text that belongs to this version of the root key.
+    /// The secret itself: a value derived from this version of the root key, such as a database password or a backup
+    /// passphrase, or the root key's own value.
     pub value: Secret,
 }
 

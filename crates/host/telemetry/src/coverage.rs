@@ -1,4 +1,4 @@
-//! Tells a client when a response about metrics or alerts may be incomplete.
+//! Tells a client when a response about metrics, alerts or logs may be incomplete.
 //!
 //! An empty result does not prove that all is well. For example, the disk of chengdu-1's collector fills:
 //!
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use dujiang_api::telemetry::INCOMPLETE_HEADER;
 use dujiang_service::http::problem_response;
@@ -66,16 +66,10 @@ impl Observation {
     /// Asks the local Prometheus how long it has been running, and from which data centers it has recent samples.
     /// Returns `None` if Prometheus does not respond properly in time.
     pub(crate) async fn read(prometheus: &Backend) -> Option<Self> {
-        let get = async |path: &str, parameters: &[(&str, &str)]| -> Option<Value> {
-            let url = format!("{}/api/v1/{path}", prometheus.base);
-            let url = reqwest::Url::parse_with_params(&url, parameters).ok()?;
-            let request = prometheus.client.get(url).timeout(CHECK_TIMEOUT);
-            request.send().await.ok()?.json().await.ok()
-        };
         let (runtime, fresh, steady) = tokio::join!(
-            get("status/runtimeinfo", &[]),
-            get("query", &[("query", FRESH)]),
-            get("query", &[("query", STEADY)])
+            get(prometheus, "status/runtimeinfo", &[]),
+            get(prometheus, "query", &[("query", FRESH)]),
+            get(prometheus, "query", &[("query", STEADY)])
         );
 
         let started_at: Timestamp = runtime?["data"]["startTime"].as_str()?.parse().ok()?;
@@ -84,6 +78,41 @@ impl Observation {
             fresh: data_centers(&fresh?)?,
             steady: data_centers(&steady?)?,
         })
+    }
+}
+
+/// Calls the Prometheus API at `/api/v1/PATH`. `None` if Prometheus does not respond with JSON in time.
+async fn get(prometheus: &Backend, path: &str, parameters: &[(&str, &str)]) -> Option<Value> {
+    let url = format!("{}/api/v1/{path}", prometheus.base);
+    let url = reqwest::Url::parse_with_params(&url, parameters).ok()?;
+    let request = prometheus.client.get(url).timeout(CHECK_TIMEOUT);
+    request.send().await.ok()?.json().await.ok()
+}
+
+/// Returns a warning for each of the `expected` data centers whose latest log lines may be missing. Each host's collector
+/// forwards that host's log lines, so lines are missing if such a collector is down or its data center sends no samples.
+pub(crate) async fn log_warnings(prometheus: &Backend, expected: &[&str]) -> Vec<String> {
+    let query = format!(r#"({FRESH}) unless on (dc) (up{{job="telemetry"}} == 0)"#);
+    let response = get(prometheus, "query", &[("query", &query)]).await;
+    let Some(complete) = response.as_ref().and_then(data_centers) else {
+        let warning = "the collector cannot check whether all hosts send their logs, so recent lines may be missing; see `dujiang status`";
+        return vec![warning.to_owned()];
+    };
+
+    let incomplete = expected.iter().filter(|dc| !complete.contains(**dc));
+    incomplete
+        .map(|dc| {
+            format!("not every collector in {dc} is known to run, so recent log lines from there may be missing; see `dujiang status`")
+        })
+        .collect()
+}
+
+/// Appends each warning to `headers` as a `Warning` header (RFC 7234, section 5.5).
+pub(crate) fn append_warnings(headers: &mut HeaderMap, warnings: &[String]) {
+    for warning in warnings {
+        if let Ok(value) = HeaderValue::try_from(format!("299 - \"{warning}\"")) {
+            headers.append(header::WARNING, value);
+        }
     }
 }
 
@@ -177,11 +206,7 @@ impl Coverage {
                 .headers
                 .insert(INCOMPLETE_HEADER, HeaderValue::from_static("1"));
         }
-        for warning in &self.warnings {
-            if let Ok(value) = HeaderValue::try_from(format!("299 - \"{warning}\"")) {
-                parts.headers.append(header::WARNING, value);
-            }
-        }
+        append_warnings(&mut parts.headers, &self.warnings);
 
         if !self.warnings.is_empty() {
             let bytes = match axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await {

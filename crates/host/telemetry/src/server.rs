@@ -25,7 +25,7 @@ use reqwest::Url;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::coverage::{Coverage, Observation, Subject};
+use crate::coverage::{Coverage, Observation, Subject, append_warnings, log_warnings};
 use crate::engine::Backend;
 use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
 use crate::inventory::{Inventory, RESOURCE_CACHE};
@@ -136,6 +136,7 @@ pub(crate) async fn listen(
 
 fn router(app: App) -> Router {
     let logs = app.servers.logs.router();
+    let logs = logs.layer(middleware::from_fn_with_state(app.clone(), annotate_logs));
     let logs = logs.layer(middleware::from_fn_with_state(
         app.host.clone(),
         authorize_logs,
@@ -403,6 +404,29 @@ async fn authorize_queries(
     }
 
     next.run(request).await
+}
+
+/// Adds to the result of a log search the warnings about data centers whose latest lines may be missing.
+async fn annotate_logs(State(app): State<App>, request: Request, next: Next) -> Response {
+    if !request.method().is_safe() {
+        return next.run(request).await;
+    }
+
+    // The reconcile loop logs read errors.
+    let inventory = Inventory::read(&app.cache).ok();
+    let mut expected = vec![app.dc.as_str()];
+    if let Some(inventory) = &inventory {
+        expected.extend(inventory.others(&app.dc).into_keys());
+    }
+
+    let (mut response, warnings) = tokio::join!(
+        next.run(request),
+        log_warnings(&app.servers.local.metrics, &expected)
+    );
+    if response.status().is_success() {
+        append_warnings(response.headers_mut(), &warnings);
+    }
+    response
 }
 
 /// Logs may contain customer data: only control servers may read them, and only other

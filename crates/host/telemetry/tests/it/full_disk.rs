@@ -54,6 +54,17 @@ async fn replication_resumes_after_a_full_disk() {
         names_a.then_some(())
     };
     fixture.wait_for("a warning about a", warns).await;
+
+    let logs = format!("https://{}/v1/logs", fixture.address(1));
+    let warns_of_logs = async || {
+        let response = fixture.client("control").get(&logs).send().await.ok()?;
+        let mut warnings = response.headers().get_all("warning").iter();
+        let names_a = warnings.any(|text| text.to_str().unwrap().contains("collector in a "));
+        names_a.then_some(())
+    };
+    fixture
+        .wait_for("a warning about logs", warns_of_logs)
+        .await;
     fs::remove_file(filler).unwrap();
 
     // Remote write reads the write-ahead log, so a new sample in b proves that a has repaired its log.
