@@ -23,6 +23,7 @@ const TABLES: &str = "
     CREATE TABLE journal_id (family text);
     CREATE TABLE splits (at timestamptz, lost int4multirange, inherited_through bigint);
     CREATE TABLE discrepancies (kind text, amount_minor bigint, currency text, resolution text, correction uuid);
+    CREATE FUNCTION open_discrepancies() RETURNS bigint RETURN (SELECT count(*) FROM discrepancies WHERE resolution IS NULL);
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,
         held_minor bigint NOT NULL DEFAULT 0, import_id text, legacy_number text);
