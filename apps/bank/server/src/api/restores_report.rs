@@ -40,8 +40,9 @@ const NEXT_STEPS: &[(&str, &str, &str)] = &[
     ),
     (
         "unconfirmed",
-        "unconfirmed: have the channel repeat the request if its client saw a success, and otherwise dismiss the discrepancy",
-        "丢失且结果未知：如果客户已得到成功应答，请渠道重发请求，否则撤销该差错",
+        "unconfirmed: have the channel repeat the request if its client saw a success, and otherwise dismiss the discrepancy. \
+         If a later request has used the key, have the request repeated once under a new key, and then dismiss the discrepancy",
+        "丢失且结果未知：如果客户已得到成功应答，请渠道重发请求，否则撤销该差错。如果幂等键已被后来的请求使用，请用新的幂等键重发一次，然后撤销该差错",
     ),
     (
         "unexplained",

@@ -89,7 +89,10 @@ fn missing_record(write: &LostWrite) -> Option<Finding> {
         write.record.key.as_deref().unwrap_or("-")
     );
     if write.record.is_key_reused {
-        detail.push_str("; a later request has used this key, and is not known to be a retry");
+        detail.push_str(
+            "; a later request has used this key, and is not known to be a retry; \
+             a repetition under a new key does not close this row, so dismiss the row afterwards",
+        );
     }
 
     let minor = column(write, "amount_minor").parse().ok();
