@@ -214,14 +214,7 @@ impl Context {
             None => self.local_client()?,
         };
 
-        Ok(client.with_scope(&scope).on_warning(|text| {
-            drop(writeln!(
-                io::stderr(),
-                "{} {}",
-                Paint::stderr().yellow("warning:"),
-                names::replace_ids(text)
-            ));
-        }))
+        Ok(client.with_scope(&scope).on_warning(print_warning))
     }
 
     /// Creates an API client without a scope that authenticates with a certificate, even if a login is selected. It
@@ -287,4 +280,10 @@ fn run<T>(
 pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
     dujiang_service::shutdown_signal()
         .map_err(|error| Failure::because("cannot install signal handlers", &error))
+}
+
+/// Prints a server's warning on standard error.
+pub(crate) fn print_warning(text: &str) {
+    let label = Paint::stderr().yellow("warning:");
+    let _ = writeln!(io::stderr(), "{label} {}", names::replace_ids(text));
 }

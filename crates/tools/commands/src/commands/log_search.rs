@@ -1,17 +1,27 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
-use dujiang_client::Request;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use dujiang_client::{Client, Request};
 use dujiang_logs::{Line, Page};
+use dujiang_service::lock;
 use dujiang_types::{Failure, Scope};
 use jiff::Timestamp;
 
 use crate::argument_error::ArgumentError;
 use crate::collectors;
-use crate::context::Context;
+use crate::context::{Context, print_warning};
 use crate::output::{self, Format};
 use crate::{names, scopes};
 
 const PAGE_SIZE: usize = 1_000;
+/// How often `--follow` asks whether the lines of some data center are missing.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two prints of the same warning.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The options of `dujiang logs` that filter log lines. With any of them, the command searches through the API instead
 /// of reading local files.
@@ -84,7 +94,7 @@ pub(super) fn run(
     format: Format,
     context: &Context,
 ) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = context.client()?.on_warning(print_unless_recent);
     context.block_on(async {
         // Subscribe before searching, so that no line falls between the two.
         let tail = if follow {
@@ -118,15 +128,51 @@ pub(super) fn run(
 
         lines.iter().rev().try_for_each(|line| show(line, format))?;
         let Some(mut tail) = tail else { return Ok(()) };
-        loop {
-            match tail.next().await? {
-                event if event.name == "missed" => {
-                    eprintln!("the log rate is too high; some lines were dropped");
+        let print_new_lines = async {
+            loop {
+                match tail.next().await? {
+                    event if event.name == "missed" => {
+                        eprintln!("the log rate is too high; some lines were dropped");
+                    }
+                    event => show(&event.json()?, format)?,
                 }
-                event => show(&event.json()?, format)?,
             }
+        };
+
+        tokio::select! {
+            result = print_new_lines => result,
+            never = probe_for_warnings(&client, filters) => match never {},
         }
     })
+}
+
+/// Repeats a search of the present moment, only for the warnings of its response. A stream of lines has warnings only at
+/// its start, and a quiet stream looks the same as a data center whose collector has stopped.
+async fn probe_for_warnings(client: &Client, filters: &[Filter]) -> Infallible {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+
+        let mut probe = filters.to_vec();
+        probe.retain(|(name, _)| !["from", "to"].contains(name));
+        probe.push(("from", Some(Timestamp::now().to_string())));
+
+        // If the API is unavailable, the stream of lines reports that.
+        if let Ok(request) = collectors::read(client, "/v1/logs").await {
+            let _ = with_filters(request, &probe).json::<Page>().await;
+        }
+    }
+}
+
+/// Prints a server's warning, unless the same warning has just been printed for another page or probe.
+fn print_unless_recent(text: &str) {
+    static PRINTED_AT: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+
+    let mut printed_at = lock(&PRINTED_AT);
+    printed_at.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
+    if !printed_at.contains_key(text) {
+        printed_at.insert(text.to_owned(), Instant::now());
+        print_warning(text);
+    }
 }
 
 fn with_filters(request: Request, filters: &[Filter]) -> Request {
