@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
+use dujiang_api::platform::DEV_TEST;
 use dujiang_control_core::cache::Reader;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::{Cluster, approval};
-use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;

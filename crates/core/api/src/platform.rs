@@ -136,7 +136,8 @@ impl GatewaySpec {
 
 /// The name of the zone whose applications are exposed to other networks.
 pub const DMZ: &str = "dmz";
-/// The zone for development and tests. No customer depends on its applications.
+/// The zone for development and tests. No customer depends on its applications, which can neither call nor be called by
+/// applications in other zones.
 pub const DEV_TEST: &str = "dev-test";
 
 /// Settings of the gateway that serves only the applications in the DMZ, and the APIs that are published to it.

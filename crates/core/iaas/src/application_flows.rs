@@ -3,11 +3,10 @@
 //! An application opens TCP connections to external systems and machines, and calls other applications through the gateways.
 //! [`compile`] yields what sandboxes and gateways enforce, and [`check`] explains one connection from the same rules.
 
-use dujiang_api::platform::Application;
+use dujiang_api::platform::{Application, DEV_TEST};
 use dujiang_types::isolation::{ApplicationFlows, EgressRule};
 use dujiang_types::{Code, Problem};
 
-use crate::applications::DEV_TEST;
 use crate::database_proxies::{self, DATABASE_PORT};
 use crate::flow::{
     FlowVerdict, Peer, Rule, active_rules, destinations, grants, nat_addresses, resolve, systems,

@@ -1,16 +1,13 @@
 //! The rules that tie applications and their subscriptions to environments and zones.
 
 use dujiang_api::database_options::SIZE_MIB_DEFAULT;
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::platform::{ApplicationSpec, DEV_TEST};
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::{Document, Kind as _};
 use dujiang_types::{FieldError, Problem};
 
 use crate::inventory::Inventory;
 use crate::kinds::EnvironmentSpec;
-
-/// The zone for development and tests. Its applications can neither call nor be called by applications in other zones.
-pub const DEV_TEST: &str = "dev-test";
 
 fn require(is_valid: bool, field: &str, message: &str) -> Result<(), Problem> {
     if is_valid {
