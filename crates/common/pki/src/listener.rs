@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use crate::acceptor::Acceptor;
 use crate::public::PublicAcceptor;
-use crate::spiffe::Role;
+use crate::spiffe::{Role, SpiffeId};
 use crate::uds::{UdsListener, accept_uds};
 
 /// A TCP listener that performs a TLS handshake on each connection.
@@ -96,15 +96,45 @@ impl Listener for TlsListener {
                         connection.revocation =
                             Box::pin(acceptor.identity.retirement_of(peer.issuer));
                     }
-                    connection.client = match (peer.name.role(), peer.name.subject()) {
-                        (Role::Application, Some(id)) => Client::Application(id.to_owned()),
-                        _ => Client::Platform,
-                    };
+                    connection.client = client_of(&peer.name);
                     connection.extensions.insert(peer);
                 }
             }
 
             Ok(connection)
         }))
+    }
+}
+
+/// The client toward which a connection with the certificate `name` counts when a full server evicts connections.
+fn client_of(name: &SpiffeId) -> Client {
+    match (name.role(), name.subject(), name.host()) {
+        (Role::Application, Some(id), _) => Client::Application(id.to_owned()),
+        (Role::Control, ..) | (_, _, None) => Client::Platform,
+        (_, _, Some(host)) => Client::Host(host.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestCa;
+
+    #[test]
+    fn connections_of_a_host_can_be_evicted() {
+        let ca = TestCa::default();
+        for (path, expected) in [
+            ("dc/a/host/a2/telemetry", Client::Host("a2".to_owned())),
+            ("dc/a/host/a2/agent", Client::Host("a2".to_owned())),
+            ("dc/a/gateway", Client::Host("a".to_owned())),
+            (
+                "dc/a/application/shop",
+                Client::Application("shop".to_owned()),
+            ),
+            ("dc/a/control", Client::Platform),
+            ("operator/li", Client::Platform),
+        ] {
+            assert_eq!(client_of(&ca.name(path)), expected, "{path}");
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Chooses the connections to close when a server has reached its connection limit.
 //!
-//! Without eviction, one client could fill a server with idle or slow connections, and everybody else would wait in the listen
-//! backlog. A full server therefore closes connections of the client that holds the most. The platform's own connections
-//! are never candidates.
+//! Without eviction, one client could fill a server with idle or slow connections, and all other clients would wait in the listen
+//! backlog. A full server therefore closes connections of the client that holds the most, which may also be a compromised host.
+//! The connections of control servers and operators are never candidates.
 
 use std::collections::HashMap;
 use std::hash::Hash;

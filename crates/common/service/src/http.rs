@@ -87,7 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The owner of a connection, for the purpose of [eviction](crate::eviction).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Client {
-    /// A process or an operator of the platform, whose connections are never evicted.
+    /// A control server, an operator or a local process, whose connections are never evicted.
     Platform,
     /// A client that has not yet finished its handshake. For eviction, all such connections together count as one
     /// client.
@@ -96,6 +96,8 @@ pub enum Client {
     Address(IpAddr),
     /// An application, identified by its id. The connections of all its instances count together.
     Application(String),
+    /// A host, identified by its name. The connections of its agent, gateway and collector count together.
+    Host(String),
 }
 
 /// A client's connection whose handshake has finished, with what the HTTP server needs to know about the client.

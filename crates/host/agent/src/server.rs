@@ -33,10 +33,10 @@ use crate::{builds, diagnosis, losses};
 const BODY_BYTES_MAX: usize = 4096;
 /// The time in which the body of a promise request must arrive, which equals the requesting agent's timeout.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The connection limits of the agent's HTTPS server. A few peers each send a request every 500 ms, and slow clients
-/// must free their connection slots well within a lease.
+/// The connection limits of the agent's HTTPS server. Each host that shares a unit with this host sends a request every
+/// 500 ms, and slow clients must free their connection slots well within a lease.
 const LIMITS: Limits = Limits {
-    connections: 64,
+    connections: 256,
     header_timeout: Duration::from_secs(2),
     header_bytes: 8 << 10,
     max_age: Some(Duration::from_secs(60)),
@@ -267,7 +267,7 @@ mod tests {
     use crate::fixtures::shared;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
-    const CONNECTIONS: usize = 2;
+    const CONNECTIONS: usize = 8;
     const BODY: &str = r#"{"unit":"unit-1","epoch":1,"dc":"chengdu-2","ttl_ms":2500}"#;
 
     /// An agent without replicas, with short timeouts and two connection slots.
