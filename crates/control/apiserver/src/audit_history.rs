@@ -8,9 +8,10 @@ use dujiang_access::audit::{Entry, Head};
 use dujiang_api::archive::Period;
 use dujiang_control_core::archive::{self, Archive, Collection, Description, Record};
 use dujiang_control_core::audit::{DIGITS, HEAD_KEY, PREFIX, RESTORES_KEY};
-use dujiang_control_core::error::ApiResult;
+use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::visibility::Visibility;
 use dujiang_control_core::{Cluster, codec};
+use dujiang_types::Code;
 
 /// The number of consecutive audit entries that form one block. A block is read with one listing of the store, and is
 /// one partition of the archive.
@@ -43,6 +44,23 @@ fn describe(stored: &dujiang_store::Entry) -> dujiang_store::Result<Option<Descr
     }))
 }
 
+/// Converts the error of reading an audit record from the control store. A record that cannot be decoded may have been
+/// tampered with, so its error names the record and the remedy.
+fn read_error(error: dujiang_store::Error) -> ApiError {
+    match error {
+        dujiang_store::Error::Corrupt { key, detail } => {
+            tracing::error!(key, detail, "a record of the audit log is damaged");
+            let message = format!(
+                "the audit log is damaged: the record {key} in the control store cannot be decoded ({detail}); \
+                 report possible tampering to the security team, and put the record's earlier value back \
+                 as the runbook RecordUnreadable describes"
+            );
+            ApiError::new(Code::Internal, message)
+        }
+        other => other.into(),
+    }
+}
+
 /// A search of the audit log, in the store and in the archive, from newer entries to older ones. It finds only entries
 /// that the caller may see.
 pub(crate) struct Search<'a> {
@@ -64,7 +82,9 @@ impl Search<'_> {
     /// short or empty even though more pages follow.
     pub(crate) async fn page(&self, before: Option<u64>, limit: usize) -> ApiResult<AuditPage> {
         let started = Instant::now();
-        let head = codec::read::<Head>(&**self.cluster.store(), HEAD_KEY).await?;
+        let head = codec::read::<Head>(&**self.cluster.store(), HEAD_KEY)
+            .await
+            .map_err(read_error)?;
         let newest = head.map_or(0, |head| head.value.seq);
 
         let mut next = before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
@@ -123,7 +143,7 @@ impl Search<'_> {
 
         let mut entries = BTreeMap::new();
         for stored in &listing.entries {
-            let entry: Entry = codec::decode(stored)?.value;
+            let entry: Entry = codec::decode(stored).map_err(read_error)?.value;
             if entry.seq <= last {
                 entries.insert(entry.seq, entry);
             }
@@ -177,7 +197,9 @@ impl Search<'_> {
     }
 
     async fn history(&self) -> ApiResult<History> {
-        let restores = codec::read::<Vec<u64>>(&**self.cluster.store(), RESTORES_KEY).await?;
+        let restores = codec::read::<Vec<u64>>(&**self.cluster.store(), RESTORES_KEY)
+            .await
+            .map_err(read_error)?;
         let mut ends = restores.unwrap_or_default().value;
 
         let archive = archive::open_if_needed(self.cluster, COLLECTION.name, self.period).await?;
@@ -191,5 +213,23 @@ impl Search<'_> {
         }
 
         Ok(History { archive, ends })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_record_is_named_with_the_remedy() {
+        let error = read_error(dujiang_store::Error::Corrupt {
+            key: "audit/000000000000002".to_owned(),
+            detail: "missing field `seq`".to_owned(),
+        });
+
+        let text = format!("{error:?}");
+        for expected in ["damaged", "audit/000000000000002", "RecordUnreadable"] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 }
