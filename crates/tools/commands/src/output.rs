@@ -60,7 +60,8 @@ pub fn line(content: impl Display) -> Result<(), Failure> {
 
 /// Writes a log entry. Every line of the entry begins with `label`, so that no line can pose as the entry of another process.
 pub fn log_entry(label: impl Display, entry: &str) -> Result<(), Failure> {
-    let label = Paint::stdout().cyan(label);
+    // A host chooses the names of its processes, which are part of the label.
+    let label = Paint::stdout().cyan(label.to_string().replace(char::is_whitespace, " "));
     let mut lines = entry.split('\n');
     line(format_args!(
         "{label} | {}",

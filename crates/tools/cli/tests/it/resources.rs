@@ -235,6 +235,7 @@ async fn resolves_names_in_the_selected_scope() {
             2,
             "TENANT/PROJECT/ENVIRONMENT",
         ),
+        ("app logs nosuch", 1, "does not exist"),
         (
             "apply -f input.yaml --scope emei",
             2,

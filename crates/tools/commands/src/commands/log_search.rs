@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dujiang_client::{Client, Request};
+use dujiang_client::{Client, Error, EventStream, Request};
 use dujiang_logs::{Line, Page};
 use dujiang_service::lock;
 use dujiang_types::{Failure, Scope};
@@ -22,6 +22,10 @@ const PAGE_SIZE: usize = 1_000;
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two prints of the same warning.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause before each attempt to reconnect an interrupted stream of lines.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// How long `--follow` tries to reconnect before the command fails. This is long enough for a collector to restart.
+const RECONNECT_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// The options of `dujiang logs` that filter log lines. With any of them, the command searches through the API instead
 /// of reading local files.
@@ -98,8 +102,7 @@ pub(super) fn run(
     context.block_on(async {
         // Subscribe before searching, so that no line falls between the two.
         let tail = if follow {
-            let request = collectors::read(&client, "/v1/logs/tail").await?;
-            Some(with_filters(request, filters).events().await?)
+            Some(subscribe(&client, filters).await.map_err(with_remedy)?)
         } else {
             None
         };
@@ -117,7 +120,8 @@ pub(super) fn run(
             let request = collectors::read(&client, "/v1/logs").await?;
             let page: Page = with_filters(request, &[filters, &paging].concat())
                 .json()
-                .await?;
+                .await
+                .map_err(with_remedy)?;
             lines.extend(page.lines);
             before = page.next;
 
@@ -127,23 +131,81 @@ pub(super) fn run(
         }
 
         lines.iter().rev().try_for_each(|line| show(line, format))?;
-        let Some(mut tail) = tail else { return Ok(()) };
-        let print_new_lines = async {
-            loop {
-                match tail.next().await? {
-                    event if event.name == "missed" => {
-                        eprintln!("the log rate is too high; some lines were dropped");
-                    }
-                    event => show(&event.json()?, format)?,
-                }
-            }
-        };
+        let Some(tail) = tail else { return Ok(()) };
 
         tokio::select! {
-            result = print_new_lines => result,
+            result = print_new_lines(&client, filters, tail, format) => result,
             never = probe_for_warnings(&client, filters) => match never {},
         }
     })
+}
+
+/// Opens the stream of new lines that match `filters`. The control server chooses the collector that sends the lines.
+async fn subscribe(client: &Client, filters: &[Filter]) -> Result<EventStream, Error> {
+    let request = collectors::read(client, "/v1/logs/tail").await?;
+    with_filters(request, filters).events().await
+}
+
+/// Prints the lines of `tail` as they arrive. If the stream is interrupted, warns and reconnects.
+async fn print_new_lines(
+    client: &Client,
+    filters: &[Filter],
+    mut tail: EventStream,
+    format: Format,
+) -> Result<(), Failure> {
+    loop {
+        match tail.next().await {
+            Ok(event) if event.name == "missed" => {
+                eprintln!("the log rate is too high; some lines were dropped");
+            }
+            Ok(event) => show(&event.json()?, format)?,
+            // The control server only relays the stream, so this error does not show whether the collector or the
+            // control server has failed. The error of a new request does, and names the matching remedy.
+            Err(error) => {
+                print_warning(&format!(
+                    "{error}; reconnecting, and some log lines may be missing"
+                ));
+
+                // Closing the old stream frees its place in the server's limit on concurrent streams.
+                drop(tail);
+                tail = reconnect(client, filters).await.map_err(with_remedy)?;
+            }
+        }
+    }
+}
+
+/// Subscribes again until an attempt succeeds, or until [`should_retry`] gives up. Fails with the last attempt's error.
+async fn reconnect(client: &Client, filters: &[Filter]) -> Result<EventStream, Error> {
+    let started = Instant::now();
+    loop {
+        tokio::time::sleep(RECONNECT_DELAY).await;
+
+        match subscribe(client, filters).await {
+            Err(error) if should_retry(&error, started.elapsed()) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Whether to try again after an attempt to reconnect has failed with `error`, `elapsed` after the interruption. An
+/// outage or overload can pass, but a refusal, such as an expired session, cannot.
+fn should_retry(error: &Error, elapsed: Duration) -> bool {
+    let is_transient = matches!(error, Error::Unreachable { .. } | Error::Stream(_))
+        || matches!(error.status(), Some(408 | 429 | 500..));
+
+    is_transient && elapsed < RECONNECT_TIME_MAX
+}
+
+/// Converts the error of a request for logs. A control server that runs out of time while it waits for collectors
+/// reports an unknown outcome, whose usual remedy applies only to writes.
+fn with_remedy(error: Error) -> Failure {
+    if !error.is_outcome_unknown() {
+        return error.into();
+    }
+
+    Failure::from(error).hint(
+        "no telemetry collector answered in time; run `dujiang logs telemetry` on a collector's host",
+    )
 }
 
 /// Repeats a search of the present moment, only for the warnings of its response. A stream of lines has warnings only at
@@ -188,6 +250,41 @@ fn show(line: &Line, format: Format) -> Result<(), Failure> {
         Format::Table => {
             let label = format!("{}/{}", line.dc, names::replace_ids(&line.process));
             output::log_entry(label, &line.to_string())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_types::{Code, Problem};
+
+    use super::*;
+
+    #[test]
+    fn server_timeout_points_to_the_collectors() {
+        let timeout = Problem::new(Code::OutcomeUnknown, "the request timed out after 20 s");
+        let hint = with_remedy(Error::Problem(timeout)).hint.unwrap();
+        assert!(hint.contains("dujiang logs telemetry"), "{hint}");
+    }
+
+    #[test]
+    fn retries_only_transient_errors_and_only_for_a_limited_time() {
+        let problem = |code: Code| Error::Problem(Problem::new(code, "detail"));
+
+        for (error, is_transient) in [
+            (Error::Stream("no response".to_owned()), true),
+            (problem(Code::MetricsUnavailable), true),
+            (problem(Code::TooManyRequests), true),
+            (problem(Code::SessionRequired), false),
+            (problem(Code::Forbidden), false),
+            (Error::Config("invalid URL".to_owned()), false),
+        ] {
+            assert_eq!(
+                should_retry(&error, Duration::ZERO),
+                is_transient,
+                "{error}"
+            );
+            assert!(!should_retry(&error, RECONNECT_TIME_MAX), "{error}");
         }
     }
 }

@@ -170,6 +170,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             output,
         } => {
             let id = scopes::id_of(&context.selected()?.scope, name.as_str())?;
+            context.block_on(reject_unknown(&context.client()?, name))?;
             log_search::run(&[("process", Some(id))], *lines, *follow, *output, context)
         }
         Command::Scale {
@@ -191,6 +192,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
             follow_rollout(&client, name, options).await
         }),
+    }
+}
+
+/// Fails if the API answers that the application does not exist. Any other error is ignored, because the logs must stay
+/// readable while, for example, the control store has no quorum.
+async fn reject_unknown(client: &Client, name: &AppId) -> Result<(), Failure> {
+    let applications = client.resources::<ApplicationSpec>();
+    match applications.get(name.as_str()).await {
+        Err(error) if error.status() == Some(404) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 
