@@ -16,7 +16,10 @@
   import OverviewPage from './pages/OverviewPage.svelte';
   import SignInPage from './pages/SignInPage.svelte';
   import { interceptLink, route } from './router.svelte';
+  import { loadRunbooks } from './runbooks';
   import { theme } from './theme.svelte';
+
+  const RUNBOOKS_DELAY_MS = 3_000;
 
   const user = $derived(session.current?.must_change_password ? '' : session.user);
   const canReadAlerts = $derived(!!user && session.can('metrics.read'));
@@ -29,6 +32,14 @@
   void session.refresh();
 
   $effect(() => void pages?.catch(() => {}));
+
+  // Runbooks are needed most during an outage. They are fetched last, so that they do not delay the other pages.
+  $effect(() => {
+    if (!pages) return;
+
+    const timer = setTimeout(() => loadRunbooks().catch(() => {}), RUNBOOKS_DELAY_MS);
+    return () => clearTimeout(timer);
+  });
 
   $effect(() => {
     document.documentElement.dataset['theme'] = theme.current;

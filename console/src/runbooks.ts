@@ -1,10 +1,9 @@
-/** Alert runbooks, bundled at build time so that they are available during an outage. */
+/** Alert runbooks. Their texts are too large for the first page load, and so are fetched separately. */
 
-const byName = (files: Record<string, string>) =>
-  new Map(Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]));
+/** The names of the alerts that have a runbook. Vite bundles no file when only the keys of a glob are used. */
+export const runbookNames = new Set(
+  Object.keys(import.meta.glob('../../docs/runbooks/*.md')).map((path) => path.replace(/^.*\/(.+)\.md$/, '$1')),
+);
 
-/** Trusted HTML by language and alert name. */
-export const runbooks = {
-  en: byName(import.meta.glob<string>('../../docs/runbooks/*.md', { eager: true, import: 'default' })),
-  zh: byName(import.meta.glob<string>('../../docs/runbooks/zh/*.md', { eager: true, import: 'default' })),
-};
+/** Fetches the runbooks' texts. The browser keeps them, so later calls succeed during an outage. */
+export const loadRunbooks = () => import('./runbook-texts');

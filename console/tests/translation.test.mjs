@@ -5,7 +5,7 @@ import { zh } from '../src/i18n/zh';
 import { catalog, term, translateText } from '../src/i18n/zh/server';
 import composed from '../src/i18n/zh/server/composed.json';
 import { render } from '../src/model/translator';
-import { runbooks } from '../src/runbooks';
+import { runbooks } from '../src/runbook-texts';
 import { messages, names } from './messages/extract.mjs';
 
 const TIMEOUT_MS = 60_000;

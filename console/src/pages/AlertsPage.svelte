@@ -19,7 +19,7 @@
   import type { Alert, Labels, Rule, Silence } from '../model/prometheus';
   import { explorePath, pathTo } from '../model/routes';
   import { withNames } from '../model/scope';
-  import { runbooks } from '../runbooks';
+  import { runbookNames } from '../runbooks';
 
   const mutation = new Mutation();
   const text = $derived(t().alerts);
@@ -38,7 +38,7 @@
   {@const labels = { alertname: rule.name, ...(alert && identifyingLabels(alert)) }}
   {#if runbook && 'href' in runbook}
     <a href={runbook.href} target="_blank" rel="noreferrer">{text.runbook}</a>
-  {:else if runbook && runbooks.en.has(runbook.name)}
+  {:else if runbook && runbookNames.has(runbook.name)}
     <a href={pathTo('alerts', runbook.name)}>{text.runbook}</a>
   {/if}
   <ActionButton label="{t().silences.create}…" permission="alerts.silence" onclick={() => (silencing = labels)} />

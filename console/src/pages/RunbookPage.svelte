@@ -1,20 +1,27 @@
 <!-- Displays an alert's runbook. -->
 <script lang="ts">
+  import Loading from '../components/ui/Loading.svelte';
   import { language, t } from '../i18n/index.svelte';
-  import { runbooks } from '../runbooks';
+  import { loadRunbooks } from '../runbooks';
 
   let { name }: { name: string } = $props();
-
-  const text = $derived(runbooks[language.current].get(name));
 </script>
 
-{#if text}
-  <!-- The HTML is generated at build time and contains no user input. -->
-  <article>{@html text}</article>
-{:else}
-  <h1>{name}</h1>
-  <p class="empty">{t().notFound} <a href="/alerts">{t().nav.alerts}</a></p>
-{/if}
+{#await loadRunbooks()}
+  <Loading />
+{:then { runbooks }}
+  {@const text = runbooks[language.current].get(name)}
+  {#if text}
+    <!-- The HTML is generated at build time and contains no user input. -->
+    <article>{@html text}</article>
+  {:else}
+    <h1>{name}</h1>
+    <p class="empty">{t().notFound} <a href="/alerts">{t().nav.alerts}</a></p>
+  {/if}
+{:catch}
+  <p class="empty">{t().connection.loadFailed}</p>
+  <button type="button" onclick={() => location.reload()}>{t().connection.reload}</button>
+{/await}
 
 <style>
   article {

@@ -9,7 +9,7 @@
   import { isFinished } from '../../model/operation';
   import { explorePath, pathTo } from '../../model/routes';
   import { levelOf } from '../../model/scope';
-  import { runbooks } from '../../runbooks';
+  import { runbookNames } from '../../runbooks';
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import OperationControls from '../operations/OperationControls.svelte';
   import EditButton from '../resources/EditButton.svelte';
@@ -62,7 +62,7 @@
     {:else}
       <span class="muted">{t().home[plural === 'tenants' ? 'askPlatform' : 'askTenant']}</span>
     {/if}
-  {:else if subject.name === 'alert' && runbooks.en.has(subject.labels['alertname'] ?? '')}
+  {:else if subject.name === 'alert' && runbookNames.has(subject.labels['alertname'] ?? '')}
     <a class="button" href={pathTo('alerts', subject.labels['alertname']!)}>{t().alerts.runbook}</a>
   {:else if (subject.name === 'notServing' || subject.name === 'unitFault') && subject.fault?.remedy === 'operator'}
     <a class="button" href={pathTo('alerts', 'UnitNotServing')}>{t().alerts.runbook}</a>
