@@ -15,6 +15,7 @@ from pathlib import Path
 from . import environment
 from .catalog import MINUTES_MAX
 from .inventory import target_dir
+from .matrix import Injector
 from .processes import GRACE_S
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, Result
 from .tiers import by_binary
@@ -38,6 +39,8 @@ class Executor:
         # The directory of the package proof's containers while they run, and the phases that they have been through.
         self._installation = None
         self._completed_phases = []
+        # The fault injector while it runs, which may be for several rows of the fault matrix.
+        self._injector = None
 
     def log(self, part):
         return self._logs / f"{part.name}.log"
@@ -46,16 +49,19 @@ class Executor:
         return self._builds.programs if part.is_optimized else target_dir(self._root) / "debug"
 
     def run(self, part):
-        """Returns the part's result, without its origin. Only the containers of the package proof outlive this call."""
+        """Returns the part's result, without its origin.
+
+        Only the containers of the package proof, and a fault injector that waits for its next row, outlive this call.
+        """
         log = self.log(part)
         log.parent.mkdir(parents=True, exist_ok=True)
         log.write_text("")
-        if not self._continues_installation(part):
+        if not self._continues_installation(part) and not (self._injector and self._injector.accepts(part)):
             self.clean_up()
+        if part.kind == "rows":
+            return self._run_row(part)
 
-        scratch = Path(tempfile.mkdtemp(prefix="verify-", dir=environment.temporary_directory()))
-        (scratch / "violations").mkdir()
-
+        scratch = create_scratch()
         result = None
         try:
             result = self._run_in(part, scratch)
@@ -66,14 +72,39 @@ class Executor:
                 self.clean_up(has_failed=not result or result.outcome == FAILED)
             shutil.rmtree(scratch, ignore_errors=True)
 
-    def _run_in(self, part, scratch):
-        programs = self._programs(part)
-        env = os.environ | part.env | {
-            "DUJIANG_BUILT": str(programs),
+    def _environment(self, part, scratch):
+        return os.environ | part.env | {
+            "DUJIANG_BUILT": str(self._programs(part)),
             "DUJIANG_VIOLATIONS": str(scratch / "violations"),
             "VERIFY_RESULT": str(scratch / "result.json"),
             "NO_COLOR": "1",
         }
+
+    def _run_row(self, part):
+        if not self._injector:
+            scratch = create_scratch()
+            # The platforms' files go into the scratch directory, so that a killed row leaves nothing on the tmpfs.
+            # Under root, PostgreSQL runs as another user that must traverse this directory.
+            scratch.chmod(0o755)
+            env = self._environment(part, scratch) | {"TMPDIR": part.env.get("TMPDIR", str(scratch))}
+            self._injector = Injector(self._supervisor, self._programs(part) / "chaos", env, scratch)
+
+        injector = self._injector
+        (injector.scratch / "result.json").unlink(missing_ok=True)
+
+        result = None
+        try:
+            started_at = time.monotonic()
+            status = injector.run(part, self.log(part), self._limit_s)
+            result = self._judge(status, self.log(part).read_text(errors="replace"), injector.scratch)
+            result.seconds = round(time.monotonic() - started_at)
+            return result
+        finally:
+            if not (result and result.outcome == PASSED and injector.is_waiting):
+                self.clean_up(has_failed=not result or result.outcome == FAILED)
+
+    def _run_in(self, part, scratch):
+        env = self._environment(part, scratch)
 
         def execute(command):
             started_at = time.monotonic()
@@ -90,8 +121,6 @@ class Executor:
                 return self._run_phase(part, execute)
             case "guides":
                 return execute(["scripts/guide", part.subject])
-            case "rows":
-                return execute([programs / "chaos", "--row", part.subject, *part.arguments])
             case _:
                 return execute(["bash", "-euo", "pipefail", "-c", part.subject])
 
@@ -177,7 +206,9 @@ class Executor:
             shutil.rmtree(data.parent, ignore_errors=True)
 
     def clean_up(self, has_failed=False):
-        """Stops the containers of the package proof, and every other process that parts have left."""
+        """Stops the containers of the package proof, the fault injector, and every other process that parts have left."""
+        if self._injector:
+            self._injector.stop()
         if self._installation:
             self._supervisor.run(self._proof("destroy"), self._logs / "destroy.log", limit_s=self._limit_s, is_cleanup=True)
 
@@ -185,8 +216,18 @@ class Executor:
         self._supervisor.stop_descendants(patience_s=GRACE_S / 4 if has_failed else 0)
         if self._installation:
             shutil.rmtree(self._installation, ignore_errors=True)
+        if self._injector:
+            shutil.rmtree(self._injector.scratch, ignore_errors=True)
         self._installation = None
         self._completed_phases = []
+        self._injector = None
+
+
+def create_scratch():
+    """Creates a temporary directory for a part's result and for the ledger violations that its processes record."""
+    scratch = Path(tempfile.mkdtemp(prefix="verify-", dir=environment.temporary_directory()))
+    (scratch / "violations").mkdir()
+    return scratch
 
 
 def nextest_summary(output):

@@ -71,11 +71,11 @@ class Supervisor:
 
         The output is appended to the file `log`, or goes to the terminal. Raises Interrupted after a signal, unless `is_cleanup`.
         """
+        return self.wait(self.start(command, log, env, is_cleanup=is_cleanup), log, limit_s, is_cleanup)
 
-        def is_cancelled():
-            return self.is_interrupted and not is_cleanup
-
-        if is_cancelled():
+    def start(self, command, log, env, stdin=subprocess.DEVNULL, is_cleanup=False):
+        """Starts a command, and returns its process for `wait`. The previous command must have ended."""
+        if self.is_interrupted and not is_cleanup:
             raise Interrupted
 
         with open(log, "ab") if log else contextlib.nullcontext() as output:
@@ -84,26 +84,39 @@ class Supervisor:
                 command,
                 cwd=self._directory,
                 env=env,
-                stdin=subprocess.DEVNULL,
+                bufsize=0,
+                stdin=stdin,
                 stdout=output,
                 stderr=output,
                 start_new_session=bool(log),
                 preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGINT),
             )
         self._running = process
+        return process
+
+    def wait(self, process, log, limit_s, is_cleanup=False, has_succeeded=lambda: False):
+        """Waits for the process that was started last, and returns its status as `run` does.
+
+        Returns 0 and leaves the process running as soon as `has_succeeded()` is true.
+        """
+
+        def is_cancelled():
+            return self.is_interrupted and not is_cleanup
 
         def has_ended():
             return process.returncode is not None
 
         started_at = time.monotonic()
         while (remaining_s := limit_s - (time.monotonic() - started_at)) > 0:
-            if self._wait(lambda: has_ended() or is_cancelled(), min(remaining_s, PROGRESS_INTERVAL_S)):
+            if self._wait(lambda: has_ended() or is_cancelled() or has_succeeded(), min(remaining_s, PROGRESS_INTERVAL_S)):
                 break
             if log:
                 print(f"    {(time.monotonic() - started_at) / 60:.0f} min: {last_line(log)}", flush=True)
 
         status = process.returncode
-        if status is None:
+        if status is None and has_succeeded():
+            status = 0
+        elif status is None:
             # SIGINT comes first, because the scripts clean up as they do after Ctrl-C.
             send([-process.pid if log else process.pid], signal.SIGINT)
             self._wait(has_ended, GRACE_S)

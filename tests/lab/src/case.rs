@@ -34,19 +34,23 @@ const CURE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 impl Testbed {
     /// Runs one cell. An error means that the lab could not finish the cell.
     pub async fn run(&mut self, row: Row, phase: Activity) -> Result<CaseResult, CaseError> {
+        let case_start = Instant::now();
+        let mut result = CaseResult::default();
         let target = self.prepare_target(row.fault).await?;
         self.reset_flap_protection().await?;
+        result.end_step("placement", case_start);
+
         let load = match phase {
             Activity::Idle => None,
             _ => Some(self.load().await?),
         };
-        let mut result = CaseResult::default();
         let before = self.status().await?;
 
         let mut cut_off = self.lead_in(row.fault, phase, &target).await?;
         if let Some(load) = &load {
             warm_up(load).await?;
         }
+        result.end_step("warm-up", case_start);
 
         let started_at = now();
         let mut faulty = started_at..started_at;
@@ -55,6 +59,7 @@ impl Testbed {
                 Ok(active) => {
                     faulty.start = now();
                     cut_off.release();
+                    result.end_step("injection", case_start);
                     self.endure(&mut result, row, phase, &active, load.as_ref())
                         .await?;
                     faulty.end = now();
@@ -65,9 +70,13 @@ impl Testbed {
         } else {
             result.not_injected = Some(format!("the phase {phase} was not reached"));
         }
+        result.end_step("fault", case_start);
 
         self.await_recovery(&mut result, load.as_ref()).await?;
+        result.end_step("recovery", case_start);
         self.await_closed(&mut result, cut_off).await?;
+        result.end_step("end of day", case_start);
+
         if row.is_tolerated && !matches!(phase, Activity::Move | Activity::Failover) {
             let after = self.status().await?;
             result.failures.extend(raised_epochs(&before, &after));
@@ -93,6 +102,7 @@ impl Testbed {
         }
 
         self.verify(&mut result).await?;
+        result.end_step("checks", case_start);
         Ok(result)
     }
 

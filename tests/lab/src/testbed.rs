@@ -72,9 +72,18 @@ pub struct CaseResult {
     pub p99_ms: Option<(f64, f64)>,
     /// Why the fault could not be injected or had no effect.
     pub not_injected: Option<String>,
+    /// The name and the duration of each step of a cell, in order. They show where the time of the matrix goes.
+    pub steps: Vec<(&'static str, Duration)>,
 }
 
 impl CaseResult {
+    /// Records the end of a step, which began when the previous step ended. The first step began at `case_start`.
+    pub(crate) fn end_step(&mut self, name: &'static str, case_start: Instant) {
+        let earlier: Duration = self.steps.iter().map(|(_, duration)| *duration).sum();
+        let duration = case_start.elapsed().saturating_sub(earlier);
+        self.steps.push((name, duration));
+    }
+
     /// Whether the case has a failure or a misreport.
     pub fn has_failed(&self) -> bool {
         !self.failures.is_empty() || !self.misreports.is_empty()
@@ -182,6 +191,31 @@ impl Testbed {
             equipment,
             seed,
         })
+    }
+
+    /// Prepares a platform on which a row has passed for the next row, whose fault is `fault`. Puts the units and the etcd
+    /// leader where a new platform has them, so that the fault hits the same parts as on a new platform.
+    ///
+    /// An error gives the reason why the row needs a new platform.
+    pub async fn prepare_reuse(&self, fault: Fault) -> Result<(), CaseError> {
+        if fault.equipment() != self.equipment {
+            return Err("the row needs other equipment".into());
+        }
+        if fault.spoils_platform() {
+            return Err("each cell of the row needs its own platform".into());
+        }
+
+        // A new platform has its leader in the first data center, and no command moves the leader back.
+        let status = self.cluster().wait_healthy().await?;
+        let leader = DcId::new(&status.leader)?;
+        if matches!(fault, Fault::Network(_) | Fault::ClockJump(_)) && leader != first_dc() {
+            return Err("the fault would miss the control plane leader".into());
+        }
+
+        etcd::move_leader(self.cluster(), &leader)?;
+        self.cluster().dujiang(&["platform", "failback"]).await?;
+        self.cluster().wait_healthy().await?;
+        Ok(())
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {

@@ -1,12 +1,13 @@
-//! Runs one row of the fault matrix, random fault sequences, timed drills or a network soak test in the network lab.
-//! `make verify` runs this program once for each such part.
+//! Runs rows of the fault matrix, random fault sequences, timed drills or a network soak test in the network lab.
+//! `make verify` runs this program for each such part, and passes it consecutive rows through `--more-rows`.
 
 #![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 use std::error::Error;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Parser};
 use dujiang_drill::health::ClientExt as _;
@@ -24,6 +25,10 @@ const EXIT_NOT_RUN: u8 = 77;
 /// The number of sequences after which the platform is replaced, because checking its complete history gets slower as
 /// the history grows.
 const SEQUENCES_PER_PLATFORM: u32 = 20;
+/// The number of rows, of five cells each, after which the platform is replaced for the same reason.
+const ROWS_PER_PLATFORM: u32 = 4;
+/// With `--more-rows`, this line reports that a row has passed. The same text is in `verify/matrix.py`.
+const PROMPT: &str = "the row has passed; waiting for the name of the next row";
 /// The order in which the cells of a row run. The move is last, because any later cell would first have to move the
 /// units back.
 const PHASES: [Activity; 5] = [
@@ -59,6 +64,9 @@ struct Args {
     /// Run only the row's cells whose column name contains this text, such as "load"
     #[arg(long, requires = "row")]
     phase: Option<String>,
+    /// While rows pass and their platform can be used again, read the name of another row from standard input
+    #[arg(long, requires = "row")]
+    more_rows: bool,
     /// Seed of the lab, and of the first random sequence
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -118,15 +126,71 @@ fn run(args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
         } else if let Some(rounds) = args.drills {
             drills(&lab, args, rounds, findings).await
         } else {
-            matrix_row(&lab, args, findings).await
+            matrix_rows(&lab, args, findings).await
         }
     })
 }
 
-/// Runs the cells of one row. They share a platform until a cell fails.
-async fn matrix_row(lab: &Lab, args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
-    let name = args.row.as_deref().unwrap_or_default();
-    let row = Row::named(name).ok_or("there is no such row; --list prints the rows")?;
+/// Runs the row that `--row` names and, with `--more-rows`, the rows that standard input names. Afterwards, `findings`
+/// has the results of the last row. All earlier rows have passed.
+async fn matrix_rows(
+    lab: &Lab,
+    args: &Args,
+    findings: &mut Findings,
+) -> Result<(), Box<dyn Error>> {
+    let mut name = args.row.clone().unwrap_or_default();
+    let mut testbed: Option<Testbed> = None;
+    // The number of rows that have run on the current platform.
+    let mut age = 0;
+    loop {
+        let row =
+            Row::named(name.trim_end()).ok_or("there is no such row; --list prints the rows")?;
+        if let Some(previous) = testbed.take() {
+            testbed = Box::pin(reuse(previous, row)).await;
+        }
+
+        age = if testbed.is_some() { age + 1 } else { 1 };
+        testbed = Box::pin(matrix_row(lab, args, row, testbed, findings)).await?;
+
+        let has_passed = findings.verdict(args.allow_missed_targets) == Verdict::Passed;
+        let is_reusable = testbed.is_some() && age < ROWS_PER_PLATFORM;
+        if !(args.more_rows && has_passed && is_reusable) {
+            return Ok(());
+        }
+
+        println!("{PROMPT}");
+        name.clear();
+        if io::stdin().read_line(&mut name)? == 0 {
+            return Ok(());
+        }
+        *findings = Findings::new(args.result.clone());
+    }
+}
+
+/// Prepares the platform of the previous row for `row`. Stops the platform and returns `None` if `row` needs a new one.
+async fn reuse(testbed: Testbed, row: Row) -> Option<Testbed> {
+    let started_at = Instant::now();
+    let prepared = testbed.prepare_reuse(row.fault).await;
+    if let Err(reason) = prepared {
+        println!("replacing the previous row's platform: {}", chain(&*reason));
+        return None;
+    }
+
+    let seconds = started_at.elapsed().as_secs_f64();
+    println!("prepared the previous row's platform in {seconds:.1} s");
+    Some(testbed)
+}
+
+/// Runs the cells of one row, on `testbed` or on a new platform. The cells share a platform until a cell fails. Returns
+/// the platform if another cell could use it.
+async fn matrix_row(
+    lab: &Lab,
+    args: &Args,
+    row: Row,
+    mut testbed: Option<Testbed>,
+    findings: &mut Findings,
+) -> Result<Option<Testbed>, Box<dyn Error>> {
+    let name = row.name;
     let column = args.phase.as_deref().unwrap_or_default();
     let mut phases = PHASES.to_vec();
     phases.retain(|phase| phase.to_string().contains(column));
@@ -134,11 +198,15 @@ async fn matrix_row(lab: &Lab, args: &Args, findings: &mut Findings) -> Result<(
         return Err("--phase matches no column".into());
     }
 
-    let mut testbed: Option<Testbed> = None;
     for phase in phases {
-        let mut current = match testbed.take() {
-            Some(current) => current,
-            None => Testbed::set_up(lab, row.fault.equipment(), args.seed).await?,
+        let mut current = if let Some(current) = testbed.take() {
+            current
+        } else {
+            let started_at = Instant::now();
+            let new = Testbed::set_up(lab, row.fault.equipment(), args.seed).await?;
+            let seconds = started_at.elapsed().as_secs_f64();
+            println!("started a platform in {seconds:.1} s");
+            new
         };
 
         println!("{} {name}, {phase}: started", Timestamp::now());
@@ -149,6 +217,7 @@ async fn matrix_row(lab: &Lab, args: &Args, findings: &mut Findings) -> Result<(
             Timestamp::now(),
             summarize(&result)
         );
+        println!("  steps: {}", step_durations(&result));
         findings.add(&phase.to_string(), brief(&result), &result)?;
 
         if result.notes().next().is_some() {
@@ -162,7 +231,7 @@ async fn matrix_row(lab: &Lab, args: &Args, findings: &mut Findings) -> Result<(
         }
     }
 
-    Ok(())
+    Ok(testbed)
 }
 
 /// Runs `count` random sequences, with consecutive seeds.
@@ -278,6 +347,16 @@ async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(
 
     let measurement = format!("{}; {}", brief(&result), throughput(&result));
     Ok(findings.add(&format!("{minutes} minutes"), measurement, &result)?)
+}
+
+/// The durations of a cell's steps, such as `placement 2.1 s, warm-up 1.8 s`.
+fn step_durations(result: &CaseResult) -> String {
+    let steps: Vec<String> = result
+        .steps
+        .iter()
+        .map(|(name, duration)| format!("{name} {:.1} s", duration.as_secs_f64()))
+        .collect();
+    steps.join(", ")
 }
 
 fn throughput(result: &CaseResult) -> String {
