@@ -280,8 +280,10 @@ async fn ingest(
         let detail = format!("{} may not send the logs of {}", sender.host, batch.from);
         return Err(ErrorResponse::new(Code::Forbidden, detail));
     }
+
+    let now = Timestamp::now();
     for line in &mut batch.lines {
-        line.dc.clone_from(&sender.dc);
+        sender.attribute(line, now);
     }
 
     let result = tokio::task::spawn_blocking(move || app.logs.ingest(batch)).await;

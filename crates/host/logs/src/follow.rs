@@ -106,11 +106,12 @@ impl Logs {
 
             more |= read.more;
             bytes += read.text.len();
-            batch.lines.append(&mut parse::read(
-                &Origin::new(dc, &name),
-                &read.text,
-                Timestamp::now(),
-            ));
+
+            let now = Timestamp::now();
+            for mut line in parse::read(&Origin::new(dc, &name), &read.text, now) {
+                line.limit_time(now);
+                batch.lines.push(line);
+            }
 
             let position = serde_json::to_string(&read.position).expect("positions serialize");
             batch.positions.insert(source, position);

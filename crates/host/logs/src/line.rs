@@ -6,10 +6,13 @@ use std::fmt;
 use std::str::FromStr;
 
 use dujiang_types::{DcId, UnitId};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
+
+/// How far in the future the time of a stored line may be. This allows for clocks that differ a little.
+const AHEAD_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// The severity of a log line. Levels are ordered from `trace`, the lowest, to `error`, the highest.
 #[derive(
@@ -98,6 +101,18 @@ pub struct Line {
     #[serde(default)]
     #[schema(value_type = std::collections::BTreeMap<String, Value>)]
     pub fields: BTreeMap<String, Value>,
+}
+
+impl Line {
+    /// Replaces a time more than a minute after `now` by `now`, and keeps the replaced time in the field `claimed_time`.
+    /// A search returns the newest lines first, so lines from the future would hide all other lines.
+    pub(crate) fn limit_time(&mut self, now: Timestamp) {
+        if self.time > now + AHEAD_MAX {
+            let claimed = std::mem::replace(&mut self.time, now).to_string();
+            self.fields
+                .insert("claimed_time".to_owned(), claimed.into());
+        }
+    }
 }
 
 /// Human-readable form without the origin: `2026-12-18T19:20:00.123Z WARN rejected status=422`.

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use dujiang_types::error::chain;
 use dujiang_types::{DcId, HostId};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use utoipa::ToSchema;
@@ -57,6 +58,22 @@ pub struct Sender {
     pub host: HostId,
     /// The sender's data center, according to its certificate. It replaces the data center in each received log line.
     pub dc: DcId,
+    /// Whether the sender is a control host. Each line from any other host gets the field `source_host`, so that such a
+    /// host cannot pose as the control plane or as another host.
+    pub is_trusted: bool,
+}
+
+impl Sender {
+    /// Records where a received line really comes from, whatever the line claims.
+    pub(crate) fn attribute(&self, line: &mut Line, now: Timestamp) {
+        line.dc.clone_from(&self.dc);
+        line.limit_time(now);
+
+        if !self.is_trusted {
+            let host = self.host.as_str().into();
+            line.fields.insert("source_host".to_owned(), host);
+        }
+    }
 }
 
 /// A collector's response to a batch of log lines, which tells the sender how far its logs have been stored.
@@ -230,6 +247,26 @@ mod tests {
     use super::*;
     use crate::store::Limits;
     use crate::testing::line;
+
+    #[test]
+    fn received_line_cannot_hide_its_origin_or_stay_the_newest() {
+        let sender = Sender {
+            host: "guiyang-1b".parse().unwrap(),
+            dc: "guiyang-1".parse().unwrap(),
+            is_trusted: false,
+        };
+        let mut forged = line("2099-01-01T00:00:00Z", "m");
+        forged
+            .fields
+            .insert("source_host".to_owned(), "chengdu-1a".into());
+
+        sender.attribute(&mut forged, "2026-12-18T10:00:00Z".parse().unwrap());
+        assert_eq!(forged.dc, sender.dc);
+        assert_eq!(
+            forged.to_string(),
+            "2026-12-18T10:00:00.000Z  INFO m claimed_time=2099-01-01T00:00:00Z source_host=guiyang-1b unit=unit-1"
+        );
+    }
 
     #[test]
     fn ingests_exactly_once() {

@@ -74,6 +74,7 @@ impl Node {
         let sender = Sender {
             host: (&dc).into(),
             dc,
+            is_trusted: true,
         };
         let router = self.logs.router().layer(Extension(sender));
         self.spawn(async move { axum::serve(listener, router).await.unwrap() })
@@ -116,7 +117,7 @@ impl Node {
 
 fn entry(second: u32, message: &str) -> String {
     format!(
-        "{{\"timestamp\":\"2026-12-18T10:00:{second:02}Z\",\"level\":\"INFO\",\"message\":\"{message}\"}}\n"
+        "{{\"timestamp\":\"2025-12-18T10:00:{second:02}Z\",\"level\":\"INFO\",\"message\":\"{message}\"}}\n"
     )
 }
 
@@ -143,7 +144,7 @@ async fn tails_across_rotation_and_restart() {
     node.write("agent.log", &entry(1, "one"));
     node.write(
         "postgres-unit-1.log",
-        "2026-12-18 10:00:00.5 UTC [7] 00000 LOG:  ready\n",
+        "2025-12-18 10:00:00.5 UTC [7] 00000 LOG:  ready\n",
     );
     node.follow();
     node.wait_for_messages("", &["one", "ready"]).await;
@@ -205,7 +206,7 @@ async fn searches_and_tails_over_http() {
             .unwrap();
         (response.status(), response.json::<Value>().await.unwrap())
     };
-    let (status, page) = get("limit=1&dc=chengdu-1&to=2026-12-18T10:00:03Z").await;
+    let (status, page) = get("limit=1&dc=chengdu-1&to=2025-12-18T10:00:03Z").await;
     let page: Page = serde_json::from_value(page).unwrap();
     assert_eq!(
         (status, &page.lines[..], page.more),
@@ -349,7 +350,7 @@ async fn exports_otlp_spans() {
     node.spawn(async move { axum::serve(listener, collector).await.unwrap() });
     node.write("shop-0.log", &entry(1, "no span"));
 
-    let span = r#"{"timestamp":"2026-12-18T10:00:02Z","level":"INFO","message":"commit","duration_us":1500,
+    let span = r#"{"timestamp":"2025-12-18T10:00:02Z","level":"INFO","message":"commit","duration_us":1500,
         "trace":"4bf92f3577b34da6a3ce929d0e0e4736","span_id":"00f067aa0ba902b7","parent_id":"b7ad6b7169203331"}"#;
     node.write(
         "shop-0.log",
@@ -422,7 +423,7 @@ async fn sources_exclude_other_and_earlier_applications() {
         page.lines.into_iter().map(|line| line.message).collect()
     };
     let own = LogSources {
-        applications: [("web--a".to_owned(), "2026-12-18T10:00:10Z".parse().unwrap())].into(),
+        applications: [("web--a".to_owned(), "2025-12-18T10:00:10Z".parse().unwrap())].into(),
         units: ["web--a".to_owned()].into(),
     };
 
