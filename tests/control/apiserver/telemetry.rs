@@ -286,7 +286,7 @@ async fn restricts_queries_to_the_tenant() {
     dc["spec"]["network"] = format!("{network}.0/24").into();
     server.put("/v1/datacenters/d", &dc).await;
     server
-        .put("/v1/hosts/d", &host("d", &format!("{network}.1"), false))
+        .put("/v1/hosts/d", &host("d", &format!("{network}.1"), true))
         .await;
     collector(
         &server,
@@ -389,7 +389,7 @@ async fn failed_query_is_not_sent_to_another_prometheus() {
 
             let address = format!("{network}.1");
             let path = format!("/v1/hosts/{name}");
-            server.put(&path, &host(name, &address, false)).await;
+            server.put(&path, &host(name, &address, true)).await;
             let port = format!("{address}:7300").parse().unwrap();
             collector(&server, name, port, false).await;
         }
@@ -414,5 +414,38 @@ async fn failed_query_is_not_sent_to_another_prometheus() {
 
         // The next request avoids the collector that has failed.
         server.get(&path).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn asks_only_collectors_on_control_hosts() {
+    let server = TestServer::paused().await;
+    let pid = std::process::id();
+
+    // Addresses unique to this process.
+    let network = |index: u32| format!("127.{}.{}", 108 + index, pid % 256);
+    for (index, name, is_control) in [(0, "ordinary", false), (1, "trusted", true)] {
+        let mut dc = dujiang_harness::server::data_center(0);
+        dc["spec"]["network"] = format!("{}.0/24", network(index)).into();
+        server.put(&format!("/v1/datacenters/{name}"), &dc).await;
+
+        let host = host(name, &format!("{}.1", network(index)), is_control);
+        server.put(&format!("/v1/hosts/{name}"), &host).await;
+    }
+    server.settle().await;
+
+    let address = |index| format!("{}.1:7300", network(index)).parse().unwrap();
+    let paths = ["/api/v1/labels", "/api/v2/alerts", "/v1/logs"];
+
+    collector(&server, "ordinary", address(0), false).await;
+    for path in paths {
+        let response = server.request(Method::GET, path).send().await.unwrap();
+        let refusal = problem(response).await;
+        assert_eq!(refusal.code, Code::MetricsUnavailable, "{path}");
+    }
+
+    collector(&server, "trusted", address(1), false).await;
+    for path in paths {
+        server.get(path).await;
     }
 }

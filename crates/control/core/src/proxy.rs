@@ -210,7 +210,8 @@ enum CollectorResponse {
     Incomplete(Response),
 }
 
-/// Forwards a request to the first collector that can serve it. Every collector receives all data.
+/// Forwards a request to the first collector that can serve it. Every collector receives all data, but only the
+/// [trusted](host::is_trusted_collector) collectors are asked, because an answer cannot be checked.
 ///
 /// If a collector marks its response as incomplete, the next collector is asked. If all do so, the result is the response
 /// with the fewest warnings.
@@ -224,7 +225,8 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
     let collectors = cache
         .datacenters
         .keys()
-        .filter_map(|dc| host::collector(cache.hosts.values(), dc));
+        .filter_map(|dc| host::collector(cache.hosts.values(), dc))
+        .filter(|collector| host::is_trusted_collector(cache.hosts.values(), collector));
     let collectors: Vec<&str> = collectors.map(Host::name).collect();
     hosts.retain(|host| collectors.contains(&host.name()));
 
@@ -280,7 +282,7 @@ pub async fn to_collector(cluster: &Cluster, request: Request) -> ApiResult<Resp
 
     Err(ApiError::new(
         Code::MetricsUnavailable,
-        "no telemetry collector is reachable; see `dujiang logs telemetry`",
+        "no telemetry collector on a control host is reachable; see `dujiang logs telemetry`",
     ))
 }
 

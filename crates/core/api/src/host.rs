@@ -355,6 +355,15 @@ pub fn standby_collector<'a>(
     })
 }
 
+/// Whether the platform relies on the telemetry collector of `host` for answers to queries, and for decisions about
+/// which notifications to send (ADR 0146). `hosts` are all hosts of the platform.
+///
+/// A collector on a control host is trusted, because root on that host controls the whole platform anyway. A platform
+/// without control hosts runs on one machine, so all its collectors are trusted.
+pub fn is_trusted_collector<'a>(hosts: impl IntoIterator<Item = &'a Host>, host: &Host) -> bool {
+    host.spec.control || !hosts.into_iter().any(|other| other.spec.control)
+}
+
 /// The base URLs of the control hosts among `hosts`, starting with the one in `dc`.
 pub fn control_urls<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>, dc: &DcId) -> Vec<String> {
     let mut hosts: Vec<&HostSpec> = hosts.into_iter().filter(|host| host.control).collect();

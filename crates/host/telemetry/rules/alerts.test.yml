@@ -80,10 +80,24 @@ tests:
               summary: "The gateway error rate in a is 5%"
               runbook_url: docs/runbooks/ErrorRateHigh.md
 
+  - name: a rule fails for a few minutes
+    interval: 1m
+    input_series:
+      - { series: 'prometheus_rule_evaluation_failures_total{job="prometheus",dc="a",rule_group="alerts.yml;host"}', values: "0x3 1+1x2 3x8" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: RuleEvaluationFailing }
+      - eval_time: 5m
+        alertname: RuleEvaluationFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a }
+            exp_annotations:
+              summary: "The collector in a cannot evaluate a rule, so some faults may raise no alerts"
+              runbook_url: docs/runbooks/RuleEvaluationFailing.md
+      - { eval_time: 12m, alertname: RuleEvaluationFailing }
+
   - name: stalled remote write
     interval: 1m
     input_series:
-      - { series: 'prometheus_remote_storage_highest_timestamp_in_seconds{dc="a",process="prometheus"}', values: "0+60x60" }
       - series: 'prometheus_remote_storage_queue_highest_sent_timestamp_seconds{dc="a",process="prometheus",remote_name="b",url="x"}'
         values: "0+60x10 600x50"
       - series: 'prometheus_remote_storage_queue_highest_sent_timestamp_seconds{dc="a",process="prometheus",remote_name="c",url="y"}'

@@ -3,6 +3,13 @@
 #
 # A lost data center sends no staleness markers. The collector therefore sets Prometheus' lookback delta to 70 s, after which no
 # rule sees that data center's last samples. That is too long for the group `availability`, whose rules have their own windows.
+#
+# A compromised host can export its metrics with any extra labels and any values. Such series may raise false alerts, but must
+# neither break a rule nor hide the series of another host. Rules over the metrics of hosts and applications therefore do this:
+# - Aggregate by an explicit list of labels. A rule fails if two results differ only in a label that the alert sets, such as `severity`.
+# - Compare before aggregating. For example, a forged 2 hides a real 1 in `max(x) == 1`, but not in `max(x == 1)`.
+#
+# A standby collector is not trusted either. Every series that a standby collector writes has the label `dujiang_collector`.
 groups:
   # These alerts must reach the receiver within 60 s of the fault. An evaluation interval (5 s), Alertmanager's group_wait (5 s)
   # and its wait for two lost peers (6 s) leave 44 s for a rule's window and `for`.
@@ -80,19 +87,23 @@ groups:
           summary: "Host {{ $labels.host }} in {{ $labels.dc }} does not respond"
           runbook_url: docs/runbooks/HostDown.md
       # Against forged probes, the scrapes of the host's own data center decide. Without such scrapes, one failed probe does.
+      # The scrapes of a standby collector never decide. A success that hides the rule above makes the alert disputed, whether
+      # another data center or a standby collector reports the success.
       - alert: HostDown
         expr: |
           (
-            max by (dc, host) (max_over_time(up{job=~"agent|gateway|telemetry", host!=""}[30s]))
+            max by (dc, host) (max_over_time(up{job=~"agent|gateway|telemetry", host!="", dujiang_collector=""}[30s]))
               or max by (dc, host) (label_replace(
                 max by (target_dc, host) (max_over_time(up{job="datacenters", host!=""}[30s]) == 0), "dc", "$1", "target_dc", "(.+)"))
           ) == 0
-            and on (dc, host) label_replace(
-              max by (target_dc, host) (max_over_time(up{job="datacenters", host!=""}[30s])) != 0, "dc", "$1", "target_dc", "(.+)")
+            and on (dc, host) (
+              max_over_time(up{job=~"agent|gateway|telemetry", host!="", dujiang_collector!=""}[30s]) > 0
+                or label_replace(
+                  max by (target_dc, host) (max_over_time(up{job="datacenters", host!=""}[30s])) != 0, "dc", "$1", "target_dc", "(.+)"))
         for: 20s
         labels: { severity: critical, disputed: "true" }
         annotations:
-          summary: "Host {{ $labels.host }} in {{ $labels.dc }} does not respond, although another data center reports that it does"
+          summary: "Host {{ $labels.host }} in {{ $labels.dc }} does not respond, although another collector reports that it does"
           runbook_url: docs/runbooks/HostDown.md
       # This also reports the loss of a witness, which runs nothing else. DataCenterUnreachable covers a whole data center.
       - alert: StoreMemberDown
@@ -134,12 +145,12 @@ groups:
           group by (dc) (label_replace(
             max by (target_dc) (max_over_time(up{job="datacenters"}[15s])) == 1, "dc", "$1", "target_dc", "(.+)"))
             unless platform:data_center:scraped
-      # While a data center is unobserved, the leader may be there.
+      # While a data center is unobserved, the leader may be there, unless this collector scrapes that control server itself.
       - alert: NoLeader
         expr: |
           absent(platform:leader:timestamp_seconds)
             and on () platform:data_center:scraped
-            unless on () platform:data_center:unobserved
+            unless on () (platform:data_center:unobserved unless on (dc) timestamp(up{job="control"}) > time() - 25)
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -198,17 +209,21 @@ groups:
         annotations:
           summary: "The lease of unit {{ $labels.unit }} in {{ $labels.dc }} expired {{ $value | humanizeDuration }} ago"
           runbook_url: docs/runbooks/LeaseLost.md
+      # Here and in LatencyHigh, each host's gateways are judged alone, so that forged counters cannot dilute another host's.
       - alert: ErrorRateHigh
         expr: |
-          sum by (dc) (rate(dujiang_gateway_requests_total{status="5xx"}[2m]) unless on (unit) dujiang_control_unit_dev_test)
-            / sum by (dc) (rate(dujiang_gateway_requests_total[2m]) unless on (unit) dujiang_control_unit_dev_test) > 0.01
+          max by (dc) (
+            sum by (dc, host) (rate(dujiang_gateway_requests_total{status="5xx"}[2m]) unless on (unit) dujiang_control_unit_dev_test)
+              / sum by (dc, host) (rate(dujiang_gateway_requests_total[2m]) unless on (unit) dujiang_control_unit_dev_test) > 0.01)
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The gateway error rate in {{ $labels.dc }} is {{ $value | humanizePercentage }}"
           runbook_url: docs/runbooks/ErrorRateHigh.md
       - alert: LatencyHigh
-        expr: histogram_quantile(0.99, sum by (unit, le) (rate(dujiang_gateway_request_duration_seconds_bucket[5m]))) > 1
+        expr: |
+          max by (unit) (
+            histogram_quantile(0.99, sum by (unit, host, le) (rate(dujiang_gateway_request_duration_seconds_bucket[5m]))) > 1)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -303,7 +318,7 @@ groups:
           summary: "WAL replay of unit {{ $labels.unit }} in {{ $labels.dc }} is paused, delayed or lagging"
           runbook_url: docs/runbooks/ReplayLagHigh.md
       - alert: ReplicaDamaged
-        expr: max by (unit, dc) (max_over_time(dujiang_agent_replica_damaged[15m])) == 1
+        expr: max by (unit, dc) (max_over_time(dujiang_agent_replica_damaged[15m]) == 1)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -311,14 +326,14 @@ groups:
           runbook_url: docs/runbooks/ReplicaDamaged.md
       - alert: DatabaseFull
         # In the zone dev-test, UnitNotServing warns instead.
-        expr: max by (unit) (dujiang_agent_database_full) == 1 unless on (unit) dujiang_control_unit_dev_test
+        expr: max by (unit) (dujiang_agent_database_full == 1) unless on (unit) dujiang_control_unit_dev_test
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: "The database of unit {{ $labels.unit }} is full and refuses new data"
           runbook_url: docs/runbooks/DatabaseFull.md
       - alert: DatabaseAlmostFull
-        expr: max by (unit) (dujiang_agent_database_used_bytes / dujiang_agent_database_limit_bytes) > 0.9 < 1
+        expr: max by (unit) (dujiang_agent_database_used_bytes / dujiang_agent_database_limit_bytes > 0.9 < 1)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -332,21 +347,21 @@ groups:
       - record: platform:unit:may_page
         expr: group by (unit) (last_over_time(dujiang_control_unit_serving[1h]) unless on (unit) last_over_time(dujiang_control_unit_dev_test[1h]))
       - alert: MessageBacklogOld
-        expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60 and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_message_backlog_age_seconds > 60) and on (unit) platform:unit:may_page
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Messages from unit {{ $labels.unit }} to other units have been waiting for more than a minute"
           runbook_url: docs/runbooks/MessageBacklogOld.md
       - alert: RecordsSetAside
-        expr: max by (unit) (dujiang_app_records_set_aside) > 0 and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_records_set_aside > 0) and on (unit) platform:unit:may_page
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A background job of unit {{ $labels.unit }} skips records that it cannot process"
           runbook_url: docs/runbooks/RecordsSetAside.md
       - alert: BackgroundJobFailing
-        expr: max by (unit) (dujiang_app_job_failing) == 1 and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_job_failing == 1) and on (unit) platform:unit:may_page
         for: 15m
         labels: { severity: critical }
         annotations:
@@ -367,28 +382,30 @@ groups:
           summary: "The logical replication of unit {{ $labels.unit }} is more than 512 MiB behind"
           runbook_url: docs/runbooks/LogicalReplicationLagging.md
       - alert: BackupFailing
-        expr: max by (unit) (dujiang_agent_backup_failing) == 1
+        expr: max by (unit) (dujiang_agent_backup_failing == 1)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "WAL archiving or the last backup of unit {{ $labels.unit }} has failed"
           runbook_url: docs/runbooks/BackupFailing.md
+      # The oldest timestamp decides, here and in BackupNotVerified. Only a primary exports the timestamps, and `for` outlasts the
+      # series of the old primary after a failover.
       - alert: RecoveryWindowStale
-        expr: time() - max by (unit) (dujiang_agent_restorable_timestamp_seconds) > 900
+        expr: max by (unit) (time() - dujiang_agent_restorable_timestamp_seconds > 900)
         for: 15m
         labels: { severity: critical }
         annotations:
           summary: "The recent commits of unit {{ $labels.unit }} cannot be restored from a backup"
           runbook_url: docs/runbooks/RecoveryWindowStale.md
       - alert: BackupDamaged
-        expr: max by (unit) (dujiang_agent_backup_damage) > 0
+        expr: max by (unit) (dujiang_agent_backup_damage > 0)
         for: 0s
         labels: { severity: warning }
         annotations:
           summary: "A backup or a WAL segment of unit {{ $labels.unit }} is damaged or missing"
           runbook_url: docs/runbooks/BackupDamaged.md
       - alert: BackupNotVerified
-        expr: time() - max by (unit) (dujiang_agent_backup_verified_timestamp_seconds) > 8 * 86400
+        expr: max by (unit) (time() - dujiang_agent_backup_verified_timestamp_seconds > 8 * 86400)
         for: 12h
         labels: { severity: warning }
         annotations:
@@ -409,7 +426,7 @@ groups:
           summary: "A table or an index of unit {{ $labels.unit }} is corrupt"
           runbook_url: docs/runbooks/DatabaseCorrupt.md
       - alert: RestoreUnresolved
-        expr: max by (unit) (dujiang_agent_restore_unresolved) > 0
+        expr: max by (unit) (dujiang_agent_restore_unresolved > 0)
         for: 0s
         labels: { severity: critical }
         annotations:
@@ -490,7 +507,8 @@ groups:
           summary: "Applications without enough suitable hosts: {{ $value }}"
           runbook_url: docs/runbooks/ApplicationUnplaced.md
       - alert: TargetDown
-        expr: up{job!~"datacenters|etcd"} == 0
+        expr: |
+          max by (dc, host, job, instance, process, revision, application, unit, dujiang_owner) (up{job!~"datacenters|etcd"} == 0)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -500,8 +518,9 @@ groups:
       # Renewal starts at half of the lifetime. The alert fires halfway between that point and expiry.
       - alert: CertificateExpiring
         expr: |
-          dujiang_agent_certificate_expiry_timestamp_seconds - time()
-            < 0.5 * (dujiang_agent_certificate_expiry_timestamp_seconds - dujiang_agent_certificate_renewal_timestamp_seconds)
+          min by (dc, host, job, instance, process, identity) (
+            dujiang_agent_certificate_expiry_timestamp_seconds - time()
+              < 0.5 * (dujiang_agent_certificate_expiry_timestamp_seconds - dujiang_agent_certificate_renewal_timestamp_seconds))
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -526,7 +545,8 @@ groups:
     interval: 30s
     rules:
       - alert: DiskAlmostFull
-        expr: node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.05
+        expr: |
+          min by (dc, host, job, instance, device, fstype, mountpoint) (node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.05)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -534,15 +554,16 @@ groups:
           runbook_url: docs/runbooks/DiskAlmostFull.md
       - alert: DiskFillingUp
         expr: |
-          predict_linear(node_filesystem_avail_bytes[3h], 24 * 3600) < 0
-            and node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.3
+          min by (dc, host, job, instance, device, fstype, mountpoint) (
+            predict_linear(node_filesystem_avail_bytes[3h], 24 * 3600) < 0
+              and node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.3)
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.mountpoint }} on {{ $labels.host }} is predicted to be full within 24 hours"
           runbook_url: docs/runbooks/DiskFillingUp.md
       - alert: MemoryLow
-        expr: node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes < 0.05
+        expr: min by (dc, host, job, instance) (node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes < 0.05)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -607,11 +628,16 @@ groups:
         annotations:
           summary: "Notifications from {{ $labels.dc }} by {{ $labels.integration }} are not delivered"
           runbook_url: docs/runbooks/NotificationsFailing.md
+      - alert: RuleEvaluationFailing
+        expr: max by (dc) (increase(prometheus_rule_evaluation_failures_total{job="prometheus", dujiang_collector=""}[5m]) > 0)
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "The collector in {{ $labels.dc }} cannot evaluate a rule, so some faults may raise no alerts"
+          runbook_url: docs/runbooks/RuleEvaluationFailing.md
+      # The lag is measured against the present. Prometheus' highest timestamp would count a forged sample from the future.
       - alert: RemoteWriteFailing
-        expr: |
-          max by (dc, remote_name) (
-            prometheus_remote_storage_highest_timestamp_in_seconds
-              - ignoring (remote_name, url) group_right prometheus_remote_storage_queue_highest_sent_timestamp_seconds) > 600
+        expr: max by (dc, remote_name) (time() - prometheus_remote_storage_queue_highest_sent_timestamp_seconds > 600)
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -132,11 +132,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, dc: a, host: a1, disputed: "true" }
             exp_annotations:
-              summary: "Host a1 in a does not respond, although another data center reports that it does"
+              summary: "Host a1 in a does not respond, although another collector reports that it does"
               runbook_url: docs/runbooks/HostDown.md
           - exp_labels: { severity: critical, dc: c, host: c3, disputed: "true" }
             exp_annotations:
-              summary: "Host c3 in c does not respond, although another data center reports that it does"
+              summary: "Host c3 in c does not respond, although another collector reports that it does"
               runbook_url: docs/runbooks/HostDown.md
 
   - name: the collector of d forges probes of a lost region

@@ -14,8 +14,8 @@ use crate::gossip;
 use crate::inventory::{Inventory, RESOURCE_CACHE};
 use crate::logs::LogPipeline;
 use crate::options::{Options, TelemetryError, external_client};
-use crate::server::{self, Servers};
-use crate::takeover::Takeover;
+use crate::server::{self, Activity, Servers};
+use crate::takeover::{Peers, Takeover};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -28,12 +28,12 @@ pub async fn run(
     let mut engines = Engines::prepare(&options, &options.data)?;
     let mut pipeline = LogPipeline::open(&options.data)?;
     let (external, configured) = watch::channel(None);
-    let (collecting, is_collecting) = watch::channel(false);
+    let (activity, observed) = watch::channel(Activity::default());
     let takeover = Takeover::new(&options)?;
     let servers = Servers {
         local: engines.backends(),
         external: configured,
-        is_collecting,
+        activity: observed,
         logs: pipeline.logs().clone(),
     };
 
@@ -41,7 +41,7 @@ pub async fn run(
     let relaying = gossip::relay(&options, engines.connector())?;
     let cache = options.data.join(RESOURCE_CACHE);
     tokio::select! {
-        () = reconcile(&options, &cache, &mut engines, &mut pipeline, takeover, &external, &collecting) => {}
+        () = reconcile(&options, &cache, &mut engines, &mut pipeline, takeover, &external, &activity) => {}
         () = serving => {}
         () = relaying => {}
         () = shutdown => {}
@@ -58,9 +58,10 @@ async fn reconcile(
     pipeline: &mut LogPipeline,
     mut takeover: Takeover,
     external: &watch::Sender<Option<Backend>>,
-    collecting: &watch::Sender<bool>,
+    activity: &watch::Sender<Activity>,
 ) {
     let mut metrics = None;
+    let mut peers = Peers::default();
     let mut tick = interval(RECONCILE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -81,8 +82,8 @@ async fn reconcile(
 
                 pipeline.apply(options, &inventory);
                 if takeover.must_collect(options, &inventory).await {
-                    let standbys = takeover.active_standbys(options, &inventory).await;
-                    engines.apply(options, &inventory, standbys).await;
+                    peers = takeover.peers(options, &inventory).await;
+                    engines.apply(options, &inventory, &peers).await;
                 } else {
                     engines.stop().await;
                 }
@@ -92,7 +93,11 @@ async fn reconcile(
             }
         }
 
-        collecting.send_replace(engines.is_collecting());
+        activity.send_replace(Activity {
+            is_collecting: engines.is_collecting(),
+            is_notifying: engines.is_notifying(),
+            without_primary: peers.without_primary.clone(),
+        });
     }
 }
 

@@ -1,11 +1,11 @@
 //! Generates the configuration of Prometheus and of mutual TLS from the inventory, as JSON (a subset of YAML).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::host::HostSpec;
+use dujiang_api::host::{Host, HostSpec};
 use dujiang_pki::{Role, application_dns_name};
 use dujiang_types::DcId;
 use serde_json::{Value, json};
@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use crate::inventory::Inventory;
 use crate::options::Addresses;
 use crate::ownership;
+use crate::remote_write::{SOURCE_LABEL, TRUSTED_JOBS, TRUSTED_METRICS};
+use crate::takeover::Peers;
 
 const SCRAPE_INTERVAL: &str = "10s";
 /// The scrape interval for Prometheus' and Alertmanager's own metrics. It is longer than usual, because they expose
@@ -64,16 +66,22 @@ pub(crate) struct Files<'a> {
     pub(crate) rules: &'a Path,
 }
 
-/// Configuration of the scraping Prometheus. It also sends its samples to the standby collectors in `active_standbys`.
+/// Configuration of the scraping Prometheus. `peers` says which other data centers have lost their primary collector,
+/// and which standby collectors must also receive samples.
 pub(crate) fn prometheus(
     dc: &DcId,
     inventory: &Inventory,
     control: &[SocketAddr],
     members: &BTreeMap<DcId, IpAddr>,
-    active_standbys: &BTreeSet<SocketAddr>,
+    peers: &Peers,
     local: Addresses,
     files: Files<'_>,
 ) -> Value {
+    let own = inventory
+        .hosts
+        .iter()
+        .find(|host| host.spec.address == local.metrics.ip());
+
     let mut groups = BTreeMap::<String, BTreeMap<_, Vec<String>>>::new();
     for target in inventory.targets(dc, control) {
         groups
@@ -108,6 +116,13 @@ pub(crate) fn prometheus(
             }
             None => ownership::label_platform_job(&mut job),
         }
+        restrict_scrape(&mut job, &process, own.map_or("", Host::name));
+
+        if process == "control"
+            && let Some(groups) = job["static_configs"].as_array_mut()
+        {
+            groups.extend(unobserved_control_servers(inventory, peers));
+        }
         jobs.push(job);
     }
 
@@ -130,15 +145,42 @@ pub(crate) fn prometheus(
     jobs.extend(data_centers_job(dc, inventory, files.identity));
     jobs.extend(etcd_job(dc, members, local.metrics.ip(), files.identity));
 
-    let url = |address: SocketAddr| format!("https://{address}/api/v1/write");
-    let to_peer = |name: &str, address| remote_write(dc, name, &url(address), &tls(files.identity));
+    json!({
+        "global": {"scrape_interval": SCRAPE_INTERVAL, "scrape_timeout": SCRAPE_TIMEOUT, "evaluation_interval": EVALUATION_INTERVAL},
+        "rule_files": [files.rules],
+        "alerting": {"alertmanagers": [
+            {"scheme": "https", "tls_config": tls(files.private), "static_configs": [{"targets": [local.alerts]}]}]},
+        "storage": {"tsdb": {"out_of_order_time_window": OUT_OF_ORDER_WINDOW}},
+        "scrape_configs": jobs,
+        "remote_write": remote_writes(dc, own, inventory, peers, files),
+    })
+}
+
+/// Prometheus' `remote_write` configuration on the host `own`: the other data centers' primary collectors, their active
+/// standby collectors, and any external server.
+fn remote_writes(
+    dc: &DcId,
+    own: Option<&Host>,
+    inventory: &Inventory,
+    peers: &Peers,
+    files: Files<'_>,
+) -> Vec<Value> {
+    let untrusted = own.filter(|host| !inventory.is_trusted(host));
+    let to_peer = |name: &str, address: SocketAddr| {
+        let url = format!("https://{address}/api/v1/write");
+        let mut config = remote_write(dc, name, &url, &tls(files.identity));
+        if let Some(host) = untrusted {
+            restrict_remote_write(&mut config, host);
+        }
+        config
+    };
     let others = inventory.others(dc).into_iter();
     let mut remote_writes: Vec<Value> = others
         .map(|(name, address)| to_peer(name, address))
         .collect();
     for standby in inventory.other_standbys(dc) {
         let address = standby.spec.telemetry_address();
-        if active_standbys.contains(&address) {
+        if peers.active_standbys.contains(&address) {
             let name = format!("{}/{}", standby.spec.dc, standby.name());
             remote_writes.push(to_peer(&name, address));
         }
@@ -154,15 +196,53 @@ pub(crate) fn prometheus(
         remote_writes.push(remote_write(dc, EXTERNAL, url, &tls));
     }
 
-    json!({
-        "global": {"scrape_interval": SCRAPE_INTERVAL, "scrape_timeout": SCRAPE_TIMEOUT, "evaluation_interval": EVALUATION_INTERVAL},
-        "rule_files": [files.rules],
-        "alerting": {"alertmanagers": [
-            {"scheme": "https", "tls_config": tls(files.private), "static_configs": [{"targets": [local.alerts]}]}]},
-        "storage": {"tsdb": {"out_of_order_time_window": OUT_OF_ORDER_WINDOW}},
-        "scrape_configs": jobs,
-        "remote_write": remote_writes,
-    })
+    remote_writes
+}
+
+/// Limits a scrape job to the metrics that its process really has. One compromised host could otherwise export, for
+/// example, `dujiang_control_is_leader`, and so hide the alert `NoLeader`. `own_host` is the host of this collector.
+fn restrict_scrape(job: &mut Value, process: &str, own_host: &str) {
+    // Each expression matches `NAME;HOST`. The objectives describe all units, so only this host's copy is kept.
+    let allowed = match process {
+        "agent" => Some("(dujiang_agent|pg)_.*".to_owned()),
+        "gateway" => Some("dujiang_gateway_.*".to_owned()),
+        "telemetry" => Some(format!(
+            "(node|process|dujiang_logs|dujiang_telemetry)_.*|dujiang_slo_.*;{own_host}"
+        )),
+        _ => None,
+    };
+
+    let Some(rules) = job["metric_relabel_configs"].as_array_mut() else {
+        return;
+    };
+    if let Some(allowed) = allowed {
+        let keep =
+            json!({"source_labels": ["__name__", "host"], "regex": allowed, "action": "keep"});
+        rules.insert(0, keep);
+    }
+    rules.push(json!({"regex": SOURCE_LABEL, "action": "labeldrop"}));
+}
+
+/// The scrape targets for the control servers of the data centers whose primary collector is down. A standby collector
+/// may not write a control server's metrics, so each collector then scrapes that server itself.
+fn unobserved_control_servers(inventory: &Inventory, peers: &Peers) -> Vec<Value> {
+    let hosts = inventory.hosts.iter().map(|host| &host.spec);
+    hosts
+        .filter(|host| host.control && peers.without_primary.contains(&host.dc))
+        .map(|host| json!({"targets": [host.control_address()], "labels": {"dc": host.dc, "process": "control"}}))
+        .collect()
+}
+
+/// Makes the untrusted collector on `host` send only what the other collectors accept from an untrusted collector.
+fn restrict_remote_write(config: &mut Value, host: &Host) {
+    let metrics = format!("({}).*", TRUSTED_METRICS.join("|"));
+    if let Some(rules) = config["write_relabel_configs"].as_array_mut() {
+        rules.extend([
+            json!({"source_labels": ["job"], "regex": TRUSTED_JOBS.join("|"), "action": "drop"}),
+            json!({"source_labels": ["__name__"], "regex": metrics, "action": "drop"}),
+            json!({"target_label": SOURCE_LABEL, "replacement": host.name()}),
+        ]);
+    }
 }
 
 /// Configuration of the long-term Prometheus, which downsamples by federating at `interval`.
@@ -215,11 +295,11 @@ fn job(dc: &DcId, process: &str, addresses: &[String], identity: &Path) -> Value
     });
 
     // Agents and collectors expose metrics on behalf of other processes of their host. Unlike `honor_labels`, these rules
-    // do not let a host replace the labels `dc` and `host`.
+    // do not let a host replace the labels `dc`, `host`, `job` and `instance`.
     if ["agent", "telemetry"].contains(&process)
         && let Some(rules) = job["metric_relabel_configs"].as_array_mut()
     {
-        let exported = "exported_(process|instance|job|revision)";
+        let exported = "exported_(process)";
         rules.insert(0, json!({"regex": exported, "action": "labelmap"}));
         rules.insert(1, json!({"regex": exported, "action": "labeldrop"}));
     }
@@ -323,7 +403,7 @@ pub(crate) fn web(private: &Path, authority: &Path) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inventory::tests::{dc, inventory};
+    use crate::inventory::tests::{dc, inventory, inventory_with_control_host};
 
     /// Data center `a` and a witness have etcd members; `b` has none.
     fn generate(name: &str) -> Value {
@@ -341,7 +421,7 @@ mod tests {
             &inventory(),
             &["127.0.1.1:7000".parse().unwrap()],
             &members,
-            &BTreeSet::new(),
+            &Peers::default(),
             local,
             files,
         )
@@ -407,6 +487,51 @@ mod tests {
         assert_eq!(sent.as_array().unwrap().len(), 1);
         assert_eq!(sent[0]["url"], "https://127.0.12.1:7300/api/v1/write");
         assert_eq!(sent[0]["write_relabel_configs"][0]["regex"], "a");
+    }
+
+    #[test]
+    fn untrusted_collector_names_itself_and_scrapes_an_unobserved_control_server() {
+        let files = Files {
+            identity: Path::new("/i/telemetry.pem"),
+            private: Path::new("/o/private.pem"),
+            rules: Path::new("/o/rules.yml"),
+        };
+        let peers = Peers {
+            without_primary: [dc("a")].into(),
+            ..Peers::default()
+        };
+        let generated = prometheus(
+            &dc("b"),
+            &inventory_with_control_host(),
+            &["127.0.1.1:7000".parse().unwrap()],
+            &BTreeMap::new(),
+            &peers,
+            Addresses::after("127.0.12.1:7300".parse().unwrap()),
+            files,
+        );
+
+        assert_eq!(
+            generated["scrape_configs"][1]["static_configs"][1],
+            json!({"targets": ["127.0.11.1:7000"], "labels": {"dc": "a", "process": "control"}})
+        );
+        let rules = generated["remote_write"][0]["write_relabel_configs"].as_array();
+        assert_eq!(
+            rules.unwrap().last(),
+            Some(&json!({"target_label": SOURCE_LABEL, "replacement": "b"}))
+        );
+    }
+
+    #[test]
+    fn keeps_only_the_metrics_of_each_host_process() {
+        let generated = generate("a");
+        let jobs = generated["scrape_configs"].as_array().unwrap();
+
+        for process in ["agent", "gateway", "telemetry"] {
+            let job = jobs.iter().find(|job| job["job_name"] == process).unwrap();
+            let first = &job["metric_relabel_configs"][0];
+            assert_eq!(first["action"], "keep", "{process}");
+            assert!(!first["regex"].as_str().unwrap().contains("control"));
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::engine::Backend;
+use crate::remote_write::SOURCE_LABEL;
 
 /// A PromQL query for the data centers from which a sample has arrived within the last 25 seconds. The age is the same
 /// as in the rule `platform:data_center:scraped`.
@@ -60,16 +61,24 @@ pub(crate) struct Observation {
     fresh: BTreeSet<String>,
     /// The data centers whose samples have arrived for long enough to include every target.
     steady: BTreeSet<String>,
+    /// The data center and the host of each untrusted collector with a sample from the last five minutes.
+    untrusted: BTreeSet<(String, String)>,
 }
 
 impl Observation {
     /// Asks the local Prometheus how long it has been running, and from which data centers it has recent samples.
     /// Returns `None` if Prometheus does not respond properly in time.
     pub(crate) async fn read(prometheus: &Backend) -> Option<Self> {
-        let (runtime, fresh, steady) = tokio::join!(
+        // An instant selector would miss a sample that a staleness marker follows, although `rate` reads that sample.
+        let sources = format!(
+            r#"group by (dc, {SOURCE_LABEL}) (last_over_time({{{SOURCE_LABEL}!=""}}[5m]))"#
+        );
+        let sources = [("query", sources.as_str())];
+        let (runtime, fresh, steady, untrusted) = tokio::join!(
             get(prometheus, "status/runtimeinfo", &[]),
             get(prometheus, "query", &[("query", FRESH)]),
-            get(prometheus, "query", &[("query", STEADY)])
+            get(prometheus, "query", &[("query", STEADY)]),
+            get(prometheus, "query", &sources)
         );
 
         let started_at: Timestamp = runtime?["data"]["startTime"].as_str()?.parse().ok()?;
@@ -77,6 +86,7 @@ impl Observation {
             uptime: Timestamp::now().duration_since(started_at),
             fresh: data_centers(&fresh?)?,
             steady: data_centers(&steady?)?,
+            untrusted: untrusted_sources(&untrusted?)?,
         })
     }
 }
@@ -123,6 +133,18 @@ fn data_centers(response: &Value) -> Option<BTreeSet<String>> {
     Some(names.map(str::to_owned).collect())
 }
 
+/// The values of the labels `dc` and [`SOURCE_LABEL`] in Prometheus' response to an instant query. `None` if the query
+/// has failed.
+fn untrusted_sources(response: &Value) -> Option<BTreeSet<(String, String)>> {
+    let source = |series: &Value| {
+        let label = |name: &str| Some(series["metric"][name].as_str()?.to_owned());
+        label("dc").zip(label(SOURCE_LABEL))
+    };
+
+    let series = response["data"]["result"].as_array()?;
+    Some(series.iter().filter_map(source).collect())
+}
+
 /// The ways in which a response about metrics or alerts may be incomplete, as warnings for the client: for example,
 /// Prometheus has just started, or a data center's samples are missing.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,6 +169,7 @@ impl Coverage {
             uptime,
             fresh,
             steady,
+            untrusted,
         }) = observation
         else {
             let warning = format!(
@@ -181,6 +204,12 @@ impl Coverage {
                     "metrics from {dc} have only just begun to arrive, so some of its results and alerts may be missing; try again in a minute"
                 ));
             }
+        }
+
+        for (dc, host) in untrusted {
+            warnings.push(format!(
+                "the metrics of {dc} come from {host}, which is not a control host, and cannot be verified; compare them with `dujiang status`"
+            ));
         }
 
         let warm_up = match subject {
@@ -254,6 +283,7 @@ mod tests {
             uptime: SignedDuration::from_secs(uptime_s),
             fresh: names(fresh),
             steady: names(fresh),
+            untrusted: BTreeSet::new(),
         };
         Coverage::of(Some(&observation), "a", &["b"], subject)
     }
@@ -295,6 +325,7 @@ mod tests {
                 uptime: SignedDuration::from_secs(uptime_s),
                 fresh: names(&["a", "b"]),
                 steady: names(&[steady]),
+                untrusted: BTreeSet::new(),
             };
             let found = Coverage::of(Some(&observation), "a", &["b"], Subject::Metrics);
 
@@ -302,6 +333,20 @@ mod tests {
             assert_eq!(found.warnings.len(), 1, "{found:?}");
             assert!(found.warnings[0].contains(expected), "{found:?}");
         }
+    }
+
+    #[test]
+    fn names_the_untrusted_source_of_samples() {
+        let observation = Observation {
+            uptime: SignedDuration::from_hours(1),
+            fresh: names(&["a", "b"]),
+            steady: names(&["a", "b"]),
+            untrusted: BTreeSet::from([("b".to_owned(), "b2".to_owned())]),
+        };
+        let found = Coverage::of(Some(&observation), "a", &["b"], Subject::Metrics);
+
+        assert_eq!(found.warnings.len(), 1, "{found:?}");
+        assert!(found.warnings[0].contains("come from b2"), "{found:?}");
     }
 
     #[test]

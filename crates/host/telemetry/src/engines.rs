@@ -1,10 +1,11 @@
 //! The collector's child processes: a scraping Prometheus, a long-term Prometheus and an Alertmanager.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::telemetry::TelemetrySpec;
 use dujiang_pki::{Bundle, Connector};
 
 use crate::alertmanager::{self, Local};
@@ -14,6 +15,7 @@ use crate::gossip;
 use crate::inventory::Inventory;
 use crate::options::{Addresses, Options, TelemetryError};
 use crate::private_ca::{PrivateCa, write};
+use crate::takeover::Peers;
 
 /// The number of days for which Prometheus keeps metrics at full resolution.
 pub(crate) const RETENTION_DAYS: u32 = 15;
@@ -66,7 +68,7 @@ pub(crate) struct Engines {
     alerts: Engine,
     ca: PrivateCa,
     /// What Alertmanager trusts when it connects to a peer: the stamp (a digest of the versions) of the CAs, and the
-    /// collectors' addresses. When either changes, Alertmanager is restarted to load new trust anchors.
+    /// members' addresses. When either changes, Alertmanager is restarted to load new trust anchors.
     peers_trust: Option<(String, BTreeSet<IpAddr>)>,
     /// The path of the TLS configuration of the Alertmanager cluster.
     peers_config: PathBuf,
@@ -147,15 +149,15 @@ impl Engines {
         self.metrics.is_ready()
     }
 
+    /// Whether an alert can become a notification on this host, because both Prometheus and Alertmanager are ready.
+    pub(crate) fn is_notifying(&self) -> bool {
+        self.metrics.is_ready() && self.alerts.is_ready()
+    }
+
     /// Starts or reconfigures both Prometheus servers and Alertmanager, so that they match the hosts and applications
-    /// in `inventory`. `active_standbys` are the other data centers' standby collectors that must also receive samples.
-    /// Does nothing until the inventory contains this data center.
-    pub(crate) async fn apply(
-        &mut self,
-        options: &Options,
-        inventory: &Inventory,
-        active_standbys: &BTreeSet<SocketAddr>,
-    ) {
+    /// in `inventory`, and the state of the other collectors in `peers`. Does nothing until the inventory contains this
+    /// data center.
+    pub(crate) async fn apply(&mut self, options: &Options, inventory: &Inventory, peers: &Peers) {
         let Some(data_center) = inventory.data_center(&options.dc) else {
             return;
         };
@@ -176,7 +178,7 @@ impl Engines {
             inventory,
             &control,
             &members,
-            active_standbys,
+            peers,
             self.addresses,
             files,
         );
@@ -199,15 +201,14 @@ impl Engines {
             identity: &options.identity_file,
             credentials: &options.credentials_dir(),
         };
-        let alerting = alertmanager::config(&data_center.telemetry, local);
+        // Alertmanager keeps running without receivers, so that it already has the alerts when it must take over.
+        let alerting = if peers.leaves_notifications {
+            alertmanager::config(&TelemetrySpec::default(), local)
+        } else {
+            alertmanager::config(&data_center.telemetry, local)
+        };
 
-        // A standby joins the cluster through the primaries, which need not know it in advance.
-        let primary = inventory
-            .collectors(dc)
-            .first()
-            .map(|host| host.spec.telemetry_address());
-        let own_primary = primary.filter(|address| *address != options.listen);
-        let args = self.alertmanager_args(inventory.others(dc).values().chain(&own_primary));
+        let args = self.alertmanager_args(options, inventory);
         self.alerts.apply(args, &alerting).await;
 
         let long_term = config::long_term(options.long_term_interval, self.addresses.metrics, &ca);
@@ -223,7 +224,7 @@ impl Engines {
             .await;
     }
 
-    /// Rewrites the trust anchors for Alertmanager's peers, if the CAs or the collectors have changed. Alertmanager reads
+    /// Rewrites the trust anchors for Alertmanager's peers, if the CAs or the members have changed. Alertmanager reads
     /// the file only at startup, so it is stopped here, and `apply` starts it again.
     async fn update_peers_ca(
         &mut self,
@@ -231,7 +232,8 @@ impl Engines {
         inventory: &Inventory,
     ) -> Result<(), TelemetryError> {
         let bundle = Bundle::read(&options.identity_file)?;
-        let mut collectors = inventory.collector_addresses();
+        let trusted = inventory.trusted_collectors().into_iter();
+        let mut collectors: BTreeSet<IpAddr> = trusted.map(|host| host.spec.address).collect();
         // An empty list would permit every address.
         collectors.insert(options.listen.ip());
 
@@ -270,11 +272,20 @@ impl Engines {
         ]
     }
 
-    /// The command-line arguments of Alertmanager, which joins a cluster with the collectors in `others`. The cluster
-    /// deduplicates notifications and shares silences.
-    fn alertmanager_args<'a>(&self, others: impl Iterator<Item = &'a SocketAddr>) -> Vec<String> {
+    /// The command-line arguments of Alertmanager. The trusted collectors form a cluster, which deduplicates
+    /// notifications and shares silences. On any other collector, Alertmanager runs alone.
+    fn alertmanager_args(&self, options: &Options, inventory: &Inventory) -> Vec<String> {
+        let storage = |name| format!("--storage.path={}", self.dir.join(name).display());
+        if !inventory.is_cluster_member(options.identity.name()) {
+            // A separate directory keeps out the silences from an earlier membership, which no operator could end.
+            return vec![
+                storage("alerts-standalone"),
+                "--cluster.listen-address=".to_owned(),
+            ];
+        }
+
         let mut args = vec![
-            format!("--storage.path={}", self.dir.join("alerts").display()),
+            storage("alerts"),
             format!("--cluster.listen-address={}", self.addresses.alerts_relayed),
             format!(
                 "--cluster.advertise-address={}",
@@ -290,8 +301,16 @@ impl Engines {
             "--cluster.settle-timeout=10s".to_owned(),
             format!("--cluster.tls-config={}", self.peers_config.display()),
         ];
+
+        // A standby joins the cluster through the primaries, which need not know it in advance.
+        let others = inventory
+            .trusted_collectors()
+            .into_iter()
+            .filter(|host| inventory.is_primary(host))
+            .map(|host| host.spec.telemetry_address())
+            .filter(|address| *address != options.listen);
         args.extend(
-            others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)),
+            others.map(|other| format!("--cluster.peer={}", Addresses::after(other).alerts_peers)),
         );
 
         args

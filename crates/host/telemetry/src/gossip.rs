@@ -1,8 +1,8 @@
-//! Limits the Alertmanager cluster to the current primary and standby collectors (ADR 0146).
+//! Limits the Alertmanager cluster to the collectors on control hosts (ADR 0146).
 //!
 //! Alertmanager checks only the CA of a peer's certificate. The collector therefore accepts the cluster's incoming
 //! connections itself, and relays them to Alertmanager. For outgoing connections, Alertmanager gets trust anchors that
-//! are valid only for the collectors' addresses.
+//! are valid only for the members' addresses.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -97,7 +97,7 @@ async fn bind(address: SocketAddr) -> TcpListener {
 }
 
 impl Relay {
-    /// Relays one connection for as long as the peer is a collector with a valid certificate.
+    /// Relays one connection for as long as the peer is a trusted collector with a valid certificate.
     async fn serve(&self, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let (remote, peer) = self.acceptor.accept(stream).await?;
@@ -125,14 +125,14 @@ impl Relay {
         }
     }
 
-    /// Fails unless `peer` runs on a primary or standby collector's host. The role is not enough, because every host
-    /// has a telemetry certificate, and a removed host keeps its certificate.
+    /// Fails unless `peer` is a trusted collector. The role is not enough, because every host has a telemetry
+    /// certificate, and a removed host keeps its certificate.
     fn authorize(&self, peer: &Peer) -> io::Result<()> {
-        if Inventory::read(&self.cache)?.names_collector(&peer.name) {
+        if Inventory::read(&self.cache)?.is_cluster_member(&peer.name) {
             return Ok(());
         }
 
-        tracing::warn!(peer = %peer.name, "only collectors may join the Alertmanager cluster");
+        tracing::warn!(peer = %peer.name, "only collectors on control hosts may join the Alertmanager cluster");
         Err(io::ErrorKind::PermissionDenied.into())
     }
 }

@@ -83,23 +83,51 @@ impl Inventory {
             .any(|collector| collector.name() == host.as_str())
     }
 
-    /// Whether `name` is the telemetry identity of a host that is a primary or standby collector.
-    pub(crate) fn names_collector(&self, name: &SpiffeId) -> bool {
-        name.role() == Role::Telemetry
-            && name.dc().is_some_and(|dc| {
-                let host = name.host().cloned().unwrap_or_else(|| dc.into());
-                self.is_collector(dc, &host)
-            })
+    /// The primary or standby collector that has the telemetry identity `name`. `None` for any other identity.
+    pub(crate) fn collector_named(&self, name: &SpiffeId) -> Option<&Host> {
+        if name.role() != Role::Telemetry {
+            return None;
+        }
+
+        let dc = name.dc()?;
+        let host = name.host().cloned().unwrap_or_else(|| dc.into());
+        self.collectors(dc)
+            .into_iter()
+            .find(|collector| collector.name() == host.as_str())
     }
 
-    /// The addresses of all data centers' primary and standby collectors.
-    pub(crate) fn collector_addresses(&self) -> BTreeSet<IpAddr> {
+    /// Whether `host` is the primary collector of its data center.
+    pub(crate) fn is_primary(&self, host: &Host) -> bool {
+        host::collector(&self.hosts, &host.spec.dc)
+            .is_some_and(|primary| primary.name() == host.name())
+    }
+
+    /// Whether the collector on `host` is [trusted](host::is_trusted_collector).
+    pub(crate) fn is_trusted(&self, host: &Host) -> bool {
+        host::is_trusted_collector(&self.hosts, host)
+    }
+
+    /// Whether the collector on the host named `name` is trusted. False for an unknown host, such as a removed one.
+    pub(crate) fn trusts_host(&self, name: &HostId) -> bool {
+        self.hosts
+            .iter()
+            .any(|host| host.name() == name.as_str() && self.is_trusted(host))
+    }
+
+    /// The primary and standby collectors that are trusted. Their Alertmanagers form one cluster.
+    pub(crate) fn trusted_collectors(&self) -> Vec<&Host> {
         let data_centers: BTreeSet<&DcId> = self.hosts.iter().map(|host| &host.spec.dc).collect();
         data_centers
             .into_iter()
             .flat_map(|dc| self.collectors(dc))
-            .map(|host| host.spec.address)
+            .filter(|host| self.is_trusted(host))
             .collect()
+    }
+
+    /// Whether the collector with the telemetry identity `name` is a member of the Alertmanager cluster.
+    pub(crate) fn is_cluster_member(&self, name: &SpiffeId) -> bool {
+        self.collector_named(name)
+            .is_some_and(|host| self.is_trusted(host))
     }
 
     /// The data centers other than `dc` that have a known host.
@@ -219,6 +247,30 @@ pub(crate) mod tests {
 
     pub(crate) fn dc(name: &str) -> DcId {
         DcId::new(name).unwrap()
+    }
+
+    /// Like [`inventory`], with the control host `a`, and a second host `a2` in the same data center.
+    pub(crate) fn inventory_with_control_host() -> Inventory {
+        let mut inventory = inventory();
+        let mut standby = inventory.hosts[0].clone();
+        standby.metadata.name = "a2".to_owned();
+        standby.spec.address = "127.0.11.2".parse().unwrap();
+
+        inventory.hosts[0].spec.control = true;
+        inventory.hosts.push(standby);
+        inventory
+    }
+
+    #[test]
+    fn trusts_only_collectors_on_control_hosts() {
+        let trusted = |inventory: Inventory| -> Vec<String> {
+            let hosts = inventory.trusted_collectors().into_iter();
+            hosts.map(|host| host.name().to_owned()).collect()
+        };
+
+        assert_eq!(trusted(inventory_with_control_host()), ["a"]);
+        // Without a control host, the platform runs on one machine.
+        assert_eq!(trusted(inventory()), ["a", "b"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The collector's HTTP server: an authorizing proxy for Prometheus and Alertmanager, the log API, the relay
 //! to webhooks, and `/metrics`.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
 use crate::inventory::{Inventory, RESOURCE_CACHE};
 use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
-use crate::takeover::COLLECTING_PATH;
+use crate::takeover::{COLLECTING_PATH, NOTIFYING_PATH};
 use crate::webhook::{self, RELAY_PATH};
 use crate::{host, logs, remote_write, slo};
 
@@ -82,9 +83,19 @@ pub(crate) struct Servers {
     pub(crate) local: Backends,
     /// The external metrics server that is asked before the local Prometheus. `None` if no usable server is configured.
     pub(crate) external: watch::Receiver<Option<Backend>>,
-    /// Whether the local Prometheus is ready.
-    pub(crate) is_collecting: watch::Receiver<bool>,
+    pub(crate) activity: watch::Receiver<Activity>,
     pub(crate) logs: Logs,
+}
+
+/// What the collector's main loop has last observed of the local processes and of the other collectors.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// Whether the local Prometheus is ready.
+    pub(crate) is_collecting: bool,
+    /// Whether the local Prometheus and Alertmanager are both ready.
+    pub(crate) is_notifying: bool,
+    /// The other data centers whose standby collector may write samples, because the primary collector is down.
+    pub(crate) without_primary: BTreeSet<DcId>,
 }
 
 #[derive(Debug, Clone)]
@@ -137,10 +148,7 @@ pub(crate) async fn listen(
 fn router(app: App) -> Router {
     let logs = app.servers.logs.router();
     let logs = logs.layer(middleware::from_fn_with_state(app.clone(), annotate_logs));
-    let logs = logs.layer(middleware::from_fn_with_state(
-        app.host.clone(),
-        authorize_logs,
-    ));
+    let logs = logs.layer(middleware::from_fn_with_state(app.clone(), authorize_logs));
     let queries = Router::new()
         .route("/api/v1/{*what}", any(read))
         .route("/api/v2/alerts", get(alerts))
@@ -158,6 +166,7 @@ fn router(app: App) -> Router {
         )
         .route(WRITE, post(write))
         .route(COLLECTING_PATH, get(collecting))
+        .route(NOTIFYING_PATH, get(notifying))
         .route(&format!("{RELAY_PATH}/{{name}}"), post(relay))
         .merge(queries)
         .with_state(app)
@@ -176,7 +185,17 @@ fn router(app: App) -> Router {
 /// Responds with 200 if this host's Prometheus is ready, and otherwise with 503. Other collectors probe this endpoint
 /// to decide on a takeover.
 async fn collecting(State(app): State<App>) -> StatusCode {
-    if *app.servers.is_collecting.borrow() {
+    readiness(app.servers.activity.borrow().is_collecting)
+}
+
+/// Responds with 200 if this host's Prometheus and Alertmanager are ready, and otherwise with 503. A collector outside
+/// the Alertmanager cluster probes this endpoint to decide whether it must send notifications itself.
+async fn notifying(State(app): State<App>) -> StatusCode {
+    readiness(app.servers.activity.borrow().is_notifying)
+}
+
+fn readiness(is_ready: bool) -> StatusCode {
+    if is_ready {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
@@ -359,7 +378,7 @@ fn now() -> f64 {
 /// Without Prometheus, for example on a full disk, Alertmanager's list is empty whatever happens. The request then fails,
 /// and the control server asks the next collector.
 async fn alerts(State(app): State<App>, mut request: Request) -> Response {
-    if !*app.servers.is_collecting.borrow() {
+    if !app.servers.activity.borrow().is_collecting {
         return problem_response(&Problem::new(
             Code::MetricsUnavailable,
             "Prometheus is unreachable; see the telemetry collector's log",
@@ -432,15 +451,21 @@ async fn annotate_logs(State(app): State<App>, request: Request, next: Next) -> 
 /// Logs may contain customer data: only control servers may read them, and only other
 /// collectors may write.
 async fn authorize_logs(
-    State(host): State<HostId>,
+    State(app): State<App>,
     Extension(peer): Extension<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
     if let Some(dc) = peer.name.dc() {
+        let host = peer.name.host().cloned().unwrap_or_else(|| dc.into());
+        // The reconcile loop logs read errors.
+        let is_trusted = !request.method().is_safe()
+            && Inventory::read(&app.cache).is_ok_and(|inventory| inventory.trusts_host(&host));
+
         let sender = Sender {
-            host: peer.name.host().cloned().unwrap_or_else(|| dc.into()),
+            host,
             dc: dc.clone(),
+            is_trusted,
         };
         request.extensions_mut().insert(sender);
     }
@@ -448,7 +473,7 @@ async fn authorize_logs(
     let allowed = if request.method().is_safe() {
         peer.name.role() == Role::Control
     } else {
-        peer.name.role() == Role::Telemetry && peer.name.host() != Some(&host)
+        peer.name.role() == Role::Telemetry && peer.name.host() != Some(&app.host)
     };
     if allowed {
         next.run(request).await
@@ -460,7 +485,8 @@ async fn authorize_logs(
     }
 }
 
-/// Accepts remote write only from a collector of another data center, and only for series of that data center.
+/// Accepts remote write only from a collector of another data center, and only for series of that data center. A
+/// standby collector may write only while its primary collector is down.
 async fn write(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
@@ -470,22 +496,34 @@ async fn write(
     let Ok(inventory) = Inventory::read(&app.cache) else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    let origin = peer
-        .name
-        .dc()
-        .filter(|dc| **dc != app.dc && inventory.names_collector(&peer.name));
-    let Some(origin) = origin else {
+    let sender = inventory.collector_named(&peer.name);
+    let Some(sender) = sender.filter(|sender| sender.spec.dc != app.dc) else {
         return problem_response(&Problem::new(
             Code::Forbidden,
             format!("{} may not write metrics", peer.name),
         ));
     };
 
+    let origin = &sender.spec.dc;
+    let is_primary_down = app
+        .servers
+        .activity
+        .borrow()
+        .without_primary
+        .contains(origin);
+    if !inventory.is_primary(sender) && !is_primary_down {
+        // The standby may have noticed the outage first. With this status, its Prometheus keeps the samples and retries.
+        return problem_response(&Problem::new(
+            Code::MetricsUnavailable,
+            "a standby collector may write metrics only while its primary collector is down",
+        ));
+    }
+
     let (parts, body) = match buffer(request).await {
         Ok(request) => request,
         Err(rejection) => return rejection,
     };
-    if let Err(error) = remote_write::check(&body, origin, &inventory) {
+    if let Err(error) = remote_write::check(&body, sender, &inventory, Timestamp::now()) {
         return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
     }
 

@@ -535,3 +535,70 @@ async fn limits_alertmanager_cluster_to_current_collectors() {
 
     tokio::join!(a.stop(), b.stop());
 }
+
+/// The host `a` is the only control host. `a2` is the standby collector of its data center, and is not started.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrape intervals"]
+async fn limits_collectors_outside_control_hosts() {
+    let fixture = Fixture::new().await;
+    for index in [0, 1] {
+        fixture.edit_hosts(index, |hosts| {
+            let mut standby = hosts[0].clone();
+            let address = standby["spec"]["address"].as_str().unwrap();
+            standby["spec"]["address"] = json!(format!("{address}0"));
+            standby["metadata"]["name"] = json!("a2");
+
+            hosts[0]["spec"]["control"] = json!(true);
+            hosts.push(standby);
+        });
+    }
+    // Every notification thus comes from the untrusted collector.
+    fixture.set_telemetry(0, "alerts", &json!({}));
+
+    let trusted = fixture.start(0);
+    let admits = async |subject: &str| reaches_alertmanager(&fixture, subject).await.then_some(());
+    fixture
+        .wait_for("the cluster", async || admits("dc/a/telemetry").await)
+        .await;
+    fixture.wait_for_series(0, "up").await;
+    let untrusted = fixture.start(1);
+
+    // Neither collector can plant silences or records of sent notifications.
+    for subject in ["dc/b/telemetry", "dc/a/host/a2/telemetry"] {
+        assert_eq!(admits(subject).await, None, "{subject}");
+    }
+
+    let warning = async || {
+        let url = format!("https://{}/api/v1/query?query=up", fixture.address(0));
+        let response = fixture.client("control").get(url).send().await.ok()?;
+        let warnings = response.headers().get_all("warning");
+        let mut texts = warnings.iter().filter_map(|value| value.to_str().ok());
+        texts
+            .any(|text| text.contains("the metrics of b come from b, which is not a control host"))
+            .then_some(())
+    };
+    fixture.wait_for("the warning", warning).await;
+    fixture
+        .wait_for_series(0, r#"node_load1{dc="b",dujiang_collector="b"}"#)
+        .await;
+
+    // A heartbeat is sent without delay, so a collector with receivers would have sent it by now.
+    let heartbeat = r#"count_over_time(ALERTS{alertname="Heartbeat"}[5m]) >= 2"#;
+    fixture.wait_for_series(1, heartbeat).await;
+    assert_eq!(fixture.notification_count(), 0);
+
+    let write_as_standby = async || {
+        let url = format!("https://{}/api/v1/write", fixture.address(1));
+        let request = fixture.client("dc/a/host/a2/telemetry").post(url);
+        request.send().await.unwrap().status()
+    };
+    assert_eq!(write_as_standby().await, StatusCode::SERVICE_UNAVAILABLE);
+
+    // Without the trusted collector, the others take over. The 400 is the response to the empty body.
+    trusted.stop().await;
+    fixture.wait_for_webhook("Heartbeat").await;
+    let is_admitted = async || (write_as_standby().await == StatusCode::BAD_REQUEST).then_some(());
+    fixture.wait_for("the standby's write", is_admitted).await;
+
+    untrusted.stop().await;
+}

@@ -197,10 +197,16 @@ impl Fixture {
 
     /// Removes the host named `host` from the inventory of the collector `index`.
     pub(crate) fn remove_host(&self, index: usize, host: &str) {
+        self.edit_hosts(index, |hosts| {
+            hosts.retain(|record| record["metadata"]["name"] != host);
+        });
+    }
+
+    /// Changes the hosts in the inventory of the collector `index`.
+    pub(crate) fn edit_hosts(&self, index: usize, edit: impl FnOnce(&mut Vec<Value>)) {
         let path = self.dir(index).join("resource-cache.json");
         let mut cache: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        let hosts = cache["hosts"].as_array_mut().unwrap();
-        hosts.retain(|record| record["metadata"]["name"] != host);
+        edit(cache["hosts"].as_array_mut().unwrap());
 
         dujiang_service::files::write_json(&path, &cache).unwrap();
     }
@@ -266,6 +272,11 @@ impl Fixture {
         let result =
             async || Some(self.query(index, expression).await).filter(|result| !result.is_empty());
         self.wait_for(expression, result).await
+    }
+
+    /// The number of webhook notifications that have arrived.
+    pub(crate) fn notification_count(&self) -> usize {
+        self.notifications.lock().unwrap().len()
     }
 
     /// Waits for a webhook notification and returns the alert.

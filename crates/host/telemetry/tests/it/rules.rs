@@ -22,6 +22,11 @@ fn losses_fire_in_time_despite_stale_samples() {
     run_promtool("availability.test.yml");
 }
 
+#[test]
+fn forged_series_neither_break_rules_nor_hide_faults() {
+    run_promtool("forgery.test.yml");
+}
+
 fn run_promtool(file: &str) {
     let mut promtool = Command::new("promtool");
     let out = promtool

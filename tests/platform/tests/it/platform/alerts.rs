@@ -36,6 +36,8 @@ pub(super) const NEED_UPGRADE: &[&str] = &["_logical_replication_"];
 
 /// Series that exist only while a part of a unit fails.
 const NEED_FAULT: &[&str] = &["_unit_fault"];
+/// Series that exist only for a tenant's unit in the zone dev-test.
+const NEED_DEV_TEST: &[&str] = &["_unit_dev_test"];
 
 /// Names and labels of all series in the rule tests.
 fn fixture_series() -> Vec<(String, Labels)> {
@@ -115,11 +117,14 @@ pub(super) async fn assert_fixtures_match(cluster: &Cluster, parts: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn rules_match_real_metrics_and_fire() {
-    let cluster = Cluster::prepare_with_witness()
-        .unwrap()
-        .up_ha()
-        .await
+    let cluster = Cluster::prepare_with_witness().unwrap();
+    // An agent exports the size of a database only if the database has a size limit.
+    let size_limit = json!({"database_options": {"size_mib": 4096}});
+    cluster
+        .edit_manifest("Application", "bank", size_limit)
         .unwrap();
+    let cluster = cluster.up_ha().await.unwrap();
+
     let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();
     // A pool without an engine and a tenant with a budget, for the cloud's metrics.
     let incus = json!({"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "none"});
@@ -151,7 +156,14 @@ async fn rules_match_real_metrics_and_fire() {
             .unwrap();
     }
 
-    let elsewhere = [NEED_INCUS, NEED_STORAGE, NEED_UPGRADE, NEED_FAULT].concat();
+    let elsewhere = [
+        NEED_INCUS,
+        NEED_STORAGE,
+        NEED_UPGRADE,
+        NEED_FAULT,
+        NEED_DEV_TEST,
+    ]
+    .concat();
     let mut fixtures = fixture_series();
     fixtures.retain(|(name, _)| !elsewhere.iter().any(|part| name.contains(part)));
     assert!(
