@@ -327,7 +327,7 @@ async fn retries_loki_export() {
     node.spawn(async move { logs.send_to_loki((&dc).into(), &url, client).await });
 
     let one = (
-        1_797_588_001_000_000_000,
+        1_766_052_001_000_000_000,
         "{\"message\":\"one\"}".to_owned(),
     );
     wait_for("the line in Loki", async || {
