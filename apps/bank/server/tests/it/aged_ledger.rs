@@ -37,9 +37,9 @@ const HISTORY: &str = "
     UPDATE accounts SET balance_minor = $DAYS;
     UPDATE business_day SET aggregated_through = setval('entry_number', (SELECT max(entry) + 2 FROM history));
     RESET session_replication_role";
-/// Buffers per call of each of the bank's statements, including its triggers.
+/// The buffers and the calls of each of the bank's statements, including its triggers.
 const BUFFERS: &str = "
-    SELECT query, (shared_blks_hit + shared_blks_read) / calls FROM dujiang.pg_stat_statements
+    SELECT query, shared_blks_hit + shared_blks_read, calls FROM dujiang.pg_stat_statements
     WHERE userid = 'app'::regrole AND calls > 0";
 /// The factor by which a statement's buffer count may grow with the ledger's age. It allows one more index level in
 /// each lookup, and the catalog reads of a session's first call.
@@ -50,7 +50,13 @@ const BUFFERS_IGNORED: i64 = 40;
 
 struct Cost {
     locks: i64,
-    buffers: BTreeMap<String, i64>,
+    statements: BTreeMap<String, Usage>,
+}
+
+/// The totals of one statement.
+struct Usage {
+    buffers: i64,
+    calls: i64,
 }
 
 /// Runs the same business day on a ledger with `days` of history.
@@ -94,9 +100,17 @@ async fn cost_after(days: i32, plan_cache_mode: &str) -> Cost {
     read_history(&world, &accounts[2], today - days.days()).await;
 
     let rows = admin.query(BUFFERS, &[]).await.unwrap();
+    let statements = rows.iter().map(|row| {
+        let usage = Usage {
+            buffers: row.get(1),
+            calls: row.get(2),
+        };
+        (row.get(0), usage)
+    });
+
     Cost {
+        statements: statements.collect(),
         locks: locks(&admin).await,
-        buffers: rows.iter().map(|row| (row.get(0), row.get(1))).collect(),
     }
 }
 
@@ -202,21 +216,26 @@ async fn assert_age_costs_nothing(mode: &str) {
     let (young, old) = tokio::join!(cost_after(60, mode), cost_after(3_653, mode));
     assert_eq!(old.locks, young.locks);
     assert!(
-        old.buffers
+        old.statements
             .keys()
             .filter(|sql| sql.contains("entries"))
             .count()
             >= 15
     );
 
-    let grown = old.buffers.iter().filter_map(|(sql, after)| {
+    let grown = old.statements.iter().filter_map(|(sql, old)| {
         // A background job may not have had its turn in both runs.
-        let before = young.buffers.get(sql)?;
+        let young = young.statements.get(sql)?;
+
+        // A session's first call also reads the catalog, and a background job's number of calls depends on timing.
+        // That fixed cost must not be spread over more calls on the young ledger than on the old ledger.
+        let before = young.buffers / young.calls.min(old.calls);
+        let after = old.buffers / old.calls;
         println!(
             "{before} -> {after}: {:.100}",
             sql.trim().replace('\n', " ")
         );
-        (*after > before * GROWTH_MAX + BUFFERS_IGNORED)
+        (after > before * GROWTH_MAX + BUFFERS_IGNORED)
             .then(|| format!("{before} -> {after} buffers: {sql}"))
     });
     let grown: Vec<_> = grown.collect();
