@@ -114,7 +114,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .map_err(|error| Failure::because("cannot decode the alerts", &error))?;
             if alerts.is_empty() && has_warnings {
                 return output::line(
-                    "alerts may be missing, because the metrics are incomplete; none is known to be firing",
+                    "alerts may be missing, because metrics are incomplete or unverified; none is known to be firing",
                 );
             }
             output::text(&render(alerts, Timestamp::now()))

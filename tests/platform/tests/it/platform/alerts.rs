@@ -15,9 +15,11 @@ use super::support::{RATE, dc, unit};
 type Labels = BTreeMap<String, String>;
 
 /// The labels that Prometheus adds to every target's series. The fixtures omit these labels unless a rule uses them.
-const COMMON: [&str; 8] = [
+const COMMON: [&str; 9] = [
     "__name__",
     "dc",
+    // With a witness, one data center has no control host.
+    "dujiang_collector",
     "dujiang_owner",
     "host",
     "instance",
