@@ -17,6 +17,9 @@ groups:
   # `max_over_time(up[25s]) == 0` means that no scrape has succeeded for 25 s, so an older success of a lost collector does not
   # count. `and up offset 20s` keeps a collector that has just started from judging by its first scrape.
   #
+  # A region or data center counts as lost only while probes of it still arrive (`count_over_time(up[12s])`). After the probing
+  # side is lost, its last sample may be the failed probe of one stopped host, which says nothing about the other hosts.
+  #
   # The windows grow from region to data center to host. The widest loss thus fires first, and inhibits the others.
   - name: availability
     interval: 5s
@@ -27,6 +30,7 @@ groups:
           max by (target_region) (max_over_time(up{job="datacenters", cross_region="true"}[20s])) == 0
             and count by (target_region) (
               count by (target_region, target_dc) (up{job="datacenters", cross_region="true"} offset 20s)) > 1
+            and on (target_region) count_over_time(up{job="datacenters", cross_region="true"}[12s])
         for: 0s
         labels: { severity: critical }
         annotations:
@@ -54,6 +58,7 @@ groups:
           max by (target_dc, target_region) (max_over_time(up{job="datacenters"}[25s])) == 0
             and on (target_dc) max by (target_dc) (max_over_time(up{job="datacenters"}[25s])) == 0
             and on (target_dc) up{job="datacenters"} offset 25s
+            and on (target_dc) count_over_time(up{job="datacenters"}[12s])
         for: 0s
         labels: { severity: critical, dc: "{{ $labels.target_dc }}" }
         annotations:

@@ -357,3 +357,13 @@ tests:
             exp_annotations:
               summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
               runbook_url: docs/runbooks/TargetDown.md
+
+  - name: the last probe from a lost region was of a stopped host
+    interval: 5s
+    input_series:
+      - { series: 'up{job="datacenters",dc="c",host="a1",target_dc="a",target_region="x",cross_region="true"}', values: "1x12" }
+      - { series: 'up{job="datacenters",dc="c",host="a2",target_dc="a",target_region="x",cross_region="true"}', values: "0x13" }
+      - { series: 'up{job="datacenters",dc="c",host="b1",target_dc="b",target_region="x",cross_region="true"}', values: "1x12" }
+    alert_rule_test:
+      - { eval_time: 85s, alertname: RegionLoss }
+      - { eval_time: 90s, alertname: DataCenterUnreachable }
