@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use dujiang_api::host::HostSpec;
 use dujiang_commands::context::Context;
 use dujiang_commands::output::{self, Format};
 use dujiang_commands::progress::Progress;
@@ -80,7 +81,16 @@ pub fn run(
     }
 
     output::line(format_args!("{platform} is running on {host}"))?;
-    if let Some(url) = console.first() {
+    // The other control hosts have not joined yet, so their consoles do not answer.
+    let has_tls = manifest.settings.console.tls.is_some();
+    let own_spec = manifest.hosts().remove(host);
+    let own_address = own_spec.and_then(|spec| HostSpec::console_address(spec.address, has_tls));
+    let own_url = own_address.and_then(|own| {
+        console
+            .iter()
+            .find(|url| url.ends_with(&format!("//{own}")))
+    });
+    if let Some(url) = own_url.or(console.first()) {
         output::line(format_args!("console: {url}"))?;
     }
 
