@@ -1,13 +1,17 @@
 //! The global options, and the API client and async runtime that commands derive from them.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use dujiang_client::Client;
 use dujiang_local::data_dir::{control_urls, is_installed_host, xdg_dir};
 use dujiang_local::operator_file;
 use dujiang_pki::Identity;
+use dujiang_service::lock;
 use dujiang_types::{Failure, Scope};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
@@ -214,7 +218,7 @@ impl Context {
             None => self.local_client()?,
         };
 
-        Ok(client.with_scope(&scope).on_warning(print_warning))
+        Ok(client.with_scope(&scope).on_warning(print_unless_recent))
     }
 
     /// Creates an API client without a scope that authenticates with a certificate, even if a login is selected. It
@@ -282,7 +286,20 @@ pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
         .map_err(|error| Failure::because("cannot install signal handlers", &error))
 }
 
-/// Prints a server's warning on standard error.
+/// Prints a server's warning, unless the same warning has just been printed for another request of this command.
+fn print_unless_recent(text: &str) {
+    const INTERVAL: Duration = Duration::from_secs(60);
+    static PRINTED_AT: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+
+    let mut printed_at = lock(&PRINTED_AT);
+    printed_at.retain(|_, at| at.elapsed() < INTERVAL);
+    if !printed_at.contains_key(text) {
+        printed_at.insert(text.to_owned(), Instant::now());
+        print_warning(text);
+    }
+}
+
+/// Prints a warning on standard error.
 pub(crate) fn print_warning(text: &str) {
     let label = Paint::stderr().yellow("warning:");
     let _ = writeln!(io::stderr(), "{label} {}", names::replace_ids(text));

@@ -1,13 +1,10 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use dujiang_client::{Client, Error, EventStream, Request};
 use dujiang_logs::{Line, Page};
-use dujiang_service::lock;
 use dujiang_types::{Failure, Scope};
 use jiff::Timestamp;
 
@@ -20,8 +17,6 @@ use crate::{names, scopes};
 const PAGE_SIZE: usize = 1_000;
 /// How often `--follow` asks whether the lines of some data center are missing.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// The shortest time between two prints of the same warning.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before each attempt to reconnect an interrupted stream of lines.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// How long `--follow` tries to reconnect before the command fails. This is long enough for a collector to restart.
@@ -98,7 +93,7 @@ pub(super) fn run(
     format: Format,
     context: &Context,
 ) -> Result<(), Failure> {
-    let client = context.client()?.on_warning(print_unless_recent);
+    let client = context.client()?;
     context.block_on(async {
         // Subscribe before searching, so that no line falls between the two.
         let tail = if follow {
@@ -222,18 +217,6 @@ async fn probe_for_warnings(client: &Client, filters: &[Filter]) -> Infallible {
         if let Ok(request) = collectors::read(client, "/v1/logs").await {
             let _ = with_filters(request, &probe).json::<Page>().await;
         }
-    }
-}
-
-/// Prints a server's warning, unless the same warning has just been printed for another page or probe.
-fn print_unless_recent(text: &str) {
-    static PRINTED_AT: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-
-    let mut printed_at = lock(&PRINTED_AT);
-    printed_at.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
-    if !printed_at.contains_key(text) {
-        printed_at.insert(text.to_owned(), Instant::now());
-        print_warning(text);
     }
 }
 
