@@ -16,6 +16,7 @@ test('computes the remaining error budget', () => {
   const slos = evaluateSlos(
     targets,
     vector([labels('u', 'latency'), '0.015'], [labels('u', 'availability'), '0.00025'], [labels('v', 'availability'), 'NaN']),
+    vector([{ ...labels('u', 'availability'), host: 'a1' }, '0.25']),
   );
   expect(slos.map(({ unit, objective, threshold }) => [unit, objective, threshold])).toEqual([
     ['u', 'availability', null],
@@ -23,6 +24,7 @@ test('computes the remaining error budget', () => {
     ['v', 'availability', null],
   ]);
   expect(slos[0]?.budget).toBeCloseTo(0.75);
+  expect(slos.map(({ worstGateways }) => worstGateways)).toEqual([[{ host: 'a1', actual: 0.75, isVerified: true }], [], []]);
   expect(slos[1]?.budget).toBeCloseTo(-0.5);
   expect([slos[2]?.actual, slos[2]?.budget]).toEqual([null, null]);
 });

@@ -5,16 +5,16 @@ import { get, send } from './http';
 import { live } from './live.svelte';
 import { Query } from './request.svelte';
 import { session } from './session.svelte';
-import { SCRAPE_INTERVAL_MS, prometheus } from './telemetry';
+import { SCRAPE_INTERVAL_MS, instantQuery, prometheus } from './telemetry';
 
 async function fetchRules() {
   if (session.isTenantUser) return [asRuleGroup(await get('/api/v2/alerts'))];
   return (await prometheus<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups;
 }
 
-/** The collector adds its warnings to the result of every query, so a constant is enough. */
+/** The collector adds its warnings about the present to the result of every query, so a constant is enough. */
 async function fetchWarnings() {
-  return (await get<{ warnings?: string[] }>('/api/v1/query?query=1')).warnings ?? [];
+  return (await instantQuery('1')).warnings;
 }
 
 async function fetchSilences() {

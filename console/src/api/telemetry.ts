@@ -10,10 +10,15 @@ import { ApiError, get } from './http';
 export const SCRAPE_INTERVAL_MS = 10_000;
 const QUERY_TIMEOUT_MS = 30_000;
 
+/** A result with the reasons why it may be incomplete or unverified, as untranslated server messages. */
+export type Warned<T> = T & { warnings: string[] };
+
 /** Calls the Prometheus HTTP API and converts its error format to `ApiError`. */
-export async function prometheus<T>(path: string, parameters: Record<string, string> = {}): Promise<T> {
+export async function prometheus<T>(path: string, parameters: Record<string, string> = {}): Promise<Warned<T>> {
   try {
-    return (await get<{ data: T }>(`/api/v1/${path}?${new URLSearchParams(parameters)}`, QUERY_TIMEOUT_MS)).data;
+    const url = `/api/v1/${path}?${new URLSearchParams(parameters)}`;
+    const { data, warnings = [] } = await get<{ data: T; warnings?: string[] }>(url, QUERY_TIMEOUT_MS);
+    return { ...data, warnings };
   } catch (error) {
     const detail = error instanceof ApiError ? (error.problem as { error?: string }).error : undefined;
     throw detail === undefined ? error : new ApiError({ code: 'console.query_failed', title: '', status: 400, detail });
@@ -22,10 +27,11 @@ export async function prometheus<T>(path: string, parameters: Record<string, str
 
 export const instantQuery = (query: string) => prometheus<Vector>('query', { query });
 
-export async function rangeQuery(query: string, range: TimeRange): Promise<ChartData> {
+export async function rangeQuery(query: string, range: TimeRange): Promise<Warned<ChartData>> {
   const steps = alignRange(range);
   const parameters = { query, start: String(steps.start), end: String(steps.end), step: String(steps.step) };
-  return toChartData(await prometheus<Matrix>('query_range', parameters), steps);
+  const matrix = await prometheus<Matrix>('query_range', parameters);
+  return { ...toChartData(matrix, steps), warnings: matrix.warnings };
 }
 
 /** Runs the panels' queries over the window that ends at `now`. */

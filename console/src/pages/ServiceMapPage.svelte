@@ -5,6 +5,7 @@
   import CallerLink from '../components/services/CallerLink.svelte';
   import ServiceGraph from '../components/services/ServiceGraph.svelte';
   import TelemetryError from '../components/telemetry/TelemetryError.svelte';
+  import TelemetryWarnings from '../components/telemetry/TelemetryWarnings.svelte';
   import Loading from '../components/ui/Loading.svelte';
   import Section from '../components/ui/Section.svelte';
   import Table from '../components/ui/Table.svelte';
@@ -20,6 +21,7 @@
 
 <h1>{t().nav.servicemap}</h1>
 <p class="subtitle">{t().last(RATE_WINDOW_MS)} · {text.source}</p>
+<TelemetryWarnings />
 {#if query.problem}
   <TelemetryError problem={query.problem} signal="metrics" />
 {:else if !query.value}

@@ -11,6 +11,7 @@
   import { pathTo } from '../../model/routes';
   import { idOf, labelOf, withNames } from '../../model/scope';
   import TelemetryError from '../telemetry/TelemetryError.svelte';
+  import TelemetryWarnings from '../telemetry/TelemetryWarnings.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
   import Section from '../ui/Section.svelte';
@@ -23,7 +24,7 @@
   const DAY_MS = 24 * 3_600_000;
 
   const subscriptions = new Query<Subscription[]>();
-  const traffic = new Query<{ recent: Calls[]; day: Calls[] }>();
+  const traffic = new Query<{ recent: Calls[]; day: Calls[]; warnings: string[] }>();
   const readsSubscriptions = $derived(discovery.can('resources.read', 'subscriptions'));
   const readsMetrics = $derived(session.can('metrics.read'));
   const observed = $derived(traffic.problem ? null : traffic.value);
@@ -37,9 +38,12 @@
     return subscriptionsTo(shown, subscriptions);
   }
 
-  const fetchCalls = async (windowMs: number) =>
-    toCalls(await instantQuery(callsQuery(api ? { api } : { service: application }, windowMs)));
-  const fetchTraffic = async () => ({ recent: await fetchCalls(RATE_WINDOW_MS), day: await fetchCalls(DAY_MS) });
+  async function fetchTraffic() {
+    const fetchCalls = (windowMs: number) => instantQuery(callsQuery(api ? { api } : { service: application }, windowMs));
+    const recent = await fetchCalls(RATE_WINDOW_MS);
+    const day = await fetchCalls(DAY_MS);
+    return { recent: toCalls(recent), day: toCalls(day), warnings: day.warnings };
+  }
 
   $effect(() => (readsSubscriptions ? subscriptions.poll(POLL_MS, fetchSubscriptions) : undefined));
   $effect(() => (readsMetrics ? traffic.poll(POLL_MS, fetchTraffic) : undefined));
@@ -51,6 +55,7 @@
     <ErrorMessage problem={subscriptions.problem} />
     <TelemetryError problem={traffic.problem} signal="metrics" />
     {#if consumers.length > 0}
+      <TelemetryWarnings warnings={observed?.warnings} onlyPast={!api} />
       <Table label={text.consumers} columns={[text.caller, fields.api, text.subscription, ...numeric]} items={consumers}>
         {#snippet row({ caller, api, subscription })}
           {@const matches = (calls: Calls) => calls.caller === caller && calls.api === api}

@@ -1,7 +1,7 @@
 <!-- Runs a PromQL range query and charts the result. -->
 <script lang="ts">
   import { Query } from '../../api/request.svelte';
-  import { rangeQuery } from '../../api/telemetry';
+  import { type Warned, rangeQuery } from '../../api/telemetry';
   import { t } from '../../i18n/index.svelte';
   import { formatCompact } from '../../model/format';
   import { EXAMPLE_PANELS } from '../../model/panels';
@@ -21,7 +21,7 @@
 
   const query = $derived(route.query.get('metrics') ?? '');
   let draft = $derived(query);
-  const result = new Query<ChartData & { query: string }>();
+  const result = new Query<Warned<ChartData> & { query: string }>();
   /** The previous query's result is hidden while a new one loads. */
   const all = $derived(result.value?.query === query ? result.value : null);
   let ownCursor = $state<number | null>(null);
@@ -37,7 +37,7 @@
   const onselect = (from: number, to: number) => navigate(withQuery(absoluteRange(from, to)));
 </script>
 
-<TelemetryWarnings />
+<TelemetryWarnings warnings={all?.warnings} />
 <section>
   <h2>{t().fields.metrics}</h2>
   <form>

@@ -3,7 +3,7 @@
   import { live } from '../../api/live.svelte';
   import { Query } from '../../api/request.svelte';
   import { session } from '../../api/session.svelte';
-  import { SCRAPE_INTERVAL_MS, queryPanels } from '../../api/telemetry';
+  import { SCRAPE_INTERVAL_MS, type Warned, queryPanels } from '../../api/telemetry';
   import { formatMetric, t } from '../../i18n/index.svelte';
   import type { Panel } from '../../model/panels';
   import { explorePath } from '../../model/routes';
@@ -12,6 +12,7 @@
   import Section from '../ui/Section.svelte';
   import Chart from './Chart.svelte';
   import TelemetryError from './TelemetryError.svelte';
+  import TelemetryWarnings from './TelemetryWarnings.svelte';
 
   let { panels }: { panels: Panel[] } = $props();
 
@@ -19,7 +20,7 @@
   const MAX_SERIES = 6;
 
   const allowed = $derived(session.can('metrics.read'));
-  const charts = new Query<ChartData[]>();
+  const charts = new Query<Warned<ChartData>[]>();
   let cursor = $state<number | null>(null);
 
   $effect(() => (allowed ? charts.poll(SCRAPE_INTERVAL_MS, () => queryPanels(panels, live.now, WINDOW_MS)) : undefined));
@@ -29,6 +30,7 @@
   <Section title={t().fields.metrics}>
     {#snippet aside()}<span class="muted">{t().last(WINDOW_MS)}</span>{/snippet}
     <TelemetryError problem={charts.problem} signal="metrics" />
+    <TelemetryWarnings warnings={charts.value?.flatMap(({ warnings }) => warnings)} />
     <div class="panels">
       {#each charts.problem ? [] : panels as { name, query, unit }, index (name)}
         {@const all = charts.value?.[index]}

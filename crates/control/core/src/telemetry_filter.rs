@@ -34,7 +34,7 @@ const PLAIN_PARAMETERS: [&str; 6] = ["end", "limit", "start", "step", "time", "t
 /// The maximum number of PromQL expressions in a request that is restricted to a tenant, which bounds the size of the
 /// rewritten request.
 const EXPRESSIONS_MAX: usize = 8;
-/// The name prefix of the recording rules whose series have only the label `unit`. Lacking the owner label, these
+/// The name prefix of the recording rules whose series describe one unit. Lacking the owner label, these
 /// series are restricted to a tenant by unit.
 const UNIT_RULES: &str = "unit:";
 const ALERTS_BYTES_MAX: usize = 16 << 20;

@@ -17,6 +17,7 @@ pub mod person;
 pub mod policy;
 pub mod promql;
 pub mod query_cost;
+pub mod query_window;
 pub mod quota;
 pub mod role;
 pub mod totp;

@@ -253,7 +253,7 @@ impl Group<'_> {
 
 /// Returns the first token of `text`: a string, a comment, a range in brackets, a word or one other character. An
 /// unterminated token takes the rest of the text.
-fn first_token(text: &str) -> Option<&str> {
+pub(crate) fn first_token(text: &str) -> Option<&str> {
     let first = text.chars().next()?;
     let is_in_word = |character: char| character.is_ascii_alphanumeric() || character == '_';
     let mut is_escaped = false;
@@ -276,7 +276,7 @@ fn first_token(text: &str) -> Option<&str> {
 
 /// Parses the `start` or `end` of a query, a number or an RFC 3339 timestamp, into Unix seconds. Returns `None` for
 /// invalid text, and for a time that Prometheus cannot represent.
-fn parse_time(text: &str) -> Option<f64> {
+pub(crate) fn parse_time(text: &str) -> Option<f64> {
     let seconds = match text.parse::<Timestamp>() {
         Ok(time) => time.as_duration().as_secs_f64(),
         Err(_) => text.parse().ok()?,
@@ -288,7 +288,7 @@ fn parse_time(text: &str) -> Option<f64> {
 
 /// Parses a number of seconds, or a duration such as `1h30m`, into seconds. Returns `None` for invalid text and for
 /// less than one millisecond.
-fn parse_duration(text: &str) -> Option<f64> {
+pub(crate) fn parse_duration(text: &str) -> Option<f64> {
     let mut seconds = 0.0;
     let mut rest = text;
     if let Ok(number) = text.parse() {

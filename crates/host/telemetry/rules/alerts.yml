@@ -8,8 +8,10 @@
 # neither break a rule nor hide the series of another host. Rules over the metrics of hosts and applications therefore do this:
 # - Aggregate by an explicit list of labels. A rule fails if two results differ only in a label that the alert sets, such as `severity`.
 # - Compare before aggregating. For example, a forged 2 hides a real 1 in `max(x) == 1`, but not in `max(x == 1)`.
+# - Sum only by labels whose values a host cannot choose freely. Prometheus groups by a weak hash, so a chosen value could add a
+#   series to another host's sum. Two series with the same hash can also make a rule fail, which RuleEvaluationFailing reports.
 #
-# A standby collector is not trusted either. Every series that a standby collector writes has the label `dujiang_collector`.
+# A standby collector is not trusted either. Every series that a standby collector writes gets the label `dujiang_collector`.
 groups:
   # These alerts must reach the receiver within 60 s of the fault. An evaluation interval (5 s), Alertmanager's group_wait (5 s)
   # and its wait for two lost peers (6 s) leave 44 s for a rule's window and `for`.
@@ -207,6 +209,10 @@ groups:
 
   - name: service
     rules:
+      # The collector marks each minute in which it has stored a sample from an untrusted collector. This rule keeps a mark visible
+      # until the long-term Prometheus has copied it, so that queries of old data get the warning about unverified samples too.
+      - record: platform:collector:recently_unverified
+        expr: last_over_time(platform:collector:unverified[10m])
       - alert: LeaseLost
         expr: time() - max by (dc, unit) (dujiang_agent_lease_lost_timestamp_seconds > 0) < 3600
         for: 0s
@@ -227,8 +233,7 @@ groups:
           runbook_url: docs/runbooks/ErrorRateHigh.md
       - alert: LatencyHigh
         expr: |
-          max by (unit) (
-            histogram_quantile(0.99, sum by (unit, host, le) (rate(dujiang_gateway_request_duration_seconds_bucket[5m]))) > 1)
+          max by (unit) (histogram_quantile(0.99, rate(dujiang_gateway_request_duration_seconds_bucket[5m])) > 1)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -236,20 +241,40 @@ groups:
           runbook_url: docs/runbooks/LatencyHigh.md
 
   # Multiwindow, multi-burn-rate alerts over a 14-day SLO period (The Site Reliability Workbook, chapter 5).
+  #
+  # The objectives apply to the sum over all gateways, and one host's forged counters can dilute that sum. The rates are therefore
+  # recorded for each host, and for each collector that has supplied the host's samples. If the honest gateways together miss an
+  # objective, at least one of them misses it alone, and the alert fires with the label `disputed`. That alert needs ten bad requests,
+  # so that a single error at a quiet gateway raises no alert.
+  #
+  # The filters `>= 0` and `< 1e7` drop NaN, and rates that no gateway can reach. Such values would make every later sum useless.
   - name: slo
     interval: 1m
     rules:
-      - record: unit:requests:rate2m
-        expr: sum by (unit) (rate(dujiang_gateway_requests_total[2m]))
-      - record: unit:slo_errors:rate2m
+      - record: unit:gateway_requests:rate2m
+        expr: |
+          sum by (unit, host, dujiang_collector) (rate(dujiang_gateway_requests_total[2m]) >= 0 and on (unit) dujiang_slo_target_ratio) < 1e7
+      - record: unit:gateway_slo_errors:rate2m
         labels: { objective: availability }
-        expr: sum by (unit) (rate(dujiang_gateway_requests_total{status="5xx"}[2m])) or 0 * unit:requests:rate2m
-      - record: unit:slo_errors:rate2m
+        expr: |
+          sum by (unit, host, dujiang_collector) (
+            rate(dujiang_gateway_requests_total{status="5xx"}[2m]) >= 0
+              and on (unit, host, dujiang_collector) unit:gateway_requests:rate2m)
+            or 0 * unit:gateway_requests:rate2m
+      - record: unit:gateway_slo_errors:rate2m
         labels: { objective: latency }
         expr: |
-          sum by (unit) (rate(dujiang_gateway_request_duration_seconds_count[2m])) - on (unit) max by (unit) (
-            sum by (unit, le) (rate(dujiang_gateway_request_duration_seconds_bucket[2m]))
-              and on (unit, le) dujiang_slo_target_ratio{objective="latency"})
+          clamp_min(
+            sum by (unit, host, dujiang_collector) (
+              rate(dujiang_gateway_request_duration_seconds_count[2m]) and on (unit, host, dujiang_collector) unit:gateway_requests:rate2m)
+              - max by (unit, host, dujiang_collector) (
+                sum by (unit, host, dujiang_collector, le) (
+                  rate(dujiang_gateway_request_duration_seconds_bucket[2m]) and on (unit, le) dujiang_slo_target_ratio{objective="latency"})),
+            0) < 1e7
+      - record: unit:requests:rate2m
+        expr: sum by (unit) (unit:gateway_requests:rate2m)
+      - record: unit:slo_errors:rate2m
+        expr: sum by (unit, objective) (unit:gateway_slo_errors:rate2m)
       - record: unit:error_budget:ratio
         expr: 1 - max by (unit, objective) (dujiang_slo_target_ratio)
       # 2% of the error budget in one hour: 0.02 * 336 h / 1 h = 6.72.
@@ -266,6 +291,22 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last hour"
           runbook_url: docs/runbooks/ErrorBudgetFastBurn.md
+      - alert: ErrorBudgetFastBurn
+        expr: |
+          max by (unit, objective, host) (
+            sum_over_time(unit:gateway_slo_errors:rate2m[1h]) / ignoring (objective) group_left sum_over_time(unit:gateway_requests:rate2m[1h])
+              > on (unit, objective) group_left 6.72 * unit:error_budget:ratio)
+            and on (unit, objective, host)
+              sum_over_time(unit:gateway_slo_errors:rate2m[5m]) / ignoring (objective) group_left sum_over_time(unit:gateway_requests:rate2m[5m])
+              > on (unit, objective) group_left 6.72 * unit:error_budget:ratio
+            and on (unit, objective, host) 60 * sum_over_time(unit:gateway_slo_errors:rate2m[1h]) >= 10
+            unless on (unit, objective) ALERTS{alertname="ErrorBudgetFastBurn", alertstate="firing", disputed=""}
+            unless on (unit) dujiang_control_unit_dev_test
+        for: 2m
+        labels: { severity: warning, disputed: "true" }
+        annotations:
+          summary: "At the gateway on {{ $labels.host }}, {{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last hour, although the sum over all gateways raises no alert"
+          runbook_url: docs/runbooks/ErrorBudgetFastBurn.md
       # 5% of the error budget in six hours: 0.05 * 336 h / 6 h = 2.8.
       - alert: ErrorBudgetSlowBurn
         expr: |
@@ -278,6 +319,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last six hours"
+          runbook_url: docs/runbooks/ErrorBudgetSlowBurn.md
+      - alert: ErrorBudgetSlowBurn
+        expr: |
+          max by (unit, objective, host) (
+            sum_over_time(unit:gateway_slo_errors:rate2m[6h]) / ignoring (objective) group_left sum_over_time(unit:gateway_requests:rate2m[6h])
+              > on (unit, objective) group_left 2.8 * unit:error_budget:ratio)
+            and on (unit, objective, host)
+              sum_over_time(unit:gateway_slo_errors:rate2m[30m]) / ignoring (objective) group_left sum_over_time(unit:gateway_requests:rate2m[30m])
+              > on (unit, objective) group_left 2.8 * unit:error_budget:ratio
+            and on (unit, objective, host) 60 * sum_over_time(unit:gateway_slo_errors:rate2m[6h]) >= 10
+            unless on (unit, objective) ALERTS{alertname="ErrorBudgetSlowBurn", alertstate="firing", disputed=""}
+        for: 15m
+        labels: { severity: warning, disputed: "true" }
+        annotations:
+          summary: "At the gateway on {{ $labels.host }}, {{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last six hours, although the sum over all gateways raises no alert"
           runbook_url: docs/runbooks/ErrorBudgetSlowBurn.md
 
   - name: durability
@@ -349,24 +405,25 @@ groups:
     interval: 30s
     rules:
       # An application chooses the label `unit` of its own metrics, so its alerts need a unit that exists outside dev-test.
+      # These alerts aggregate first, which no series can make fail, so that one tenant cannot break another tenant's alerts.
       - record: platform:unit:may_page
         expr: group by (unit) (last_over_time(dujiang_control_unit_serving[1h]) unless on (unit) last_over_time(dujiang_control_unit_dev_test[1h]))
       - alert: MessageBacklogOld
-        expr: max by (unit) (dujiang_app_message_backlog_age_seconds > 60) and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60 and on (unit) platform:unit:may_page
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Messages from unit {{ $labels.unit }} to other units have been waiting for more than a minute"
           runbook_url: docs/runbooks/MessageBacklogOld.md
       - alert: RecordsSetAside
-        expr: max by (unit) (dujiang_app_records_set_aside > 0) and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_records_set_aside) > 0 and on (unit) platform:unit:may_page
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A background job of unit {{ $labels.unit }} skips records that it cannot process"
           runbook_url: docs/runbooks/RecordsSetAside.md
       - alert: BackgroundJobFailing
-        expr: max by (unit) (dujiang_app_job_failing == 1) and on (unit) platform:unit:may_page
+        expr: max by (unit) (dujiang_app_job_failing) > 0 and on (unit) platform:unit:may_page
         for: 15m
         labels: { severity: critical }
         annotations:

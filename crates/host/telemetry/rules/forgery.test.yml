@@ -218,3 +218,50 @@ tests:
       - expr: count(ALERTS{alertname="NoLeader", alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ labels: "{}", value: 1 }]
+
+  # The gateway on a1 fails 10% of the requests to each unit, and answers 20% slowly. Unit u is diluted by the host a2, and unit v by
+  # a standby collector in the name of a1. For unit w, the host a2 reports values that are not numbers, or too large.
+  - name: forged counters hide no burn of an error budget
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_slo_target_ratio{unit="u",objective="availability"}', values: "0.999x18" }
+      - { series: 'dujiang_slo_target_ratio{unit="v",objective="availability"}', values: "0.999x18" }
+      - { series: 'dujiang_slo_target_ratio{unit="w",objective="availability"}', values: "0.999x18" }
+      - { series: 'dujiang_slo_target_ratio{unit="w",objective="latency",le="0.5"}', values: "0.99x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="u",status="2xx"}', values: "0+540x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="u",status="5xx"}', values: "0+60x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a2",unit="u",status="2xx"}', values: "0+6000000x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="v",status="2xx"}', values: "0+540x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="v",status="5xx"}', values: "0+60x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="v",status="2xx",dujiang_collector="a2"}', values: "0+6000000x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="w",status="2xx"}', values: "0+540x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="w",status="5xx"}', values: "0+60x18" }
+      - { series: 'dujiang_gateway_request_duration_seconds_count{host="a1",unit="w"}', values: "0+600x18" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{host="a1",unit="w",le="0.5"}', values: "0+480x18" }
+      - { series: 'dujiang_gateway_requests_total{host="a2",unit="w",status="2xx"}', values: "0+1x9 10+1e300x8" }
+      - { series: 'dujiang_gateway_requests_total{host="a2",unit="w",status="5xx"}', values: "0 NaN NaN NaN -1e9 -2e9 -3e9" }
+      - { series: 'dujiang_gateway_request_duration_seconds_count{host="a2",unit="w"}', values: "0 0 0 NaN 0x14" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{host="a2",unit="w",le="0.5"}', values: "0+6000000x18" }
+    promql_expr_test:
+      - expr: count by (unit, objective, host, disputed) (ALERTS{alertname=~"ErrorBudget.*", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{unit="u", objective="availability", host="a1", disputed="true"}', value: 2 }
+          - { labels: '{unit="v", objective="availability", host="a1", disputed="true"}', value: 2 }
+          - { labels: '{unit="w", objective="availability"}', value: 2 }
+          - { labels: '{unit="w", objective="latency"}', value: 2 }
+      - expr: round(100 * sum_over_time(unit:slo_errors:rate2m{unit="w"}[14d]) / on (unit) group_left sum_over_time(unit:requests:rate2m[14d]))
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{unit="w", objective="availability"}', value: 10 }
+          - { labels: '{unit="w", objective="latency"}', value: 20 }
+
+  - name: one error at a quiet gateway is no burn
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_slo_target_ratio{unit="u",objective="availability"}', values: "0.999x5" }
+      - { series: 'dujiang_gateway_requests_total{host="a1",unit="u",status="2xx"}', values: "0+60000x5" }
+      - { series: 'dujiang_gateway_requests_total{host="a2",unit="u",status="2xx"}', values: "0+2x5" }
+      - { series: 'dujiang_gateway_requests_total{host="a2",unit="u",status="5xx"}', values: "0 0 1x3" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname=~"ErrorBudget.*"}', eval_time: 5m }

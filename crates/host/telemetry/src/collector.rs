@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::telemetry::MetricsSpec;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::engine::Backend;
 use crate::engines::Engines;
@@ -17,6 +18,7 @@ use crate::options::{Options, TelemetryError, external_client};
 use crate::server::{self, Activity, Servers};
 use crate::takeover::{Peers, Takeover};
 
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the collector until `shutdown`. If it is killed, its child processes keep running and the next
@@ -29,19 +31,22 @@ pub async fn run(
     let mut pipeline = LogPipeline::open(&options.data)?;
     let (external, configured) = watch::channel(None);
     let (activity, observed) = watch::channel(Activity::default());
+    let cache = options.data.join(RESOURCE_CACHE);
+    let (inventory, cached) = watch::channel(read_inventory(&cache));
     let takeover = Takeover::new(&options)?;
     let servers = Servers {
         local: engines.backends(),
         external: configured,
         activity: observed,
+        inventory: cached.clone(),
         logs: pipeline.logs().clone(),
     };
 
     let serving = server::listen(&options, &options.data, servers).await?;
     let relaying = gossip::relay(&options, engines.connector())?;
-    let cache = options.data.join(RESOURCE_CACHE);
     tokio::select! {
-        () = reconcile(&options, &cache, &mut engines, &mut pipeline, takeover, &external, &activity) => {}
+        () = refresh(&cache, &inventory) => {}
+        () = reconcile(&options, &cached, &mut engines, &mut pipeline, takeover, &external, &activity) => {}
         () = serving => {}
         () = relaying => {}
         () = shutdown => {}
@@ -51,9 +56,27 @@ pub async fn run(
     Ok(())
 }
 
+/// Keeps `inventory` equal to the agent's resource cache. This loop is separate from [`reconcile`], which may wait for a
+/// child process, so that a removed host loses its access without that delay.
+async fn refresh(cache: &Path, inventory: &watch::Sender<Option<Arc<Inventory>>>) {
+    loop {
+        sleep(REFRESH_INTERVAL).await;
+        inventory.send_replace(read_inventory(cache));
+    }
+}
+
+/// Reads the agent's resource cache. Logs a warning and returns `None` if the cache is unreadable.
+fn read_inventory(cache: &Path) -> Option<Arc<Inventory>> {
+    let inventory = Inventory::read(cache).inspect_err(|error| {
+        tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache");
+    });
+
+    inventory.ok().map(Arc::new)
+}
+
 async fn reconcile(
     options: &Options,
-    cache: &Path,
+    cached: &watch::Receiver<Option<Arc<Inventory>>>,
     engines: &mut Engines,
     pipeline: &mut LogPipeline,
     mut takeover: Takeover,
@@ -66,30 +89,26 @@ async fn reconcile(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        match Inventory::read(cache) {
-            Ok(inventory) => {
-                let configured = inventory
-                    .data_center(&options.dc)
-                    .and_then(|spec| spec.telemetry.metrics.clone());
-                if configured != metrics {
-                    external.send_replace(
-                        configured
-                            .as_ref()
-                            .and_then(|configured| external_backend(options, configured)),
-                    );
-                    metrics = configured;
-                }
-
-                pipeline.apply(options, &inventory);
-                if takeover.must_collect(options, &inventory).await {
-                    peers = takeover.peers(options, &inventory).await;
-                    engines.apply(options, &inventory, &peers).await;
-                } else {
-                    engines.stop().await;
-                }
+        let inventory = cached.borrow().clone();
+        if let Some(inventory) = inventory {
+            let configured = inventory
+                .data_center(&options.dc)
+                .and_then(|spec| spec.telemetry.metrics.clone());
+            if configured != metrics {
+                external.send_replace(
+                    configured
+                        .as_ref()
+                        .and_then(|configured| external_backend(options, configured)),
+                );
+                metrics = configured;
             }
-            Err(error) => {
-                tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache");
+
+            pipeline.apply(options, &inventory);
+            if takeover.must_collect(options, &inventory).await {
+                peers = takeover.peers(options, &inventory).await;
+                engines.apply(options, &inventory, &peers).await;
+            } else {
+                engines.stop().await;
             }
         }
 

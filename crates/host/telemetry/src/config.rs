@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use crate::inventory::Inventory;
 use crate::options::Addresses;
 use crate::ownership;
-use crate::remote_write::{SOURCE_LABEL, TRUSTED_JOBS, TRUSTED_METRICS};
 use crate::takeover::Peers;
+use crate::unverified::SOURCE_LABEL;
 
 const SCRAPE_INTERVAL: &str = "10s";
 /// The scrape interval for Prometheus' and Alertmanager's own metrics. It is longer than usual, because they expose
@@ -43,7 +43,7 @@ const EXTERNAL: &str = "-external-";
 /// A regular expression for the metrics that are kept when Prometheus scrapes Prometheus and Alertmanager themselves.
 /// All their other metrics are dropped.
 const PROMETHEUS_METRICS: &str = "up|process_.*|prometheus_remote_storage_(samples|samples_dropped|samples_failed|samples_pending|\
-    highest_timestamp_in_seconds|queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
+    queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
     wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total|\
     alertmanager_notifications_failed_total";
 /// Allowlist of etcd metrics: leadership, disk latency and failures.
@@ -112,7 +112,7 @@ pub(crate) fn prometheus(
 
         match inventory.scrape_jobs.get(&process) {
             Some(application) => {
-                ownership::label_application_job(&mut job, &process, &application.uid);
+                ownership::label_application_job(&mut job, &process, &application.uid, inventory);
             }
             None => ownership::label_platform_job(&mut job),
         }
@@ -152,27 +152,16 @@ pub(crate) fn prometheus(
             {"scheme": "https", "tls_config": tls(files.private), "static_configs": [{"targets": [local.alerts]}]}]},
         "storage": {"tsdb": {"out_of_order_time_window": OUT_OF_ORDER_WINDOW}},
         "scrape_configs": jobs,
-        "remote_write": remote_writes(dc, own, inventory, peers, files),
+        "remote_write": remote_writes(dc, inventory, peers, files),
     })
 }
 
-/// Prometheus' `remote_write` configuration on the host `own`: the other data centers' primary collectors, their active
+/// Prometheus' `remote_write` configuration: the other data centers' primary collectors, their active
 /// standby collectors, and any external server.
-fn remote_writes(
-    dc: &DcId,
-    own: Option<&Host>,
-    inventory: &Inventory,
-    peers: &Peers,
-    files: Files<'_>,
-) -> Vec<Value> {
-    let untrusted = own.filter(|host| !inventory.is_trusted(host));
+fn remote_writes(dc: &DcId, inventory: &Inventory, peers: &Peers, files: Files<'_>) -> Vec<Value> {
     let to_peer = |name: &str, address: SocketAddr| {
         let url = format!("https://{address}/api/v1/write");
-        let mut config = remote_write(dc, name, &url, &tls(files.identity));
-        if let Some(host) = untrusted {
-            restrict_remote_write(&mut config, host);
-        }
-        config
+        remote_write(dc, name, &url, &tls(files.identity))
     };
     let others = inventory.others(dc).into_iter();
     let mut remote_writes: Vec<Value> = others
@@ -231,18 +220,6 @@ fn unobserved_control_servers(inventory: &Inventory, peers: &Peers) -> Vec<Value
         .filter(|host| host.control && peers.without_primary.contains(&host.dc))
         .map(|host| json!({"targets": [host.control_address()], "labels": {"dc": host.dc, "process": "control"}}))
         .collect()
-}
-
-/// Makes the untrusted collector on `host` send only what the other collectors accept from an untrusted collector.
-fn restrict_remote_write(config: &mut Value, host: &Host) {
-    let metrics = format!("({}).*", TRUSTED_METRICS.join("|"));
-    if let Some(rules) = config["write_relabel_configs"].as_array_mut() {
-        rules.extend([
-            json!({"source_labels": ["job"], "regex": TRUSTED_JOBS.join("|"), "action": "drop"}),
-            json!({"source_labels": ["__name__"], "regex": metrics, "action": "drop"}),
-            json!({"target_label": SOURCE_LABEL, "replacement": host.name()}),
-        ]);
-    }
 }
 
 /// Configuration of the long-term Prometheus, which downsamples by federating at `interval`.
@@ -490,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn untrusted_collector_names_itself_and_scrapes_an_unobserved_control_server() {
+    fn scrapes_an_unobserved_control_server() {
         let files = Files {
             identity: Path::new("/i/telemetry.pem"),
             private: Path::new("/o/private.pem"),
@@ -513,11 +490,6 @@ mod tests {
         assert_eq!(
             generated["scrape_configs"][1]["static_configs"][1],
             json!({"targets": ["127.0.11.1:7000"], "labels": {"dc": "a", "process": "control"}})
-        );
-        let rules = generated["remote_write"][0]["write_relabel_configs"].as_array();
-        assert_eq!(
-            rules.unwrap().last(),
-            Some(&json!({"target_label": SOURCE_LABEL, "replacement": "b"}))
         );
     }
 

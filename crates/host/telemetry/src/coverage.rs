@@ -15,6 +15,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
+use dujiang_access::query_window::QueryWindow;
 use dujiang_api::telemetry::INCOMPLETE_HEADER;
 use dujiang_service::http::problem_response;
 use dujiang_types::{Code, Problem};
@@ -23,7 +24,8 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::engine::Backend;
-use crate::remote_write::SOURCE_LABEL;
+use crate::engines::Backends;
+use crate::unverified::{SOURCE_LABEL, UNVERIFIED_METRIC};
 
 /// A PromQL query for the data centers from which a sample has arrived within the last 25 seconds. The age is the same
 /// as in the rule `platform:data_center:scraped`.
@@ -40,6 +42,13 @@ const WARM_UP: SignedDuration = SignedDuration::from_secs(90);
 /// How long after its start another Prometheus may know more alerts. A restart resets the timer of every rule whose `for`
 /// is shorter than this, which is Prometheus' `--rules.alert.for-grace-period`.
 const ALERTS_WARM_UP: SignedDuration = SignedDuration::from_mins(10);
+/// The recording rule that keeps each mark of an unverified sample visible for long enough to reach the long-term
+/// Prometheus, which copies only one sample per five minutes.
+const RECENTLY_UNVERIFIED_METRIC: &str = "platform:collector:recently_unverified";
+/// A PromQL selector for the alerts about collectors that cannot evaluate a rule.
+const RULES_FAILING: &str = r#"ALERTS{alertname="RuleEvaluationFailing"}"#;
+/// How many seconds in the future a stored sample can be, rounded up.
+const AHEAD_S: f64 = 3_600.0;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest response to which warnings are added: more than the samples that one query may load.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
@@ -52,6 +61,46 @@ pub(crate) enum Subject {
     Alerts,
 }
 
+/// The Prometheus that answers a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Store {
+    /// The Prometheus that scrapes, and evaluates the rules.
+    Recent,
+    /// The Prometheus with the downsampled history.
+    LongTerm,
+}
+
+impl Store {
+    /// The store's server among the collector's child processes.
+    pub(crate) fn backend(self, local: &Backends) -> &Backend {
+        match self {
+            Self::Recent => &local.metrics,
+            Self::LongTerm => &local.long_term,
+        }
+    }
+
+    /// Queries the reasons to doubt the samples in `window`: the marks of unverified samples, and the alerts about rules
+    /// that have failed.
+    async fn doubts(self, local: &Backends, window: QueryWindow) -> Option<Value> {
+        // A mark precedes its sample by up to a minute. Recording rules read a host's samples for two minutes, and the
+        // lookback delta prolongs their results. In the long-term store, the copy of a mark can also follow the sample.
+        let (metric, before_s, after_s) = match self {
+            Self::Recent => (UNVERIFIED_METRIC, 300.0, 0.0),
+            Self::LongTerm => (RECENTLY_UNVERIFIED_METRIC, 1_800.0, 600.0),
+        };
+
+        let now_s = Timestamp::now().as_duration().as_secs_f64();
+        let latest_s = window.latest_s.clamp(0.0, now_s + AHEAD_S) + after_s;
+        let range_s = latest_s - window.earliest_s.clamp(0.0, latest_s) + before_s;
+        let query = [metric, RULES_FAILING]
+            .map(|selector| format!("last_over_time({selector}[{range_s:.0}s])"))
+            .join(" or ");
+
+        let parameters = [("query", query.as_str()), ("time", &latest_s.to_string())];
+        get(self.backend(local), "query", &parameters).await
+    }
+}
+
 /// How long the local Prometheus has been running, and from which data centers it has recent samples. Both decide
 /// whether a response may be incomplete.
 #[derive(Debug)]
@@ -61,32 +110,34 @@ pub(crate) struct Observation {
     fresh: BTreeSet<String>,
     /// The data centers whose samples have arrived for long enough to include every target.
     steady: BTreeSet<String>,
-    /// The data center and the host of each untrusted collector with a sample from the last five minutes.
+    /// The data center and the host of each untrusted collector with a sample that the request can read.
     untrusted: BTreeSet<(String, String)>,
+    /// The data centers whose collector could not evaluate a rule in the period that the request can read.
+    rules_failed: BTreeSet<String>,
 }
 
 impl Observation {
     /// Asks the local Prometheus how long it has been running, and from which data centers it has recent samples.
-    /// Returns `None` if Prometheus does not respond properly in time.
-    pub(crate) async fn read(prometheus: &Backend) -> Option<Self> {
-        // An instant selector would miss a sample that a staleness marker follows, although `rate` reads that sample.
-        let sources = format!(
-            r#"group by (dc, {SOURCE_LABEL}) (last_over_time({{{SOURCE_LABEL}!=""}}[5m]))"#
-        );
-        let sources = [("query", sources.as_str())];
-        let (runtime, fresh, steady, untrusted) = tokio::join!(
+    /// Also asks `store` for unverified samples within the request's `window`.
+    /// Returns `None` if either Prometheus does not respond properly in time.
+    pub(crate) async fn read(local: &Backends, store: Store, window: QueryWindow) -> Option<Self> {
+        let prometheus = &local.metrics;
+        let (runtime, fresh, steady, doubts) = tokio::join!(
             get(prometheus, "status/runtimeinfo", &[]),
             get(prometheus, "query", &[("query", FRESH)]),
             get(prometheus, "query", &[("query", STEADY)]),
-            get(prometheus, "query", &sources)
+            store.doubts(local, window)
         );
 
+        let doubts = doubts?;
+        let rules_failed = label_pairs(&doubts, "alertname")?;
         let started_at: Timestamp = runtime?["data"]["startTime"].as_str()?.parse().ok()?;
         Some(Self {
             uptime: Timestamp::now().duration_since(started_at),
             fresh: data_centers(&fresh?)?,
             steady: data_centers(&steady?)?,
-            untrusted: untrusted_sources(&untrusted?)?,
+            untrusted: label_pairs(&doubts, SOURCE_LABEL)?,
+            rules_failed: rules_failed.into_iter().map(|(dc, _)| dc).collect(),
         })
     }
 }
@@ -133,16 +184,16 @@ fn data_centers(response: &Value) -> Option<BTreeSet<String>> {
     Some(names.map(str::to_owned).collect())
 }
 
-/// The values of the labels `dc` and [`SOURCE_LABEL`] in Prometheus' response to an instant query. `None` if the query
-/// has failed.
-fn untrusted_sources(response: &Value) -> Option<BTreeSet<(String, String)>> {
-    let source = |series: &Value| {
+/// The values of the labels `dc` and `other`, for each series with both labels in Prometheus' response to an instant
+/// query. `None` if the query has failed.
+fn label_pairs(response: &Value, other: &str) -> Option<BTreeSet<(String, String)>> {
+    let pair = |series: &Value| {
         let label = |name: &str| Some(series["metric"][name].as_str()?.to_owned());
-        label("dc").zip(label(SOURCE_LABEL))
+        label("dc").zip(label(other))
     };
 
     let series = response["data"]["result"].as_array()?;
-    Some(series.iter().filter_map(source).collect())
+    Some(series.iter().filter_map(pair).collect())
 }
 
 /// The ways in which a response about metrics or alerts may be incomplete, as warnings for the client: for example,
@@ -170,6 +221,7 @@ impl Coverage {
             fresh,
             steady,
             untrusted,
+            rules_failed,
         }) = observation
         else {
             let warning = format!(
@@ -208,7 +260,13 @@ impl Coverage {
 
         for (dc, host) in untrusted {
             warnings.push(format!(
-                "the metrics of {dc} come from {host}, which is not a control host, and cannot be verified; compare them with `dujiang status`"
+                "this answer may include metrics of {dc} from {host}, which is not a control host; these metrics cannot be verified, so compare them with `dujiang status`"
+            ));
+        }
+
+        if rules_failed.contains(own) {
+            warnings.push(format!(
+                "the collector in {own} could not evaluate some rules, so alerts and error budgets may be missing from this answer; see the runbook RuleEvaluationFailing"
             ));
         }
 
@@ -284,6 +342,7 @@ mod tests {
             fresh: names(fresh),
             steady: names(fresh),
             untrusted: BTreeSet::new(),
+            rules_failed: BTreeSet::new(),
         };
         Coverage::of(Some(&observation), "a", &["b"], subject)
     }
@@ -326,6 +385,7 @@ mod tests {
                 fresh: names(&["a", "b"]),
                 steady: names(&[steady]),
                 untrusted: BTreeSet::new(),
+                rules_failed: BTreeSet::new(),
             };
             let found = Coverage::of(Some(&observation), "a", &["b"], Subject::Metrics);
 
@@ -336,17 +396,19 @@ mod tests {
     }
 
     #[test]
-    fn names_the_untrusted_source_of_samples() {
+    fn warns_of_unverified_samples_and_of_its_own_failed_rules() {
         let observation = Observation {
             uptime: SignedDuration::from_hours(1),
             fresh: names(&["a", "b"]),
             steady: names(&["a", "b"]),
             untrusted: BTreeSet::from([("b".to_owned(), "b2".to_owned())]),
+            rules_failed: names(&["a", "b"]),
         };
         let found = Coverage::of(Some(&observation), "a", &["b"], Subject::Metrics);
 
-        assert_eq!(found.warnings.len(), 1, "{found:?}");
-        assert!(found.warnings[0].contains("come from b2"), "{found:?}");
+        assert_eq!(found.warnings.len(), 2, "{found:?}");
+        assert!(found.warnings[0].contains("of b from b2"), "{found:?}");
+        assert!(found.warnings[1].contains("in a could not"), "{found:?}");
     }
 
     #[test]

@@ -76,13 +76,6 @@ impl Inventory {
         primary.into_iter().chain(standby).collect()
     }
 
-    /// Whether `host` is the primary or standby collector of `dc`. Any other host only ships logs and exports its own metrics.
-    pub(crate) fn is_collector(&self, dc: &DcId, host: &HostId) -> bool {
-        self.collectors(dc)
-            .iter()
-            .any(|collector| collector.name() == host.as_str())
-    }
-
     /// The primary or standby collector that has the telemetry identity `name`. `None` for any other identity.
     pub(crate) fn collector_named(&self, name: &SpiffeId) -> Option<&Host> {
         if name.role() != Role::Telemetry {

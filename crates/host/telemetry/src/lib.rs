@@ -22,8 +22,10 @@ mod server;
 mod slo;
 mod takeover;
 mod traffic;
+mod unverified;
 mod wal;
 mod webhook;
+mod write_request;
 
 pub use collector::run;
 pub use options::{LONG_TERM_INTERVAL, Options, TelemetryError};

@@ -1,8 +1,11 @@
 //! Labels every scraped series with its owner, by which the API server filters a tenant's queries.
 
+use dujiang_api::Resource;
 use dujiang_api::telemetry::{OWNER_LABEL, PLATFORM_PROCESSES, RESOURCE_LABELS};
-use dujiang_types::scope::sibling_id;
+use dujiang_types::scope::{name_of, sibling_id};
 use serde_json::{Value, json};
+
+use crate::inventory::Inventory;
 
 /// A regular expression for the metric names that are dropped from an application's scrape. With these names, an
 /// application could falsify the charts, objectives and alerts of others.
@@ -17,18 +20,26 @@ const FOREIGN_LABEL: &str = "__tmp_foreign";
 /// whatever labels it was scraped with.
 ///
 /// The platform's alerts read the metrics `dujiang_app_*` by their label `unit`. A tenant's application may therefore
-/// report these metrics only for the units of its own environment.
-pub(crate) fn label_application_job(job: &mut Value, id: &str, uid: &str) {
+/// report these metrics only for the existing units of its own environment. A freely chosen value could have the same
+/// hash as another tenant's unit, and Prometheus would then merge the two alerts.
+pub(crate) fn label_application_job(job: &mut Value, id: &str, uid: &str, inventory: &Inventory) {
+    // An id contains no character that is special in a regular expression.
+    let units = inventory.units.iter().map(Resource::id);
+    let own_units: Vec<&str> = units
+        .filter(|unit| *unit == sibling_id(id, name_of(unit)))
+        .collect();
+
     // Without `honor_labels`, a target's label takes precedence over a scraped one.
     for group in job["static_configs"].as_array_mut().into_iter().flatten() {
         group["labels"][OWNER_LABEL] = uid.into();
     }
 
     // Prometheus' regular expressions have no negation, so one rule marks all series and the next clears the mark.
+    // Without the flag `s`, a line break in the label would avoid the mark.
     job["metric_relabel_configs"] = json!([
         {"source_labels": ["__name__"], "regex": PLATFORM_METRICS, "action": "drop"},
-        {"source_labels": ["__name__", "unit"], "regex": "dujiang_app_.*;.+", "target_label": FOREIGN_LABEL, "replacement": "1"},
-        {"source_labels": ["unit"], "regex": sibling_id(id, ".+"), "target_label": FOREIGN_LABEL, "replacement": ""},
+        {"source_labels": ["__name__", "unit"], "regex": "(?s)dujiang_app_.*;.+", "target_label": FOREIGN_LABEL, "replacement": "1"},
+        {"source_labels": ["unit"], "regex": own_units.join("|"), "target_label": FOREIGN_LABEL, "replacement": ""},
         {"source_labels": [FOREIGN_LABEL], "regex": "1", "action": "drop"},
     ]);
 }

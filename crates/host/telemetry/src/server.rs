@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
+use dujiang_access::query_window::QueryWindow;
 use dujiang_logs::{Logs, Sender};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
@@ -22,14 +23,13 @@ use dujiang_service::metrics::{self, MetricFamily};
 use dujiang_types::error::chain;
 use dujiang_types::{Code, DcId, HostId, Problem};
 use jiff::Timestamp;
-use reqwest::Url;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::coverage::{Coverage, Observation, Subject, append_warnings, log_warnings};
+use crate::coverage::{Coverage, Observation, Store, Subject, append_warnings, log_warnings};
 use crate::engine::Backend;
 use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
-use crate::inventory::{Inventory, RESOURCE_CACHE};
+use crate::inventory::Inventory;
 use crate::options::{Options, TelemetryError};
 use crate::processes::Processes;
 use crate::takeover::{COLLECTING_PATH, NOTIFYING_PATH};
@@ -53,6 +53,8 @@ const WRITE: &str = "/api/v1/write";
 /// The URL-encoded Alertmanager filter `severity!="heartbeat"`. The collector adds it to a query for alerts, so that
 /// the result omits heartbeat alerts.
 const NO_HEARTBEAT: &str = "filter=severity%21%3D%22heartbeat%22";
+/// The media type of a query in the body of a request.
+const FORM: &str = "application/x-www-form-urlencoded";
 /// Seconds of a day.
 const DAY: f64 = 24.0 * 60.0 * 60.0;
 /// Allowlist of read-only Prometheus endpoints that do not reveal its configuration.
@@ -84,6 +86,9 @@ pub(crate) struct Servers {
     /// The external metrics server that is asked before the local Prometheus. `None` if no usable server is configured.
     pub(crate) external: watch::Receiver<Option<Backend>>,
     pub(crate) activity: watch::Receiver<Activity>,
+    /// The hosts, applications and alert receivers, from the agent's resource cache of at most a second ago. `None` while
+    /// the cache is unreadable.
+    pub(crate) inventory: watch::Receiver<Option<Arc<Inventory>>>,
     pub(crate) logs: Logs,
 }
 
@@ -105,9 +110,12 @@ struct App {
     options: Arc<Options>,
     servers: Servers,
     processes: Processes,
-    /// The path of the agent's resource cache, from which the collector reads the hosts, applications and alert
-    /// receivers.
-    cache: PathBuf,
+}
+
+impl App {
+    fn inventory(&self) -> Option<Arc<Inventory>> {
+        self.servers.inventory.borrow().clone()
+    }
 }
 
 /// Binds the listener and returns the server future. `dir` is the data center's directory.
@@ -129,14 +137,12 @@ pub(crate) async fn listen(
         .join("run")
         .join(format!("agent-{}.json", options.dc));
     let processes = Processes::new(dir.join("run"), agent);
-    let cache = dir.join(RESOURCE_CACHE);
     let app = App {
         dc: options.dc.clone(),
         host: options.host(),
         options: Arc::new(options.clone()),
         servers,
         processes,
-        cache,
     };
 
     Ok(Server::new(router(app), LIMITS).serve(
@@ -214,8 +220,7 @@ async fn relay(
         return StatusCode::FORBIDDEN;
     }
 
-    // The reconcile loop logs read errors.
-    let Ok(inventory) = Inventory::read(&app.cache) else {
+    let Some(inventory) = app.inventory() else {
         return StatusCode::SERVICE_UNAVAILABLE;
     };
     let data_center = inventory.data_center(&app.dc);
@@ -244,10 +249,10 @@ async fn scrape(State(app): State<App>) -> Response {
         metrics.extend(app.processes.collect());
         metrics.extend(logs::collect(&app.servers.logs));
 
-        // The reconcile loop logs read errors.
-        let inventory = Inventory::read(&app.cache)
-            .ok()
-            .filter(|inventory| inventory.is_collector(&app.dc, &app.host));
+        let name = app.options.identity.name();
+        let inventory = app
+            .inventory()
+            .filter(|inventory| inventory.collector_named(name).is_some());
         metrics.extend(inventory.map(|inventory| slo::collect(&inventory)));
         metrics
     });
@@ -290,8 +295,12 @@ fn is_readable(endpoint: &str) -> bool {
 }
 
 async fn read(State(app): State<App>, request: Request) -> Response {
-    let endpoint = request.uri().path().trim_start_matches("/api/v1/");
-    if !is_readable(endpoint) {
+    let endpoint = request
+        .uri()
+        .path()
+        .trim_start_matches("/api/v1/")
+        .to_owned();
+    if !is_readable(&endpoint) {
         return problem_response(&Problem::new(
             Code::RouteUnknown,
             format!("the endpoint {endpoint} is not exposed"),
@@ -307,24 +316,34 @@ async fn read(State(app): State<App>, request: Request) -> Response {
         Err(rejection) => return rejection,
     };
 
+    // Prometheus also reads multipart forms, whose parameters neither this collector nor the control server would check.
+    let content_type = parts.headers.get(header::CONTENT_TYPE);
+    if !body.is_empty()
+        && !content_type.is_some_and(|value| value.as_bytes().starts_with(FORM.as_bytes()))
+    {
+        return problem_response(&Problem::new(
+            Code::RequestInvalid,
+            format!("send the parameters as {FORM}"),
+        ));
+    }
+
     // Rules are always evaluated locally.
-    let is_local = ["rules", "alerts"].contains(&parts.uri.path().trim_start_matches("/api/v1/"));
-    let Servers {
-        local, external, ..
-    } = app.servers.clone();
+    let is_local = ["rules", "alerts"].contains(&endpoint.as_str());
     let external = if is_local {
         None
     } else {
-        external.borrow().clone()
+        app.servers.external.borrow().clone()
     };
-    let start = start_time(parts.uri.query().unwrap_or_default())
-        .or_else(|| start_time(std::str::from_utf8(&body).ok()?));
-    let is_long_term = start.is_some_and(|start| start < now() - f64::from(RETENTION_DAYS) * DAY);
 
-    let local = if is_long_term {
-        local.long_term
+    let parameters: Vec<_> = [parts.uri.query().unwrap_or_default().as_bytes(), &body]
+        .into_iter()
+        .flat_map(|form| form_urlencoded::parse(form).into_owned())
+        .collect();
+    let window = QueryWindow::of(&endpoint, &parameters, now());
+    let store = if window.start_s < now() - f64::from(RETENTION_DAYS) * DAY {
+        Store::LongTerm
     } else {
-        local.metrics
+        Store::Recent
     };
 
     let subject = if is_local {
@@ -332,41 +351,25 @@ async fn read(State(app): State<App>, request: Request) -> Response {
     } else {
         Subject::Metrics
     };
-    let mut coverage = coverage(&app, subject).await;
+    let mut coverage = coverage(&app, subject, store, window).await;
     // Another collector may not be configured to query the external server.
     coverage.is_incomplete &= external.is_none();
 
+    let local = store.backend(&app.servers.local).clone();
     let servers = external.into_iter().chain([local]).collect();
     let response = proxy_with_fallback(servers, parts, body).await;
     coverage.annotate(response).await
 }
 
-/// Checks which data centers' metrics this collector has now.
-async fn coverage(app: &App, subject: Subject) -> Coverage {
-    let observation = Observation::read(&app.servers.local.metrics).await;
+/// Checks which data centers' metrics this collector has now, and whether `store` has unverified samples in `window`.
+async fn coverage(app: &App, subject: Subject, store: Store, window: QueryWindow) -> Coverage {
+    let observation = Observation::read(&app.servers.local, store, window).await;
 
-    // The reconcile loop logs read errors.
-    let Ok(inventory) = Inventory::read(&app.cache) else {
+    let Some(inventory) = app.inventory() else {
         return Coverage::of(None, app.dc.as_str(), &[], subject);
     };
     let others: Vec<&str> = inventory.others(&app.dc).into_keys().collect();
     Coverage::of(observation.as_ref(), app.dc.as_str(), &others, subject)
-}
-
-/// The `start` or `time` parameter of a Prometheus query in Unix seconds, which decides whether the long-term store
-/// must answer. `None` if the parameter is missing or invalid.
-fn start_time(parameters: &str) -> Option<f64> {
-    let url = Url::parse(&format!("https://x/?{parameters}")).ok()?;
-    let time = url
-        .query_pairs()
-        .find(|(name, _)| name == "start" || name == "time")
-        .map(|(_, time)| time)?;
-    let rfc3339 = || {
-        time.parse::<Timestamp>()
-            .map(|time| time.as_duration().as_secs_f64())
-    };
-
-    time.parse().or_else(|_| rfc3339()).ok()
 }
 
 fn now() -> f64 {
@@ -397,7 +400,8 @@ async fn alerts(State(app): State<App>, mut request: Request) -> Response {
         }
     }
 
-    let coverage = coverage(&app, Subject::Alerts).await;
+    let present = QueryWindow::at(now());
+    let coverage = coverage(&app, Subject::Alerts, Store::Recent, present).await;
     let response = proxy(app.servers.local.alerts, request).await;
     coverage.annotate(response).await
 }
@@ -431,8 +435,7 @@ async fn annotate_logs(State(app): State<App>, request: Request, next: Next) -> 
         return next.run(request).await;
     }
 
-    // The reconcile loop logs read errors.
-    let inventory = Inventory::read(&app.cache).ok();
+    let inventory = app.inventory();
     let mut expected = vec![app.dc.as_str()];
     if let Some(inventory) = &inventory {
         expected.extend(inventory.others(&app.dc).into_keys());
@@ -458,9 +461,9 @@ async fn authorize_logs(
 ) -> Response {
     if let Some(dc) = peer.name.dc() {
         let host = peer.name.host().cloned().unwrap_or_else(|| dc.into());
-        // The reconcile loop logs read errors.
-        let is_trusted = !request.method().is_safe()
-            && Inventory::read(&app.cache).is_ok_and(|inventory| inventory.trusts_host(&host));
+        let is_trusted = app
+            .inventory()
+            .is_some_and(|inventory| inventory.trusts_host(&host));
 
         let sender = Sender {
             host,
@@ -492,8 +495,8 @@ async fn write(
     Extension(peer): Extension<Peer>,
     request: Request,
 ) -> Response {
-    // The reconcile loop logs read errors. The sender retries after a 5xx status.
-    let Ok(inventory) = Inventory::read(&app.cache) else {
+    // The sender retries after a 5xx status.
+    let Some(inventory) = app.inventory() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let sender = inventory.collector_named(&peer.name);
@@ -523,11 +526,10 @@ async fn write(
         Ok(request) => request,
         Err(rejection) => return rejection,
     };
-    if let Err(error) = remote_write::check(&body, sender, &inventory, Timestamp::now()) {
-        return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
+    match remote_write::admit(body, sender, &inventory, Timestamp::now()) {
+        Ok(body) => proxy_with_fallback(vec![app.servers.local.metrics], parts, body).await,
+        Err(error) => problem_response(&Problem::new(Code::RequestInvalid, error.to_string())),
     }
-
-    proxy_with_fallback(vec![app.servers.local.metrics], parts, body).await
 }
 
 async fn proxy(server: Backend, request: Request) -> Response {
@@ -613,19 +615,5 @@ mod tests {
         ] {
             assert!(!is_readable(endpoint), "{endpoint}");
         }
-    }
-
-    #[test]
-    fn parses_start_time() {
-        assert_eq!(
-            start_time("query=up&start=1766000000.5&end=1766003600"),
-            Some(1_766_000_000.5)
-        );
-        assert_eq!(
-            start_time("query=up&time=2026-01-01T00%3A00%3A00Z"),
-            Some(1_767_225_600.0)
-        );
-        assert_eq!(start_time("query=up"), None);
-        assert_eq!(start_time("start=yesterday"), None);
     }
 }

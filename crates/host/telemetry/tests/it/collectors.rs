@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use dujiang_pki::Connector;
+use jiff::{SignedDuration, Timestamp};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -536,6 +537,104 @@ async fn limits_alertmanager_cluster_to_current_collectors() {
     tokio::join!(a.stop(), b.stop());
 }
 
+/// A part of the warning about samples from the collector `b`, while `a` is the only control host.
+const UNVERIFIED: &str = "metrics of b from b, which is not a control host";
+
+/// A remote write request with one sample of `forged{dc="b"}`, and a staleness marker one millisecond later.
+fn forged_request(time: Timestamp) -> Vec<u8> {
+    const STALE_NAN: u64 = 0x7FF0_0000_0000_0002;
+
+    let field = |key: u8, content: &[u8]| {
+        let length = u8::try_from(content.len()).unwrap();
+        [&[key, length], content].concat()
+    };
+    let label = |name: &[u8], value: &[u8]| {
+        let content = [field(0x0A, name), field(0x12, value)].concat();
+        field(0x0A, &content)
+    };
+    let sample = |bits: u64, time_ms: i64| {
+        // Times of this century take six bytes as a varint.
+        let mut varint =
+            [0, 7, 14, 21, 28, 35].map(|shift| (time_ms >> shift).to_le_bytes()[0] | 0x80);
+        varint[5] &= 0x7F;
+        field(
+            0x12,
+            &[&[0x09][..], &bits.to_le_bytes(), &[0x10], &varint].concat(),
+        )
+    };
+
+    let series = [
+        label(b"__name__", b"forged"),
+        label(b"dc", b"b"),
+        sample(1.0_f64.to_bits(), time.as_millisecond()),
+        sample(STALE_NAN, time.as_millisecond() + 1),
+    ];
+    let request = field(0x0A, &series.concat());
+    snap::raw::Encoder::new().compress_vec(&request).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: waits for a scrape"]
+async fn warns_of_unverified_samples_in_the_period_of_a_query() {
+    let fixture = Fixture::new().await;
+    fixture.edit_hosts(0, |hosts| hosts[0]["spec"]["control"] = json!(true));
+    let trusted = fixture.start(0);
+    fixture.wait_for_series(0, "up").await;
+
+    let api = format!("https://{}/api/v1", fixture.address(0));
+    let two_hours_ago = Timestamp::now() - SignedDuration::from_hours(2);
+    let write = fixture
+        .client("dc/b/telemetry")
+        .post(format!("{api}/write"));
+    let response = write.body(forged_request(two_hours_ago)).send().await;
+    assert_eq!(response.unwrap().status(), StatusCode::NO_CONTENT);
+
+    let stored = r#"count_over_time(forged{dujiang_collector="b"}[3h])"#;
+    assert_eq!(fixture.query(0, stored).await.len(), 1);
+
+    let then = two_hours_ago.as_second();
+    let later = then + 3_600;
+    let range = format!("start={}&end={}&step=60", then - 900, then + 900);
+    for (request, is_warned) in [
+        // The sample has only just arrived.
+        ("query?query=up".to_owned(), true),
+        (format!("query?query=sum(forged)&time={then}"), true),
+        (format!("query_range?query=sum(forged)&{range}"), true),
+        (format!("query?query=sum(forged)&time={later}"), false),
+        (format!("query?query=rate(forged[30m])&time={later}"), false),
+        (format!("query?query=rate(forged[2h])&time={later}"), true),
+        (format!("query?query=forged offset 1h&time={later}"), true),
+        (format!("query?query=forged @ {then}&time={later}"), true),
+    ] {
+        // A collector that is too slow to check says so, and is asked again.
+        let warnings = async || {
+            let response = fixture
+                .client("control")
+                .get(format!("{api}/{request}"))
+                .send()
+                .await
+                .ok()?;
+            let warnings = response.json::<Value>().await.ok()?["warnings"].to_string();
+            (!warnings.contains("cannot check")).then_some(warnings)
+        };
+        let warnings = fixture.wait_for("a checked answer", warnings).await;
+        assert_eq!(
+            warnings.contains(UNVERIFIED),
+            is_warned,
+            "{request}: {warnings}"
+        );
+    }
+
+    let multipart = fixture
+        .client("control")
+        .post(format!("{api}/query?query=up"));
+    let multipart = multipart.header("content-type", "multipart/form-data; boundary=b");
+    let response = multipart.body("--b--").send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+
+    trusted.stop().await;
+}
+
 /// The host `a` is the only control host. `a2` is the standby collector of its data center, and is not started.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: waits for several scrape intervals"]
@@ -573,9 +672,7 @@ async fn limits_collectors_outside_control_hosts() {
         let response = fixture.client("control").get(url).send().await.ok()?;
         let warnings = response.headers().get_all("warning");
         let mut texts = warnings.iter().filter_map(|value| value.to_str().ok());
-        texts
-            .any(|text| text.contains("the metrics of b come from b, which is not a control host"))
-            .then_some(())
+        texts.any(|text| text.contains(UNVERIFIED)).then_some(())
     };
     fixture.wait_for("the warning", warning).await;
     fixture

@@ -17,7 +17,8 @@ use crate::table::{Cell, Table, Tone};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 An application's `slo` sets its availability and latency targets.
-Both are evaluated per unit over the last 14 days.
+Both are evaluated per unit over the last 14 days, as a sum over all gateways.
+Each host counts its own requests, and wrong counts can dilute the sum. WORST GATEWAY shows the host with the lowest result.
 
 Examples:
   dujiang slo
@@ -46,22 +47,46 @@ struct SloStatus {
     /// The fraction of the error budget, the bad requests that the target allows, that is still unused. Negative when
     /// the budget is overspent, and `None` without traffic.
     budget_remaining: Option<f64>,
+    /// The gateway with the lowest result, and the same among the samples of each collector outside the control hosts.
+    /// Empty without traffic. No host can improve or displace a result that another source has reported.
+    worst_gateways: Vec<GatewayResult>,
+}
+
+/// The fraction of a unit's requests that met an objective at the gateway of one host.
+#[derive(Debug, Serialize, PartialEq)]
+struct GatewayResult {
+    host: String,
+    actual: f64,
+    /// False if a collector outside the control hosts has supplied the samples.
+    is_verified: bool,
 }
 
 /// Prints each unit's service level objectives, with the measured values and the remaining error budget.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
-    let over = |rate: &str| format!("sum_over_time({rate}:rate2m[{SLO_WINDOW_DAYS}d])");
-    let error_ratio = format!(
-        "{} / on (unit) group_left {}",
-        over("unit:slo_errors"),
-        over("unit:requests")
+    let error_ratio = |prefix: &str| {
+        let sum = |rate: &str| format!("sum_over_time({prefix}{rate}:rate2m[{SLO_WINDOW_DAYS}d])");
+        let errors = sum("slo_errors");
+        let requests = sum("requests");
+        format!("{errors} / ignoring (objective) group_left {requests}")
+    };
+    let total = error_ratio("unit:");
+    // The comparison drops the NaN of a gateway without requests.
+    let worst = format!(
+        "topk by (unit, objective, dujiang_collector) (1, clamp_max({} >= 0, 1))",
+        error_ratio("unit:gateway_")
     );
     let target = "max by (unit, application, objective, le) (dujiang_slo_target_ratio)";
-    let queries =
-        async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
-    let (target, error_ratio) = context.block_on(queries)?;
-    let mut statuses = evaluate(target, &error_ratio);
+
+    let queries = async {
+        tokio::try_join!(
+            instant(&client, target),
+            instant(&client, &total),
+            instant(&client, &worst)
+        )
+    };
+    let (target, total, worst) = context.block_on(queries)?;
+    let mut statuses = evaluate(target, &total, &worst);
 
     // Metrics are labeled with ids, and cover every scope that the user may read.
     let units = context.call(client.resources::<UnitSpec>().list(None))?;
@@ -79,13 +104,33 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<SloStatus> {
+/// Joins each target with the error ratios of its unit and objective: of all gateways, and of the worst gateways.
+fn evaluate(
+    target: Vec<(Labels, f64)>,
+    error_ratio: &[(Labels, f64)],
+    worst: &[(Labels, f64)],
+) -> Vec<SloStatus> {
     let of = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
     let key = |labels: &Labels| (of(labels, "unit"), of(labels, "objective"));
     let error_ratio: BTreeMap<_, f64> = error_ratio
         .iter()
         .map(|(labels, ratio)| (key(labels), *ratio))
         .collect();
+    let worst_gateways = |target: &Labels| {
+        let matching = worst
+            .iter()
+            .filter(|(labels, _)| key(labels) == key(target));
+        let mut results: Vec<_> = matching
+            .map(|(labels, ratio)| GatewayResult {
+                host: of(labels, "host"),
+                actual: 1.0 - ratio,
+                is_verified: !labels.contains_key("dujiang_collector"),
+            })
+            .collect();
+        results.sort_by(|left, right| left.actual.total_cmp(&right.actual));
+        results
+    };
+
     let mut statuses: Vec<SloStatus> = target
         .into_iter()
         .map(|(labels, target)| {
@@ -102,6 +147,7 @@ fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<Sl
                 target,
                 actual: error_ratio.map(|error_ratio| 1.0 - error_ratio),
                 budget_remaining: error_ratio.map(|error_ratio| 1.0 - error_ratio / (1.0 - target)),
+                worst_gateways: worst_gateways(&labels),
             }
         })
         .collect();
@@ -122,6 +168,7 @@ fn render(statuses: &[SloStatus]) -> String {
         "APPLICATION",
         "TARGET",
         "ACTUAL",
+        "WORST GATEWAY",
         "ERROR BUDGET LEFT",
     ]);
 
@@ -146,11 +193,36 @@ fn render(statuses: &[SloStatus]) -> String {
             status.application.as_str().into(),
             target.into(),
             actual.into(),
+            worst_gateways_cell(status),
             budget,
         ]);
     }
 
     table.render(Paint::stdout())
+}
+
+/// The worst gateways, such as `99.2% on chengdu-1a`. The cell is a warning if one of them misses the target.
+fn worst_gateways_cell(status: &SloStatus) -> Cell {
+    let Some(worst) = status.worst_gateways.first() else {
+        return Cell::new("-", Tone::Plain);
+    };
+
+    let describe = |gateway: &GatewayResult| {
+        let remark = if gateway.is_verified {
+            ""
+        } else {
+            " (unverified)"
+        };
+        format!("{} on {}{remark}", percent(gateway.actual), gateway.host)
+    };
+    let texts: Vec<String> = status.worst_gateways.iter().map(describe).collect();
+
+    let tone = if worst.actual < status.target {
+        Tone::Warning
+    } else {
+        Tone::Plain
+    };
+    Cell::new(texts.join(", "), tone)
 }
 
 /// Formats a ratio as a percentage with up to four decimals.
@@ -192,12 +264,26 @@ mod tests {
             (of("v", "availability"), f64::NAN),
         ];
 
-        let text = render(&evaluate(target, &error_ratio));
+        let mut gateway = of("u", "availability");
+        gateway.insert("host".to_owned(), "a1".to_owned());
+
+        let mut decoy = gateway.clone();
+        decoy.insert("dujiang_collector".to_owned(), "a2".to_owned());
+
+        let text = render(&evaluate(
+            target,
+            &error_ratio,
+            &[(gateway, 0.1), (decoy, 1.0)],
+        ));
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].starts_with("u ")
                 && lines[1].contains("99.9% available")
                 && lines[1].contains("99.975%")
+        );
+        assert!(
+            lines[1].contains("0% on a1 (unverified), 90% on a1"),
+            "{text}"
         );
         assert!(lines[1].ends_with("75%"), "{text}");
         assert!(
