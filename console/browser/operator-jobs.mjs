@@ -136,7 +136,7 @@ await runSteps({
     await button('发起操作…').click();
     await dialog.getByLabel('类型').selectOption('grant-write-access');
     await dialog.getByLabel('原因').fill('更正工单 4711');
-    await dialog.getByText('申请权限的用途').waitFor();
+    await dialog.getByText('申请人需要写入数据库的原因').waitFor();
     await submit();
     await hasState('待审批');
 
