@@ -5,12 +5,15 @@ use rand::RngExt;
 use crate::event::{Event, Message, Outcome};
 use crate::network::Channel;
 use crate::state::client::Attempt;
+use crate::state::parts::PartFault;
 use crate::topology::{CLIENT_SITE, DC_COUNT, Proc};
-use crate::trace::{Micros, SECOND};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// Request timeout.
 const TIMEOUT: Micros = 12 * SECOND;
+/// The time until a client learns that its connection was refused.
+const REFUSAL: Micros = 10 * MS;
 /// Attempts per key before its outcome is left unknown.
 const TRIES_MAX: u32 = 6;
 
@@ -52,8 +55,12 @@ impl World {
             Proc::Gateway(gateway),
             &Message::Request { attempt },
         );
+
+        // The host of a gateway that the supervisor has killed refuses connections, so the client does not wait.
+        let is_refused = self.parts.has(PartFault::HungGateway(gateway))
+            && !self.processes.alive(Proc::Gateway(gateway));
         self.after(
-            TIMEOUT,
+            if is_refused { REFUSAL } else { TIMEOUT },
             Proc::Client(client),
             Event::ClientTimeout { client, attempt },
         );
