@@ -225,16 +225,20 @@ impl World {
     }
 
     fn is_healthy(&self, at: ReplicaId) -> bool {
-        let db = self.db(at);
-        let recovering = matches!(db.process, Process::Standby | Process::Promoting);
-        let lags = self.plan.slow_replay[at.dc] && recovering && db.replayed < db.flushed;
         self.power[at.dc]
             && self.processes.runs(Proc::Agent(at.dc))
             && self.linked(Channel::AgentControl, at.dc, CONTROL_SITE)
             && !self.processes.frozen(Proc::Postgres(at))
             && !self.processes.frozen(Proc::Guard(at))
             && self.stalled_for(at.dc) == 0
-            && !lags
+            && !self.lags_in_replay(at)
+    }
+
+    /// Whether a standby that replays slowly has WAL left to replay. PostgreSQL cannot serve before it has caught up.
+    pub(crate) fn lags_in_replay(&self, at: ReplicaId) -> bool {
+        let db = self.db(at);
+        let recovering = matches!(db.process, Process::Standby | Process::Promoting);
+        self.plan.slow_replay[at.dc] && recovering && db.replayed < db.flushed
     }
 
     /// True if the unit's policy forbids another failover.

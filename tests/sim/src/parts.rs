@@ -10,7 +10,7 @@ use crate::InjectedBug;
 use crate::event::{Event, Outcome};
 use crate::state::faults::Fault;
 use crate::state::parts::PartFault;
-use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, dc_id, unit_id};
+use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, unit_id};
 use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
@@ -146,6 +146,15 @@ impl World {
             self.parts.unavailable_at[unit] = self.now;
         }
 
+        // No remedy is faster than the replay of the WAL that the new primary has received.
+        let is_replaying = (0..DC_COUNT)
+            .filter(|dc| self.can_commit_in(*dc))
+            .all(|dc| self.lags_in_replay(ReplicaId { dc, unit }));
+        if is_replaying {
+            self.parts.replaying_at[unit] = self.now;
+        }
+        let had_time_to_move = self.now - self.parts.replaying_at[unit] > MOVE_MAX;
+
         let status = &self.control.unit(unit).status;
         let epoch = status.epoch;
         let cure_max = self.options.timing(status.timing).restart_ms_max * MS + MOVE_MAX;
@@ -160,7 +169,7 @@ impl World {
 
         if self.now - self.parts.unavailable_at[unit] > RETRY_MAX && gap > UNNOTICED_MAX {
             self.violate(VERDICT_RULE, describe);
-        } else if fault.is_curable() && gap > cure_max {
+        } else if fault.is_curable() && gap > cure_max && had_time_to_move {
             self.violate(CURE_RULE, describe);
         } else if !fault.needs_move() && epoch.0 > 1 {
             self.violate(NO_MOVE_RULE, describe);

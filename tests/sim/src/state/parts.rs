@@ -63,6 +63,8 @@ pub struct Parts {
     pub(crate) committed_at: Vec<Micros>,
     /// When each unit's verdict last said that requests cannot commit.
     pub(crate) unavailable_at: Vec<Micros>,
+    /// When each unit last had WAL left to replay in every data center that could take it over.
+    pub(crate) replaying_at: Vec<Micros>,
 }
 
 impl Parts {
@@ -74,6 +76,7 @@ impl Parts {
             responses: vec![Responses::default(); units],
             committed_at: vec![0; units],
             unavailable_at: vec![0; units],
+            replaying_at: vec![0; units],
         }
     }
 

@@ -166,17 +166,38 @@ fn remedies_keep_every_invariant_under_other_faults() {
 
 #[test]
 #[ignore = "full: hundreds of simulator seeds"]
-fn all_seeds_of_sampled_scenarios() {
-    for scenario in [
-        Scenario::Everything,
-        Scenario::Regions,
-        Scenario::Busy,
-        Scenario::Stalls,
-        Scenario::Parts,
-        Scenario::Mixed,
-    ] {
-        check_scenario(scenario);
-    }
+fn all_seeds_of_everything() {
+    check_scenario(Scenario::Everything);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_regions() {
+    check_scenario(Scenario::Regions);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_busy() {
+    check_scenario(Scenario::Busy);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_stalls() {
+    check_scenario(Scenario::Stalls);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_parts() {
+    check_scenario(Scenario::Parts);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_mixed() {
+    check_scenario(Scenario::Mixed);
 }
 
 #[test]
