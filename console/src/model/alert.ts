@@ -39,9 +39,9 @@ export function findSilence({ labels }: Alert, silences: Silence[], received: Al
   return silences.find(({ id }) => match?.status.silencedBy.includes(id));
 }
 
-/** The labels that distinguish an alert from others of its rule. */
+/** The labels that distinguish an alert from others of its rule. The digest is computed from the other labels. */
 export function identifyingLabels({ labels }: Alert): Labels {
-  return Object.fromEntries(Object.entries(labels).filter(([name]) => name !== 'alertname' && name !== 'severity'));
+  return Object.fromEntries(Object.entries(labels).filter(([name]) => !['alertname', 'severity', 'dujiang_digest'].includes(name)));
 }
 
 /** Resolves `runbook_url` to a bundled runbook or an external page. */

@@ -124,6 +124,11 @@
 
 <style>
   .expression {
+    display: -webkit-box;
+    -webkit-box-orient: vertical;
+    -webkit-line-clamp: 8;
+    line-clamp: 8;
+    overflow: hidden;
     color: inherit;
     text-decoration: none;
     overflow-wrap: anywhere;

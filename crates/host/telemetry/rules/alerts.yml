@@ -10,6 +10,8 @@
 # - Compare before aggregating. For example, a forged 2 hides a real 1 in `max(x) == 1`, but not in `max(x == 1)`.
 # - Sum only by labels whose values a host cannot choose freely. Prometheus groups by a weak hash, so a chosen value could add a
 #   series to another host's sum. Two series with the same hash can also make a rule fail, which RuleEvaluationFailing reports.
+# - Write every aggregation as `OPERATOR by (LABELS) (OPERAND)`. src/collisions.rs adds an alert to each group, which fires when such
+#   an aggregation merges series with different labels.
 #
 # A standby collector is not trusted either. Every series that a standby collector writes gets the label `dujiang_collector`.
 groups:

@@ -10,6 +10,7 @@ use dujiang_pki::{Role, application_dns_name};
 use dujiang_types::DcId;
 use serde_json::{Value, json};
 
+use crate::collisions;
 use crate::inventory::Inventory;
 use crate::options::Addresses;
 use crate::ownership;
@@ -148,7 +149,7 @@ pub(crate) fn prometheus(
     json!({
         "global": {"scrape_interval": SCRAPE_INTERVAL, "scrape_timeout": SCRAPE_TIMEOUT, "evaluation_interval": EVALUATION_INTERVAL},
         "rule_files": [files.rules],
-        "alerting": {"alertmanagers": [
+        "alerting": {"alert_relabel_configs": collisions::alert_relabeling(), "alertmanagers": [
             {"scheme": "https", "tls_config": tls(files.private), "static_configs": [{"targets": [local.alerts]}]}]},
         "storage": {"tsdb": {"out_of_order_time_window": OUT_OF_ORDER_WINDOW}},
         "scrape_configs": jobs,

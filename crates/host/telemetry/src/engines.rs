@@ -9,6 +9,7 @@ use dujiang_api::telemetry::TelemetrySpec;
 use dujiang_pki::{Bundle, Connector};
 
 use crate::alertmanager::{self, Local};
+use crate::collisions;
 use crate::config::{self, Files};
 use crate::engine::{Backend, Engine, Program};
 use crate::gossip;
@@ -97,7 +98,8 @@ impl Engines {
         })?;
 
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
-        write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
+        let rules = collisions::checked_rules(&options.dc);
+        write(&dir.join("rules.yml"), &rules.to_string())?;
 
         // Alertmanager reads the private CA for its cluster only at startup. The CA's stamp in the file name changes
         // Alertmanager's arguments, so the process of a crashed collector is replaced instead of adopted.

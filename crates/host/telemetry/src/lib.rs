@@ -5,6 +5,7 @@
 
 mod alertmanager;
 mod collector;
+mod collisions;
 mod config;
 mod coverage;
 mod engine;

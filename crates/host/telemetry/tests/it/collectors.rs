@@ -1,5 +1,6 @@
 //! Tests of replication between collectors, alert delivery and API authorization.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use dujiang_pki::Connector;
@@ -94,6 +95,21 @@ async fn replicates_metrics_and_alerts_on_outage() {
     // Warnings are sent by email. This one fires because no other process is running.
     let mail = fixture.wait_for_email("TargetDown").await;
     assert!(mail.contains("RCPT TO:<li@shop.example>"), "{mail}");
+
+    // Alerts that differ in a label that a tenant or a host can choose have different digests.
+    let listed = fixture.client("control").get(format!(
+        "https://{}/api/v2/alerts?filter=alertname%3DTargetDown",
+        fixture.address(0)
+    ));
+    let listed: Vec<Value> = listed.send().await.unwrap().json().await.unwrap();
+    let digests: BTreeSet<&str> = listed
+        .iter()
+        .filter_map(|alert| alert["labels"]["dujiang_digest"].as_str())
+        .collect();
+    assert!(
+        !listed.is_empty() && digests.len() == listed.len(),
+        "{listed:?}"
+    );
 
     a.stop().await;
 }
