@@ -11,7 +11,9 @@ const NOT_IN_CONSOLE =
   /^crates\/(traffic|tools\/(cli|commands|install|diskimage)|migration\/mainframe|core\/routing|common\/(client(?!\/src\/tasks)|outbox|service\/src\/s3))\/|(types\/src\/(failure|duration)|local\/src\/(data_dir|os_user))\.rs|(tests?|testing|fixtures?|conformance|src\/metrics|apiserver\/src\/openapi)\.rs/;
 
 const PROSE = /(^|[ (])[A-Za-z][a-z]+[,:;]? | [a-z]{2,}\)?$/;
-const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE|CASE|AND|AS)\b|^\w+\(|^(select|insert|pragma) .*[_(?]|^\w+ = |\b(sum|max) by\b/;
+const CODE = /^\(?(SELECT|WITH|ALTER|CREATE|DROP|INSERT|UPDATE|DELETE|GRANT|REVOKE|SET|BEGIN|COPY|DO|AND|#)\s|\b(FROM|WHERE|CASE|AND|AS)\b|^\w+\(|^(select|insert|pragma) .*[_(?]|^\w+ = |\b(sum|max) by\b|\) unless on \(/;
+/** A placeholder in the summary of an alert that Rust code generates. */
+const ALERT_LABEL = /\{\{ \$labels\.\w+ \}\}/g;
 
 const read = (path) => readFileSync(join(ROOT, path), 'utf8');
 const captures = (text, pattern) => [...text.matchAll(pattern)].map(([, first]) => first);
@@ -77,7 +79,7 @@ export function messages() {
       if (CODE.test(text.trim())) continue;
 
       for (const line of text.split('\n')) {
-        const message = template(line, isFormat ? /\{\{|\}\}|(\{[^{}]*\})+/g : /(?!)/);
+        const message = template(line, isFormat ? /\{\{|\}\}|(\{[^{}]*\})+/g : ALERT_LABEL);
         if (PROSE.test(message) && !CODE.test(message)) add(crate, message);
       }
     }
