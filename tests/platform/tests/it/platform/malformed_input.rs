@@ -99,7 +99,12 @@ async fn exchange(
         let _ = stream.shutdown().await;
     }
 
+    // Alertmanager leaves an invalid peer connection to Go's garbage collector, which may close it minutes later.
     let mut response = Vec::new();
+    if port.server == Server::Gossip {
+        return response;
+    }
+
     let read = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_to_end(&mut response)).await;
     assert!(read.is_ok(), "{port:?} neither responds nor closes");
 

@@ -33,12 +33,14 @@ pub(crate) enum Server {
     Collector,
     /// Prometheus or Alertmanager.
     Prometheus,
+    /// Alertmanager's port for its peers, which other hosts reach only through the collector.
+    Gossip,
     Bank,
     Database,
 }
 
 impl Server {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Control,
         Self::Console,
         Self::Agent,
@@ -48,6 +50,7 @@ impl Server {
         Self::Dns,
         Self::Collector,
         Self::Prometheus,
+        Self::Gossip,
         Self::Bank,
         Self::Database,
     ];
@@ -62,7 +65,8 @@ impl Server {
             (Kind::Gateway, 7201) => Some(Self::Admin),
             (Kind::Gateway, 5300) => Some(Self::Dns),
             (Kind::Collector, 7300 | 7304) => Some(Self::Collector),
-            (Kind::Prometheus, 7301..=7304) => Some(Self::Prometheus),
+            (Kind::Prometheus, 7301..=7303) => Some(Self::Prometheus),
+            (Kind::Prometheus, 7304) => Some(Self::Gossip),
             (Kind::Application, _) => Some(Self::Bank),
             // A newly forked backend briefly holds the postmaster's listener.
             (Kind::Postmaster | Kind::Other, _) => Some(Self::Database),
@@ -75,8 +79,7 @@ impl Server {
         match self {
             Self::Control | Self::Console => 1,
             Self::Collector => 6,
-            Self::Database => 9,
-            Self::Prometheus => 12,
+            Self::Database | Self::Prometheus => 9,
             _ => 3,
         }
     }

@@ -321,15 +321,21 @@ enum Victim {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a fault during each of many transfers"]
-async fn transfer_survives_kill_at_each_step() {
-    let cluster = start(None).await;
-    let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();
-    let control = cluster.control().unwrap();
-    json_of(&cluster, UPGRADE).await;
+async fn transfer_survives_kills_before_the_cutover() {
+    let steps = ["link", "compare", "subscribe-reverse"];
+    Box::pin(survives_kills(&steps, "compare")).await;
+}
 
-    let operations = control.resources::<OperationSpec>();
-    let pair = [unit(1), UnitId::new(SHADOW).unwrap()];
-    let steps = [
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: a fault during each of many transfers"]
+async fn transfer_survives_kills_during_the_cutover() {
+    let steps = ["drain", "seal", "take-over", "open-target"];
+    Box::pin(survives_kills(&steps, "take-over")).await;
+}
+
+/// Whether a transfer that is at the step `current` has reached the step `wanted`.
+fn has_reached(current: &str, wanted: &str) -> bool {
+    const STEPS: [&str; 7] = [
         "link",
         "compare",
         "subscribe-reverse",
@@ -339,10 +345,25 @@ async fn transfer_survives_kill_at_each_step() {
         "open-target",
     ];
 
-    let cases = steps.iter().enumerate().flat_map(|(step, _)| {
-        [Victim::Controller, Victim::Source, Victim::Target].map(|victim| (step, victim))
+    let mut remaining = STEPS.iter().skip_while(|step| **step != wanted);
+    remaining.any(|step| *step == current)
+}
+
+/// Upgrades and rolls back in turn. Kills each of three processes at each of `steps`, and cuts the power of a data
+/// center at `power_cut_step`.
+async fn survives_kills(steps: &[&str], power_cut_step: &str) {
+    let cluster = start(None).await;
+    let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();
+    let control = cluster.control().unwrap();
+    json_of(&cluster, UPGRADE).await;
+
+    let operations = control.resources::<OperationSpec>();
+    let pair = [unit(1), UnitId::new(SHADOW).unwrap()];
+
+    let cases = steps.iter().flat_map(|step| {
+        [Victim::Controller, Victim::Source, Victim::Target].map(|victim| (*step, victim))
     });
-    for (step, victim) in cases.chain([(1, Victim::DataCenter), (5, Victim::DataCenter)]) {
+    for (step, victim) in cases.chain([(power_cut_step, Victim::DataCenter)]) {
         let status = cluster.wait_healthy().await.unwrap();
         let was_upgraded = is_upgraded(&cluster).await;
         let unit = &pair[usize::from(matches!(victim, Victim::Target))];
@@ -367,7 +388,7 @@ async fn transfer_survives_kill_at_each_step() {
             if status.state.is_finished()
                 || status
                     .step
-                    .is_some_and(|current| steps[step..].contains(&current.name.as_str()))
+                    .is_some_and(|current| has_reached(current.name.as_str(), step))
             {
                 break;
             }
@@ -395,11 +416,10 @@ async fn transfer_survives_kill_at_each_step() {
             }
         };
         let case = format!(
-            "{victim:?} at {}: {:?}",
-            steps[step],
+            "{victim:?} at {step}: {:?}",
             outcome.events.last().map(|event| &event.reason)
         );
-        println!("{case}");
+        eprintln!("{case}");
         until_acknowledged(&load, load.progress().acknowledged + 20).await;
 
         let status = cluster.wait_healthy().await.unwrap();
@@ -423,5 +443,5 @@ async fn transfer_survives_kill_at_each_step() {
     }
 
     load.stop().await.unwrap();
-    verify_and_audit(&cluster, 400).await;
+    verify_and_audit(&cluster, 200).await;
 }
