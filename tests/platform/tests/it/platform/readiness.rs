@@ -113,12 +113,12 @@ async fn test_promotions_detect_unready_replica() {
         healthy, [""; 0],
         "the other replica is sufficient: {output:#}"
     );
-    for aspect in ["replica", "sync-set", "certificates", "test-promotion"] {
-        assert!(
-            stalled.iter().any(|failed| failed == aspect),
-            "{aspect} is not among {stalled:?}: {output:#}"
-        );
-    }
+    // The certificate check passes, because the running postmaster starts a new backend for the probe's TLS handshake.
+    assert_eq!(
+        stalled,
+        ["replica", "sync-set", "test-promotion"],
+        "{output:#}"
+    );
     for process in &frozen {
         process.signal(Signal::SIGCONT).unwrap();
     }
