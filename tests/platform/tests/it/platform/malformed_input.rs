@@ -99,7 +99,7 @@ async fn exchange(
         let _ = stream.shutdown().await;
     }
 
-    // Alertmanager leaves an invalid peer connection to Go's garbage collector, which may close it minutes later.
+    // Alertmanager can keep an invalid peer connection open for minutes, so the test does not wait for that port.
     let mut response = Vec::new();
     if port.server == Server::Gossip {
         return response;

@@ -311,6 +311,9 @@ async fn is_upgraded(cluster: &Cluster) -> bool {
         .starts_with("18.")
 }
 
+const PREPARATION_STEPS: [&str; 3] = ["link", "compare", "subscribe-reverse"];
+const CUTOVER_STEPS: [&str; 4] = ["drain", "seal", "take-over", "open-target"];
+
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     Controller,
@@ -322,30 +325,20 @@ enum Victim {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a fault during each of many transfers"]
 async fn transfer_survives_kills_before_the_cutover() {
-    let steps = ["link", "compare", "subscribe-reverse"];
-    Box::pin(survives_kills(&steps, "compare")).await;
+    Box::pin(survives_kills(&PREPARATION_STEPS, "compare")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a fault during each of many transfers"]
 async fn transfer_survives_kills_during_the_cutover() {
-    let steps = ["drain", "seal", "take-over", "open-target"];
-    Box::pin(survives_kills(&steps, "take-over")).await;
+    Box::pin(survives_kills(&CUTOVER_STEPS, "take-over")).await;
 }
 
 /// Whether a transfer that is at the step `current` has reached the step `wanted`.
 fn has_reached(current: &str, wanted: &str) -> bool {
-    const STEPS: [&str; 7] = [
-        "link",
-        "compare",
-        "subscribe-reverse",
-        "drain",
-        "seal",
-        "take-over",
-        "open-target",
-    ];
+    let steps = PREPARATION_STEPS.iter().chain(&CUTOVER_STEPS);
+    let mut remaining = steps.skip_while(|step| **step != wanted);
 
-    let mut remaining = STEPS.iter().skip_while(|step| **step != wanted);
     remaining.any(|step| *step == current)
 }
 
