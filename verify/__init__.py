@@ -1,6 +1,7 @@
 """The runner behind `make test`, `make test-engines` and `make verify`. It uses only Python's standard library.
 
 catalog     reads parts.toml, the list of parts
+scenarios   finds the scenario modules that a part does not use
 sources     identifies a build, and the inputs of a part, by the contents of files
 record      keeps the latest result of each part in record.json
 inventory   asks the test binaries which tests they contain

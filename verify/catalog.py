@@ -67,6 +67,7 @@ class Catalog:
     def __init__(self, root):
         document = tomllib.loads((root / PATH).read_text())
         self.outside_build = document["outside_build"]
+        self.scenario_directories = document.get("scenario_directories", [])
         self.inputs_by_kind = document.get("inputs", {})
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}
         self.parts = {}

@@ -14,6 +14,7 @@ import tomllib
 from fnmatch import fnmatchcase, filter as matching
 
 from . import Error, measurements, pages, record
+from .scenarios import Scenarios
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
 NOT_PROSE = re.compile(rb"^ *```.*?^ *```|^\|[^\n]*|<!--.*?-->", re.M | re.S)
@@ -50,6 +51,7 @@ class Snapshot:
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
         self._files = {name: file_digest(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
         self._packages = self._read_packages(root)
+        self._scenarios = [Scenarios(root, directory) for directory in catalog.scenario_directories]
 
         outside = self._matching(catalog.outside_build)
         self._build_files = {name: value for name, value in self._files.items() if name not in outside}
@@ -94,7 +96,8 @@ class Snapshot:
 
         names = self._matching(patterns)
         if part.kind == "tests":
-            names |= self._package_files([selector.partition(" ")[0] for selector in part.subject])
+            unused = {name for scenarios in self._scenarios for name in scenarios.unused_files(part.subject)}
+            names |= self._package_files([selector.partition(" ")[0] for selector in part.subject]) - unused
         return self._build_files | {name: self._files[name] for name in names}
 
     def fingerprint(self, part):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from verify import Error, checks, execution, invariants, inventory
 from verify.catalog import Catalog
+from verify.scenarios import Scenarios
 from verify.sources import Snapshot
 
 from .repository import RepositoryTest
@@ -79,6 +80,24 @@ class Checks(RepositoryTest):
             before = Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"])
             self.write(name, "")
             self.assertEqual(Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"]) != before, is_input, name)
+
+    def test_scenarios_depend_only_on_the_modules_that_they_use(self):
+        self.write("it/all/mod.rs", "mod archive;\nmod backups;\nmod moves;\nmod support;\n")
+        self.write("it/all/archive.rs", "use super::{\n    backups::start,\n};\n")
+        self.write("it/all/backups.rs", "fn start() {\n    crate::all::support::start();\n}\n")
+        self.write("it/all/moves.rs", "// Unlike backups, a move copies nothing.\n")
+        self.write("it/all/support.rs", "")
+        scenarios = Scenarios(self.root, "it/all")
+
+        for selectors, unused in [
+            (["it all::archive::*"], ["moves"]),
+            (["it all::moves::one"], ["archive", "backups", "support"]),
+            (["it all::moves::*", "it all::backups::*"], ["archive"]),
+            (["it all::moves::*", "it *archive*"], []),
+            (["it all::m*::*"], []),
+            (["it"], []),
+        ]:
+            self.assertEqual(scenarios.unused_files(selectors), {f"it/all/{module}.rs" for module in unused}, selectors)
 
     def test_reads_the_summary_of_nextest(self):
         output = """        FAIL [   0.004s] (1/3) toy::it a::fails
