@@ -2,7 +2,7 @@
 
 import re
 import tomllib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
 from . import Error
@@ -13,7 +13,8 @@ MINUTES_MAX = 10
 # An entry with one of these keys stands for one part per item. The values are the prefixes of the parts' names.
 LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
 KINDS = ["tests", "command", *LISTS]
-OPTIONS = ["name", "minutes", "needs", "inputs", "env", "optimized", "tiers", "except", "arguments"]
+OPTIONS = ["name", "minutes", "needs", "inputs", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
+MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
 
 @dataclass(frozen=True)
@@ -98,7 +99,7 @@ class Catalog:
             raise Error(f"{PATH}: this part needs a name: {entry}")
 
         for name, subject in subjects:
-            yield Part(
+            part = Part(
                 name=name,
                 kind=kind,
                 subject=subject,
@@ -111,6 +112,7 @@ class Catalog:
                 excepted=entry.get("except", []),
                 arguments=entry.get("arguments", []),
             )
+            yield from cell_parts(part) if entry.get("part_per_cell") else [part]
 
     def of_kind(self, kind):
         return [part for part in self.parts.values() if part.kind == kind]
@@ -126,6 +128,15 @@ class Catalog:
             if not any(is_match(part, pattern) for part in parts):
                 raise Error(f"no part matches {pattern}; `scripts/verify status` lists the parts")
         return [part for part in parts if not patterns or any(is_match(part, pattern) for pattern in patterns)]
+
+
+def cell_parts(row):
+    """Splits a row of the fault matrix into one part for each cell, such as `matrix/hostile-tenant/mid-move`."""
+    if row.kind != "rows":
+        raise Error(f"{PATH}: part_per_cell applies only to rows, not to {row.name}")
+
+    for column in MATRIX_COLUMNS:
+        yield replace(row, name=f"{row.name}/{slug(column)}", arguments=[*row.arguments, "--phase", column])
 
 
 def slug(title):

@@ -10,6 +10,7 @@ from .repository import ROOT, RepositoryTest, command_part
 
 COMMANDS = ["bench/failover", "bench/move", "lab/drills", "lab/random-faults", "lab/soak", "debug", "absent"]
 ROWS = '[[part]]\nminutes = 1\nrows = ["full disk", "slow disk", "power cut"]\n'
+SPLIT_ROWS = '[[part]]\nminutes = 1\nrows = ["hostile tenant"]\npart_per_cell = true\n'
 
 
 def benchmark_report():
@@ -22,7 +23,7 @@ def benchmark_report():
 class AllPages(RepositoryTest):
     def setUp(self):
         super().setUp()
-        self.declare(*(command_part(name, "true") for name in COMMANDS), ROWS)
+        self.declare(*(command_part(name, "true") for name in COMMANDS), ROWS, SPLIT_ROWS)
         for page in measurements.PAGES:
             self.write(page, measurements.without_values((ROOT / page).read_text()))
 
@@ -44,6 +45,8 @@ class AllPages(RepositoryTest):
         add("absent", NOT_RUN, reason="needs root")
         add("matrix/full-disk", FAILED, measurements={"idle": "ok, 2 s", "under load": "lost"}, notes=["under load: no cure"])
         add("matrix/slow-disk", PASSED, measurements={"idle": "ok, 1 s"}, fingerprint="of earlier sources")
+        add("matrix/hostile-tenant/idle", PASSED, measurements={"idle": "ok"})
+        add("matrix/hostile-tenant/mid-move", PASSED, measurements={"mid-move": "ok, 3 s"})
         pages.write(self.root, catalog, record, snapshot)
 
     def assert_has(self, page, *texts):
@@ -53,7 +56,7 @@ class AllPages(RepositoryTest):
     def test_verification_shows_each_outcome(self):
         self.assert_has(
             pages.VERIFICATION,
-            "is **incomplete**: 2 of 10 parts passed, 3 failed, and 5 have not run",
+            "is **incomplete**: 4 of 15 parts passed, 3 failed, and 8 have not run",
             "| `bench/failover` |  | passed | 0123abcd, release, 2026-01-02 |",
             "| `bench/move` |  | **failed** |",
             "| `lab/random-faults` |  | not run; passed on earlier sources |",
@@ -70,6 +73,7 @@ class AllPages(RepositoryTest):
             "| full disk | ok, 2 s | lost | - | - | - | **failed** |",
             "| slow disk | ok, 1 s | - | - | - | - | not run; passed on earlier sources |",
             "| power cut | - | - | - | - | - | not run | never |",
+            "| hostile tenant | ok | - | ok, 3 s | - | - | not run | never |",
             "* full disk, under load: no cure",
             "Part `lab/drills`: passed. Last run: 0123abcd, release, 2026-01-02.\n\n* move: 0.4 s\n* two rounds",
             "Part `lab/soak`: **failed**.",

@@ -27,8 +27,9 @@ use crate::{tenant, tunnels, visits};
 /// a busy host.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The size of the faulty disk in MiB, which is enough for the test databases and their WAL.
-const DISK_MB: u32 = 900;
+/// The size of the faulty disk in MiB. It has room for the test databases, for the WAL that they retain for a missing
+/// standby, and for a second copy of a database during a rebuild.
+const DISK_MB: u32 = 1_400;
 /// The size in MiB of the disk that is shared with the hostile tenant. The disk also has room for everything that the
 /// tenant is entitled to: a database of 1 GiB, its WAL, files and logs.
 const SHARED_DISK_MB: u32 = 3_500;
