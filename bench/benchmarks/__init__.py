@@ -42,7 +42,11 @@ BENCHMARKS = {
         "Write gap in seconds of a planned move at half of the peak, against Patroni", cutovers.loaded_move, at_most(0.333), Size(100_000)
     ),
     "major-upgrade": Benchmark(
-        "Write gap in seconds of a major upgrade, against pg_upgrade --link", cutovers.major_upgrade, at_most(1), Size(10_000, seconds=3)
+        "Write gap in seconds of a major upgrade, against pg_upgrade --link",
+        cutovers.major_upgrade,
+        at_most(1),
+        Size(10_000, seconds=3),
+        warms_up=False,
     ),
     "restore": Benchmark("Seconds to restore a unit, against pgBackRest", restore.restore, at_most(1.2), Size(100_000)),
     "gateway": Benchmark("HTTPS requests per second, against HAProxy", traffic.gateway, at_least(1), Size(0)),

@@ -20,6 +20,9 @@ UPGRADE_LOAD = 300
 NEW_VERSION = "18.6"
 NEW_BIN = ROOT / f"target/tools/postgresql-{NEW_VERSION}/bin"
 NEW_PGBACKREST = ROOT / "target/tools/pgbackrest/usr/bin/pgbackrest"
+# The platform restricts this function, which has had another signature since PostgreSQL 17. pg_upgrade would fail to
+# restore the privileges on the old signature.
+RESET_PRIVILEGES = "UPDATE pg_proc SET proacl = NULL WHERE proname = 'pg_logical_emit_message'"
 
 
 @contextlib.contextmanager
@@ -92,22 +95,39 @@ def major_upgrade(size):
         account = bank.account(UNIT)
         bank.run("db", "backup", UNIT)
         original.restore(original.backups_of(UNIT), NEW_PGBACKREST)
-        original.run(postgres_bin() / "pg_ctl", "stop", "-D", "data")
-        (original.directory / "data/pg_hba.conf").write_text("local all all trust\n")
+        _prepare_for_pg_upgrade(original)
 
         def upgrade():
             bank.run("db", "upgrade", UNIT, "--to", NEW_VERSION)
 
-        def sample_ours():
-            with bank.background_load(UPGRADE_LOAD):
-                sample = sample_write_gap(bank.writer(account), upgrade, bank.data)
+        def roll_back():
             bank.wait_healthy()
             bank.run("db", "upgrade", "rollback", UNIT)
             bank.wait_healthy()
+
+        def sample_ours():
+            with bank.background_load(UPGRADE_LOAD):
+                sample = sample_write_gap(bank.writer(account), upgrade, bank.data)
+            roll_back()
             return sample
+
+        # The warm-up has no load, because a load more than doubles the time of the copy.
+        upgrade()
+        roll_back()
 
         data = bank.describe_data(UNIT)
         yield Side("Dujiang", data, sample_ours), Side("pg_upgrade --link", data, lambda: _sample_pg_upgrade(bank, original))
+
+
+def _prepare_for_pg_upgrade(server):
+    """Stops a restored server, and removes the restrictions of the platform that pg_upgrade cannot handle."""
+    pg_ctl = postgres_bin() / "pg_ctl"
+    server.run(pg_ctl, "stop", "-D", "data")
+    (server.directory / "data/pg_hba.conf").write_text("local all all trust\n")
+
+    server.run(pg_ctl, "start", "-D", "data", "-l", "log", "-o", f"{server.options} -c port=5432")
+    server.run(postgres_bin() / "psql", "-h", server.directory, "-U", "dujiang", "-d", "bank", "-c", RESET_PRIVILEGES)
+    server.run(pg_ctl, "stop", "-D", "data")
 
 
 def _sample_pg_upgrade(bank, original):
