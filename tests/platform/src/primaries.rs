@@ -15,6 +15,8 @@ use dujiang_local::data_dir::HOST_FILE;
 use dujiang_service::{files, lock, proc};
 use dujiang_types::{DcId, UnitId};
 use jiff::Timestamp;
+use nix::sys::signal::Signal;
+use procfs::process::Process;
 
 /// The interval between two samples of all replicas. Even the fastest cutover takes several times as long.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -216,12 +218,27 @@ fn cluster_state(pgdata: &Path) -> Option<u32> {
 fn postmaster_is_alive(pgdata: &Path) -> Option<bool> {
     let text = fs::read_to_string(pgdata.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
-    Some(proc::cwd(pid)? == fs::canonicalize(pgdata).ok()?)
+    Some(proc::cwd(pid)? == fs::canonicalize(pgdata).ok()? && !is_killed(pid)?)
+}
+
+/// Whether the process has received `SIGKILL`, or `None` if its status cannot be read.
+///
+/// A killed process never runs its program again. It can still exist for a long time, because the kernel first finishes an
+/// uninterruptible system call, for example a write to a stalled disk.
+fn is_killed(pid: i32) -> Option<bool> {
+    let status = Process::new(pid).ok()?.status().ok()?;
+
+    // In the mask of pending signals, bit 0 stands for signal 1. See proc_pid_status(5).
+    let bit = 1 << (Signal::SIGKILL as u32 - 1);
+    Some(status.shdpnd & bit != 0)
 }
 
 #[cfg(test)]
 mod tests {
     use std::process::{Child, Command, Stdio};
+
+    use nix::sys::signal::kill;
+    use nix::unistd::Pid;
 
     use super::*;
 
@@ -249,5 +266,20 @@ mod tests {
         let monitor = PrimaryMonitor::start(data.path());
         let _processes = ["a", "b"].map(|dc| fake_primary(data.path(), dc));
         lock(&monitor.0).sample(&scan(&[data.path().to_owned()]));
+    }
+
+    #[test]
+    fn frozen_process_is_killed_only_by_sigkill() {
+        let data = tempfile::tempdir().unwrap();
+        let mut process = fake_primary(data.path(), "a");
+        let pid = i32::try_from(process.id()).unwrap();
+
+        kill(Pid::from_raw(pid), Signal::SIGSTOP).unwrap();
+        let is_killed_when_frozen = is_killed(pid);
+        process.kill().unwrap();
+        assert_eq!(is_killed_when_frozen, Some(false));
+        assert_eq!(is_killed(pid), Some(true));
+
+        process.wait().unwrap();
     }
 }
