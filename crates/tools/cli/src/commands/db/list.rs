@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
 /// The timeout of API requests for which the control server must query agents or the backup repository.
-pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(25);
+pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(25);
 const QUERY_CHARS_MAX: usize = 80;
 
 #[derive(Debug, clap::Args)]

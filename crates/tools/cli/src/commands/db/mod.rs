@@ -2,7 +2,7 @@
 
 mod dump;
 mod import;
-mod list;
+pub(super) mod list;
 pub(super) mod migrate;
 mod psql;
 mod rebuild;

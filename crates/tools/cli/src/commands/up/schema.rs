@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dujiang_api::migration::Migration;
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_client::Client;
+use dujiang_client::{Client, Method};
 use dujiang_commands::operations::{self, FollowOptions};
 use dujiang_commands::output::Format;
 use dujiang_database::schema::SchemaDrift;
@@ -20,6 +20,7 @@ use dujiang_types::{AppId, Failure, UnitId};
 use tokio::process::Command;
 
 use super::report::Output;
+use crate::commands::db::list::AGENT_TIMEOUT;
 use crate::commands::db::migrate::{LOCK_TIMEOUT_MS, migration_job, read_migrations};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +42,8 @@ pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), F
         };
 
         let path = format!("/v1/applications/{application}/schema");
-        let schemas: BTreeMap<UnitId, SchemaDrift> = client.get(&path).await?;
+        let request = client.request(Method::GET, &path).timeout(AGENT_TIMEOUT);
+        let schemas: BTreeMap<UnitId, SchemaDrift> = request.json().await?;
         for (unit, schema) in &schemas {
             if let Some(error) = &schema.error {
                 output.note(&format!("cannot check the schema of {unit}: {error}"));
