@@ -12,6 +12,7 @@ use crate::dependency::DataDependency;
 /// The condition of a replica's files and WAL replay, as observed by its agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent API fields")]
 pub struct ReplicaHealth {
     /// Evidence that a file is damaged, usually PostgreSQL's error message.
     pub damage: Option<String>,
@@ -40,6 +41,8 @@ pub struct ReplicaHealth {
     pub size_limit_reached: bool,
     /// Why a primary refuses new data, with the remedy: its size limit, or a full disk.
     pub write_restriction: Option<String>,
+    /// Whether the replica is a new primary that still has the write restriction of the former primary.
+    pub inherited_write_restriction: bool,
     /// The collations, extensions and build options that the data depends on; empty until the agent has inspected the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<DataDependency>,

@@ -196,6 +196,9 @@ impl ReplicaHandle {
                     report.health.repair = Some(replica.repair());
                 }
                 ReplicaState::Primary { .. } => {
+                    // A size check stores its result before it clears this flag, so the flag is read first.
+                    report.health.inherited_write_restriction = replica.has_inherited_restriction();
+
                     let space = replica.space();
                     report.health.size_limit_reached = space.is_limit_reached();
                     report.health.write_restriction = space.restriction();

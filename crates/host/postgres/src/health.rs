@@ -88,6 +88,7 @@ impl Replica {
             repair: None,
             size_limit_reached: false,
             write_restriction: None,
+            inherited_write_restriction: false,
         }
     }
 

@@ -315,6 +315,7 @@ impl Replica {
     /// server closes admission again.
     pub async fn open_admission(&self) -> Result<(), PostgresError> {
         let session = self.session().await?;
+        self.detect_inherited_restriction(&session).await?;
         self.update_state(|state| state.open = true).await?;
         self.reload(&session).await?;
 

@@ -60,6 +60,9 @@ pub struct Replica {
     pub(crate) repair: Mutex<Repair>,
     /// What the last check of a primary's size has found.
     pub(crate) space: Mutex<SpaceStatus>,
+    /// Whether the database had a write restriction when the primary admitted the application, and no size check has
+    /// succeeded since.
+    pub(crate) has_inherited_restriction: AtomicBool,
     /// The session for checking the database's size. It is separate, because its statements may wait for locks.
     pub(crate) space_session: tokio::sync::Mutex<Option<Session>>,
     /// The cached position of the shutdown checkpoint, if the stopped server was a primary that shut down cleanly. The
@@ -114,6 +117,7 @@ impl Replica {
             dependencies: Mutex::default(),
             repair: Mutex::default(),
             space: Mutex::default(),
+            has_inherited_restriction: AtomicBool::default(),
             space_session: tokio::sync::Mutex::new(None),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),

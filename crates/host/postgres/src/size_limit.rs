@@ -10,6 +10,8 @@
 //!
 //! Each step is undone by the first check that finds the database small enough again.
 
+use std::sync::atomic::Ordering;
+
 use dujiang_service::lock;
 use dujiang_types::validation::join;
 
@@ -36,6 +38,29 @@ impl Replica {
         *lock(&self.space) = SpaceStatus::default();
     }
 
+    /// Whether this primary may still refuse new data because of a write restriction that an earlier primary installed.
+    /// The next successful [`Self::enforce_space`] lifts or confirms that restriction. Does no I/O.
+    pub fn has_inherited_restriction(&self) -> bool {
+        self.has_inherited_restriction.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the database has a write restriction, before a new primary admits the application.
+    ///
+    /// Remains of a restriction count too: on a full disk, a primary can crash after it has added the triggers, and before
+    /// it has stored the restriction's state.
+    pub(crate) async fn detect_inherited_restriction(
+        &self,
+        session: &Session,
+    ) -> Result<(), PostgresError> {
+        // Without the lock, a concurrent check could remove the restriction between the next two statements.
+        let _check = self.space_session.lock().await;
+        let is_installed = write_restriction::read(session).await? != Installed::Nothing;
+        self.has_inherited_restriction
+            .store(is_installed, Ordering::Relaxed);
+
+        Ok(())
+    }
+
     /// Measures the database of a primary, and makes it refuse new data while it is at its size limit or the disk is
     /// full; otherwise lifts that restriction. If the database grows nevertheless, terminates the writing sessions, and
     /// finally forbids the application to log in.
@@ -46,7 +71,7 @@ impl Replica {
         if limits == SpaceLimits::default() {
             let shared = self.session().await?;
             if write_restriction::read(&shared).await? == Installed::Nothing {
-                self.forget_space();
+                self.record_space(SpaceStatus::default());
                 return Ok(SpaceStatus::default());
             }
         }
@@ -73,12 +98,18 @@ impl Replica {
             }
         };
 
-        *lock(&self.space) = status;
+        self.record_space(status);
         if status.check_interval().is_some() {
             *slot = Some(session);
         }
 
         Ok(status)
+    }
+
+    fn record_space(&self, status: SpaceStatus) {
+        *lock(&self.space) = status;
+        self.has_inherited_restriction
+            .store(false, Ordering::Relaxed);
     }
 
     async fn check_space(

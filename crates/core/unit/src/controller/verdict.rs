@@ -172,6 +172,7 @@ fn path_fault(view: &View) -> Option<Finding> {
         full_disk(view),
         database_fault(view, home),
         size_limit(home),
+        inherited_restriction(home),
         gateway_or_instance_fault(view),
         missing_standby(view, home),
         failing_requests(view),
@@ -255,6 +256,15 @@ fn size_limit(home: &ReplicaReport) -> Option<Finding> {
     home.health
         .size_limit_reached
         .then(|| Finding::unavailable(Part::Database, Remedy::Operator, message))
+}
+
+/// The fault of a new primary whose predecessor had run out of space. The primary's first size check cures it.
+fn inherited_restriction(home: &ReplicaReport) -> Option<Finding> {
+    let message = "the new primary has not lifted the write restriction of the former primary yet";
+
+    home.health
+        .inherited_write_restriction
+        .then(|| Finding::unavailable(Part::Database, Remedy::Wait, message))
 }
 
 fn gateway_or_instance_fault(view: &View) -> Option<Finding> {

@@ -151,6 +151,30 @@ async fn full_database_can_be_read_and_emptied() {
 }
 
 #[tokio::test]
+async fn inherited_restriction_is_reported_until_a_check_lifts_it() {
+    let dir = temp_dir();
+    let database = Box::pin(Database::new(dir.path())).await;
+    let replica = &database.node.replica;
+    assert!(!replica.has_inherited_restriction());
+
+    // The former primary crashed before it could store the state of its restriction.
+    database.run(FILL).await;
+    Box::pin(database.check_until_tables_are_restricted()).await;
+    let admin = database.node.connect_as(ROLE_AGENT).await.unwrap();
+    let remove_state = "COMMENT ON FUNCTION dujiang.refuse_growth() IS NULL";
+    admin.batch_execute(remove_state).await.unwrap();
+
+    replica.forget_space();
+    replica.open_admission().await.unwrap();
+    database.assert_refuses(FILL, "size limit").await;
+    assert!(replica.has_inherited_restriction());
+
+    replica.enforce_space(SpaceLimits::default()).await.unwrap();
+    assert!(!replica.has_inherited_restriction());
+    database.run(FILL).await;
+}
+
+#[tokio::test]
 async fn full_disk_restricts_a_database_without_a_limit() {
     let dir = temp_dir();
     let mut database = Box::pin(Database::new(dir.path())).await;

@@ -78,7 +78,7 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 20] = [
+    let cases: [Case; 21] = [
         (
             "reserved space in use",
             |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
@@ -92,6 +92,13 @@ fn verdict_names_the_failing_part_and_its_remedy() {
             Unavailable,
             Part::Database,
             Remedy::Operator,
+        ),
+        (
+            "write restriction of the former primary",
+            |unit| unit.replica("a").health.inherited_write_restriction = true,
+            Unavailable,
+            Part::Database,
+            Remedy::Wait,
         ),
         (
             "hung gateway",
