@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::database_import::{DatabaseImport, DatabaseImportStage};
 use dujiang_api::operation::Operation;
-use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_assignment::{TaskState, Work};
 use dujiang_control_core::Cluster;
 use dujiang_control_core::error::{ApiError, ApiResult, rejected};
@@ -197,6 +197,19 @@ pub(crate) fn running_version(cluster: &Cluster, unit: &Unit) -> ApiResult<Strin
         .remove(&view.home)
         .and_then(|report| report.version);
     version.ok_or_else(|| rejected(format!("the primary of {} does not respond", unit.name())))
+}
+
+/// Names a serving unit whose agent has not inspected its database since an upgrade exchanged the two databases. The
+/// next upgrade or rollback needs both versions, and would be refused.
+pub(crate) fn missing_version(cluster: &Cluster, units: [&Unit; 2]) -> Option<String> {
+    let unit = units.into_iter().find(|unit| {
+        unit.status.phase == Phase::Serving && running_version(cluster, unit).is_err()
+    })?;
+
+    let name = unit.name();
+    Some(format!(
+        "{name} has not reported its PostgreSQL version yet"
+    ))
 }
 
 /// Chooses the data center for work that should not load the primary: a reachable standby, preferably in the home's

@@ -342,7 +342,7 @@ async fn finish(
 
     if step == TransferStep::FinishTarget && !transfer.is_split() {
         let shadow = cluster.require::<UnitSpec>(target.as_str()).await?;
-        if let Some(reason) = missing_version(cluster, [&unit, &shadow]) {
+        if let Some(reason) = agents::missing_version(cluster, [&unit, &shadow]) {
             return Ok(wait(operation, reason, cluster.now()));
         }
     }
@@ -366,19 +366,6 @@ async fn finish(
     }
 
     Ok(progress)
-}
-
-/// Names a serving unit whose agent has not inspected the exchanged database yet. The next upgrade or rollback needs the
-/// versions of both databases, and would be refused.
-fn missing_version(cluster: &Cluster, units: [&Unit; 2]) -> Option<String> {
-    let unit = units.into_iter().find(|unit| {
-        unit.status.phase == Phase::Serving && agents::running_version(cluster, unit).is_err()
-    })?;
-
-    let name = unit.name();
-    Some(format!(
-        "{name} has not reported its PostgreSQL version yet"
-    ))
 }
 
 /// After a major upgrade or its rollback, makes the shadow unit, which now has the replaced database, replicate from
