@@ -148,7 +148,8 @@ async fn rejects_invalid_leases() {
 
 #[tokio::test]
 async fn survives_invalid_input_and_terminal_signals() {
-    let guard = TestGuard::start("/bin/sleep", &["1000"]);
+    // If a script runs the tests in the background, their child processes ignore SIGQUIT unless they reset that signal.
+    let guard = TestGuard::start("/usr/bin/env", &["--default-signal=QUIT", "sleep", "1000"]);
     let postmaster = guard.status().await.postmaster;
     let long = "x".repeat(5000);
     for invalid in [
