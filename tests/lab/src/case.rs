@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
+use dujiang_api::verdict::{Part, Remedy, Verdict};
 use dujiang_bank_tools::end_of_day::CutOff;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until, timeout_at};
 
 use crate::activity::Activity;
-use crate::catalog::{Fault, Row, Victim};
+use crate::catalog::{Fault, Network, Row, Victim};
 use crate::clients::Loads;
 use crate::fault::ActiveFault;
 use crate::history::History;
@@ -161,7 +162,19 @@ impl Testbed {
     ) -> Result<(), CaseError> {
         let injected_at = now();
         if let Some(duration) = row.duration {
-            sleep(duration).await;
+            let healed_at = tokio::time::Instant::now() + duration;
+            if row.fault == Fault::Network(Network::Reordering) {
+                // A backup switches to a new WAL segment. Commits then wait until a standby has received the rest of the old
+                // segment, and TCP is very slow while packets are reordered. The backups need not finish.
+                let backups = self.cluster().dujiang(&["db", "backup", "--all"]);
+                if let Ok(Err(error)) = timeout_at(healed_at, backups).await
+                    && phase.is_single_fault()
+                {
+                    result.not_injected = Some(error.to_string());
+                }
+            }
+
+            sleep_until(healed_at).await;
             return Ok(());
         }
 
@@ -179,7 +192,10 @@ impl Testbed {
                 Some(load) => load.history()?.ends_steadily(STEADY_DURATION),
                 // Without clients, only the platform's own status can show whether it serves.
                 None => status.as_ref().is_some_and(|status| {
-                    status.units.values().all(|view| view.health.is_serving())
+                    status
+                        .units
+                        .values()
+                        .all(|view| is_primary_in_service(&view.health))
                 }),
             };
 
@@ -207,6 +223,19 @@ impl Testbed {
             sleep(CURE_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Whether a unit without clients could commit, as far as the control plane knows.
+///
+/// A primary whose host does not report keeps running while the other replicas extend its lease. The verdict is then
+/// `unknown` with the remedy `wait`, because only a client's request could prove more.
+fn is_primary_in_service(verdict: &Verdict) -> bool {
+    let is_lease_extended = verdict
+        .fault
+        .as_ref()
+        .is_some_and(|fault| fault.part == Part::Host && fault.remedy == Remedy::Wait);
+
+    verdict.is_serving() || is_lease_extended
 }
 
 /// Waits until every unit has committed a write of `load`, so that the fault hits units with active clients.

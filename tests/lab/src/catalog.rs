@@ -62,6 +62,7 @@ pub enum Network {
     ControlDropOutbound,
     Loss,
     Jitter,
+    Reordering,
 }
 
 /// A fault that the lab can inject into a platform.
@@ -232,6 +233,7 @@ pub const ROWS: &[Row] = &[
     network("one-way partition of the control plane only: outbound", Network::ControlDropOutbound),
     network("20 % loss", Network::Loss),
     network("200 ms jitter everywhere", Network::Jitter),
+    network("reordered packets during backups", Network::Reordering).lasting(30),
 
     stall("stall of the agent for 1 s", Victim::Agent, 1).tolerated(),
     stall("stall of the agent for 2 s", Victim::Agent, 2),

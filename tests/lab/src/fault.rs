@@ -25,6 +25,8 @@ use crate::victims::{self, Target};
 /// How long a primary is cut off from its standbys before a power cut, so that its WAL diverges. The time includes at
 /// least one write probe, and is shorter than a lease.
 const DIVERGENCE_DURATION: Duration = Duration::from_secs(1);
+/// The largest delay that jitter adds to a packet.
+const JITTER_US: u64 = 200_000;
 
 /// An injected fault that has not been healed.
 #[derive(Debug)]
@@ -292,6 +294,10 @@ fn apply(fault: Network, lab: &Lab, network: usize) {
             lab.change_in(network, |link| link.loss_per_mille = 200);
             lab.change_out(network, |link| link.loss_per_mille = 200);
         }
-        Network::Jitter => lab.change_all(|link| link.jitter_us = 200_000),
+        Network::Jitter => lab.change_all(|link| {
+            link.jitter_us = JITTER_US;
+            link.keeps_order = true;
+        }),
+        Network::Reordering => lab.change_all(|link| link.jitter_us = JITTER_US),
     }
 }

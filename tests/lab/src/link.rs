@@ -5,8 +5,10 @@
 pub struct Link {
     /// One-way latency in microseconds.
     pub delay_us: u64,
-    /// Maximum additional random delay in microseconds, which can reorder packets.
+    /// Maximum additional random delay in microseconds.
     pub jitter_us: u64,
+    /// Whether a delayed packet holds back the later packets, as in a congested router. Otherwise jitter reorders packets.
+    pub keeps_order: bool,
     /// Packet loss per thousand.
     pub loss_per_mille: u32,
     /// Bandwidth in bits per second; 0 is unlimited.
@@ -29,6 +31,8 @@ pub struct LinkQueue {
     pub link: Link,
     /// When the queue becomes empty.
     free_at_us: u64,
+    /// When the most recently sent packet arrives.
+    last_arrival_us: u64,
 }
 
 /// The random inputs for one packet.
@@ -65,7 +69,13 @@ impl LinkQueue {
             self.free_at_us = sent_us;
         }
 
-        Some(sent_us + link.delay_us + link.jitter_us * random.jitter / 1_000_000)
+        let mut arrival_us = sent_us + link.delay_us + link.jitter_us * random.jitter / 1_000_000;
+        if link.keeps_order {
+            arrival_us = arrival_us.max(self.last_arrival_us);
+        }
+
+        self.last_arrival_us = arrival_us;
+        Some(arrival_us)
     }
 }
 
@@ -111,7 +121,7 @@ mod tests {
     fn lane(link: Link) -> LinkQueue {
         LinkQueue {
             link,
-            free_at_us: 0,
+            ..LinkQueue::default()
         }
     }
 
@@ -129,6 +139,14 @@ mod tests {
             jitter: 1_000_000,
         };
         assert_eq!(queue.arrival_us(5, &tcp(1, 2), worst), Some(212_005));
+
+        queue.link.keeps_order = true;
+        assert_eq!(
+            queue.arrival_us(6, &tcp(1, 2), NO_IMPAIRMENT),
+            Some(212_005)
+        );
+        queue.link.keeps_order = false;
+        assert_eq!(queue.arrival_us(7, &tcp(1, 2), NO_IMPAIRMENT), Some(12_007));
     }
 
     #[test]

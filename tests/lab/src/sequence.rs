@@ -45,7 +45,7 @@ const CANDIDATES: [Fault; 21] = [
     Fault::Network(Network::CutLink),
     Fault::Network(Network::CutControl),
     Fault::Network(Network::Loss),
-    Fault::Network(Network::Jitter),
+    Fault::Network(Network::Reordering),
     Fault::Kill(Victim::Backend),
     Fault::Freeze(Victim::Checkpointers),
 ];

@@ -1,9 +1,9 @@
 //! Finds the processes that a fault kills or freezes.
 
-use std::io;
+use std::{io, iter};
 
 use dujiang_local::processes::{self, Kind, Process};
-use dujiang_platform::cluster::Cluster;
+use dujiang_platform::cluster::{Cluster, DATA_CENTERS};
 use dujiang_types::{DcId, UnitId};
 
 use crate::catalog::Victim;
@@ -39,8 +39,7 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
         }
         Victim::Backend => {
             for unit in &target.units {
-                let replica = processes::replica(cluster.data(), dc, unit)?;
-                found.extend(replica.into_iter().find(is_backend));
+                found.extend(find_backend(cluster, dc, unit)?);
             }
         }
         Victim::Postmaster => found = processes::replica(cluster.data(), dc, &target.units[0])?,
@@ -54,6 +53,20 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
     }
 
     Ok(found)
+}
+
+/// A backend of the unit's application in `dc`. If a move has already stopped that primary, returns a backend of
+/// another replica instead: the application connects to the target of a move before its promotion.
+fn find_backend(cluster: &Cluster, dc: &DcId, unit: &UnitId) -> io::Result<Option<Process>> {
+    let others = DATA_CENTERS.iter().filter_map(|name| DcId::new(*name).ok());
+    for candidate in iter::once(dc.clone()).chain(others) {
+        let replica = processes::replica(cluster.data(), &candidate, unit)?;
+        if let Some(backend) = replica.into_iter().find(is_backend) {
+            return Ok(Some(backend));
+        }
+    }
+
+    Ok(None)
 }
 
 fn is_backend(process: &Process) -> bool {

@@ -27,6 +27,8 @@ const EXIT_NOT_RUN: u8 = 77;
 const SEQUENCES_PER_PLATFORM: u32 = 20;
 /// The number of rows, of five cells each, after which the platform is replaced for the same reason.
 const ROWS_PER_PLATFORM: u32 = 4;
+/// How often a cell is run at most, until its fault hits the move or the failover.
+const CELL_ATTEMPTS_MAX: u32 = 5;
 /// With `--more-rows`, this line reports that a row has passed. The same text is in `verify/matrix.py`.
 const PROMPT: &str = "the row has passed; waiting for the name of the next row";
 /// The order in which the cells of a row run. The move is last, because any later cell would first have to move the
@@ -210,8 +212,7 @@ async fn matrix_row(
         };
 
         println!("{} {name}, {phase}: started", Timestamp::now());
-        let result = current.run(row, phase).await;
-        let result = result.unwrap_or_else(CaseResult::from);
+        let result = Box::pin(matrix_cell(&mut current, row, phase)).await;
         println!(
             "{} {name}, {phase}: {}",
             Timestamp::now(),
@@ -232,6 +233,24 @@ async fn matrix_row(
     }
 
     Ok(testbed)
+}
+
+/// Runs a cell, and repeats it if the fault has missed a move or a failover, which can end within a second. A cell that
+/// has failed is never repeated.
+async fn matrix_cell(testbed: &mut Testbed, row: Row, phase: Activity) -> CaseResult {
+    let may_miss = matches!(phase, Activity::Move | Activity::Failover);
+    let mut attempts = 1;
+    loop {
+        let result = testbed.run(row, phase).await;
+        let result = result.unwrap_or_else(CaseResult::from);
+        match result.inconclusive() {
+            Some(reason) if may_miss && attempts < CELL_ATTEMPTS_MAX => {
+                println!("  repeating the cell: {reason}");
+                attempts += 1;
+            }
+            _ => return result,
+        }
+    }
 }
 
 /// Runs `count` random sequences, with consecutive seeds.
