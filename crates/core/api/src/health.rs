@@ -29,6 +29,8 @@ pub struct ReplicaHealth {
     /// What the running server fails to do in time, if anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<Stall>,
+    /// Whether the replica is a primary whose commits have waited for a standby for at least 8 seconds.
+    pub commits_stalled: bool,
     /// The number of rebuilds of this replica that have completed in the last hour.
     pub recent_rebuilds: usize,
     /// The old data directory that the replica's last rebuild has set aside, if any.

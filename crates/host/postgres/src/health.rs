@@ -86,6 +86,7 @@ impl Replica {
             dependencies: lock(&self.dependencies).clone(),
             // These change between observations, so the agent adds them when it reports.
             repair: None,
+            commits_stalled: false,
             size_limit_reached: false,
             write_restriction: None,
             inherited_write_restriction: false,

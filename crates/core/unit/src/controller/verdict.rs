@@ -175,6 +175,7 @@ fn path_fault(view: &View) -> Option<Finding> {
         inherited_restriction(home),
         gateway_or_instance_fault(view),
         missing_standby(view, home),
+        slow_standbys(home),
         failing_requests(view),
         low_disk(view),
         cache_fault(view),
@@ -337,6 +338,16 @@ fn missing_standby(view: &View, home: &ReplicaReport) -> Option<Finding> {
     };
     let message = "no standby acknowledges commits";
     Some(Finding::unavailable(Part::Standby, remedy, message))
+}
+
+/// The fault of a primary whose standbys stream, but too slowly for any commit. Successful responses do not lower the
+/// effect, because reads need no standby. A move would not help, because its target must first receive the same WAL.
+fn slow_standbys(home: &ReplicaReport) -> Option<Finding> {
+    let message = "the standbys acknowledge commits too slowly; check the network and the disks of the standbys";
+
+    home.health
+        .commits_stalled
+        .then(|| Finding::unavailable(Part::Standby, Remedy::Wait, message))
 }
 
 fn is_following(standby: &ReplicaReport) -> bool {

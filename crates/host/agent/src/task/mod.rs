@@ -1,6 +1,7 @@
 //! One task per replica, which observes PostgreSQL, runs the agent state machine and executes its actions.
 
 mod clone_order;
+mod commit_wait;
 mod decide;
 mod event_loop;
 mod member_names;

@@ -61,6 +61,7 @@ impl ReplicaTask {
         match result {
             Ok(Ok(mut process)) => {
                 self.resolve_hosts(&mut process);
+                let are_commits_stalled = self.commit_wait.observe(&process, now);
                 let mut process = self.still_primary(process);
                 if self.replica.unverified().is_some() {
                     // The state machine then applies and confirms the sync set again.
@@ -100,6 +101,7 @@ impl ReplicaTask {
 
                 self.local.health = health;
                 self.local.health.stall = self.stall(responds, now);
+                self.local.health.commits_stalled = are_commits_stalled;
                 self.stale = false;
                 if self.is_settled() {
                     self.error = None;

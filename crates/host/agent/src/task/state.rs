@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
+use super::commit_wait::CommitWait;
 use crate::actions::ActionOutcome;
 use crate::cache::ResourceCache;
 use crate::handle::ReplicaHandle;
@@ -101,6 +102,7 @@ pub(super) struct ReplicaTask {
     pub(super) enforce_at: Instant,
     pub(super) enforce_failures: FailureStreak,
     pub(super) probe_failures: FailureStreak,
+    pub(super) commit_wait: CommitWait,
     pub(super) persisting: Background<()>,
     pub(super) persist_at: Instant,
     pub(super) observing: Background<Process>,
@@ -170,6 +172,7 @@ impl ReplicaTask {
             enforce_at: now,
             enforce_failures: FailureStreak::default(),
             probe_failures: FailureStreak::default(),
+            commit_wait: CommitWait::default(),
             persisting: None,
             persist_at: now,
             observing: None,

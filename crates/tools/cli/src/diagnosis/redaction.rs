@@ -35,7 +35,7 @@ pub(crate) const STATUS: Paths = &[
     "units/*/replicas/*/report/position/*",
     "units/*/replicas/*/report/data|state/name|task|epoch|from|streaming|open",
     "units/*/replicas/*/report/health/timeline|restarting|lease_expired|recent_rebuilds",
-    "units/*/replicas/*/report/health/size_limit_reached|inherited_write_restriction",
+    "units/*/replicas/*/report/health/commits_stalled|size_limit_reached|inherited_write_restriction",
     "units/*/replicas/*/report/health/repair/step|done_bytes|total_bytes",
 ];
 

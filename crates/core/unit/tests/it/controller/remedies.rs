@@ -78,7 +78,7 @@ fn verdict_names_the_failing_part_and_its_remedy() {
     use Health::{Degraded, Unavailable, Unknown};
     type Case = (&'static str, fn(&mut Harness), Health, Part, Remedy);
 
-    let cases: [Case; 21] = [
+    let cases: [Case; 22] = [
         (
             "reserved space in use",
             |unit| unit.replica("a").health.write_restriction = Some("the disk is full".to_owned()),
@@ -98,6 +98,13 @@ fn verdict_names_the_failing_part_and_its_remedy() {
             |unit| unit.replica("a").health.inherited_write_restriction = true,
             Unavailable,
             Part::Database,
+            Remedy::Wait,
+        ),
+        (
+            "slow standbys",
+            |unit| unit.replica("a").health.commits_stalled = true,
+            Unavailable,
+            Part::Standby,
             Remedy::Wait,
         ),
         (
