@@ -104,6 +104,37 @@ async fn payments_complete_exactly_once() {
     );
 }
 
+/// A payer has been refunded, so the creditor must not be paid, even if the payment is still in the queue.
+#[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
+async fn returned_payment_is_not_sent_again() {
+    let world = World::with_clearing().await;
+    let admin = world.units[0].postgres.admin().await;
+    let payer = world.account(0, 1_000, 0).await;
+    let witness = world.account(0, 0, 0).await;
+    let returned = pay(&world, &fresh_key(), &payer, "6222-5", 100).await;
+    world
+        .await_state(&payer, &returned.text("posting"), "reversed")
+        .await;
+
+    // If the counterparty received the payment, it would pay the money to the witness.
+    let requeue = "UPDATE payments_out SET creditor_account = $1, next_attempt = now()";
+    let creditor = format!("back-{witness}");
+    assert_eq!(admin.execute(requeue, &[&creditor]).await.unwrap(), 1);
+    wait_for("the payment has left the queue", || async {
+        let sql = "SELECT FROM payments_out WHERE next_attempt IS NULL";
+        admin.query_opt(sql, &[]).await.unwrap().map(drop)
+    })
+    .await;
+
+    // The counterparty answers in order.
+    let later = pay(&world, &fresh_key(), &payer, "6222-0", 100).await;
+    world
+        .await_state(&payer, &later.text("posting"), "completed")
+        .await;
+    assert_eq!(world.balance(&witness).await, 0);
+}
+
 /// Batches two payments with the same end-to-end ID, then an unserializable payment with a valid one.
 #[tokio::test]
 #[ignore = "extended: starts the bank and PostgreSQL"]

@@ -44,19 +44,23 @@ macro_rules! due {
 
 const DUE: &str = concat!("SELECT FROM ", due!(), " LIMIT 1");
 /// Selects up to `$1` due payments for sending, and schedules their next attempt with an exponential backoff from 2 s
-/// to about 8 minutes.
+/// to about 8 minutes. A payment that is no longer in transit is never sent, and leaves the queue.
+///
+/// The update may have waited for a row that [`END`] had locked. PostgreSQL then checks only the update's own condition
+/// again, and not the subquery, so that condition must exclude an ended payment too.
 const CLAIM: &str = concat!(
     "WITH due AS (
         UPDATE payments_out SET attempts = attempts + 1,
-            next_attempt = now() + interval '2 seconds' * 2 ^ least(attempts, 8)
-        WHERE posting = ANY(ARRAY(SELECT posting FROM ",
+            next_attempt = (SELECT now() + interval '2 seconds' * 2 ^ least(attempts, 8)
+                FROM postings WHERE postings.posting = payments_out.posting AND state = 'in_transit')
+        WHERE next_attempt IS NOT NULL AND posting = ANY(ARRAY(SELECT posting FROM ",
     due!(),
     " ORDER BY next_attempt LIMIT $1))
         RETURNING posting, bank, creditor_account, creditor, end_to_end_id
     )
     SELECT due.*, account, customers.name, amount_minor, postings.currency, text, details
     FROM due JOIN postings USING (posting) JOIN accounts USING (account) JOIN customers USING (customer)
-    ORDER BY posting"
+    WHERE postings.state = 'in_transit' ORDER BY posting"
 );
 /// Sets the final state `$2` and the reason `$3` on each of the payments `$1` that is still in transit, and stops
 /// resending these payments.
