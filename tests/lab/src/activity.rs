@@ -69,19 +69,22 @@ impl fmt::Display for Activity {
 
 impl Testbed {
     /// Starts the activity during which the fault strikes. Returns whether the platform was observed in that activity
-    /// before the timeout.
+    /// before the timeout. A move sets the destination of `target`.
     pub(crate) async fn enter_phase(
         &self,
         phase: Activity,
-        target: &Target,
+        target: &mut Target,
     ) -> Result<bool, CaseError> {
         let control = self.cluster().control()?;
         let reached: Box<dyn Fn(&Status) -> bool + Send> = match phase {
             Activity::Idle | Activity::Load => return Ok(true),
             Activity::Move => {
+                let destination = other_than(&target.dc);
                 for unit in &target.units {
-                    control.request_move(unit, &other_than(&target.dc)).await?;
+                    control.request_move(unit, &destination).await?;
                 }
+                target.destination = Some(destination);
+
                 let units = target.units.clone();
                 Box::new(move |status| units.iter().any(|unit| is_changing(status, unit)))
             }

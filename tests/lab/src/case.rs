@@ -31,13 +31,15 @@ const FAULT_DURATION_MAX: Duration = Duration::from_secs(120);
 /// How long every unit must have committed steadily for a fault to count as cured.
 const STEADY_DURATION: Duration = Duration::from_secs(6);
 const CURE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The bank's unit that no activity moves, kills or rebuilds. This unit therefore accepts a backup in every cell.
+const UNDISTURBED_UNIT: usize = 3;
 
 impl Testbed {
     /// Runs one cell. An error means that the lab could not finish the cell.
     pub async fn run(&mut self, row: Row, phase: Activity) -> Result<CaseResult, CaseError> {
         let case_start = Instant::now();
         let mut result = CaseResult::default();
-        let target = self.prepare_target(row.fault).await?;
+        let mut target = self.prepare_target(row.fault).await?;
         self.reset_flap_protection().await?;
         result.end_step("placement", case_start);
 
@@ -55,7 +57,7 @@ impl Testbed {
 
         let started_at = now();
         let mut faulty = started_at..started_at;
-        if self.enter_phase(phase, &target).await? {
+        if self.enter_phase(phase, &mut target).await? {
             match self.injector.inject(row.fault, &target) {
                 Ok(active) => {
                     faulty.start = now();
@@ -164,14 +166,7 @@ impl Testbed {
         if let Some(duration) = row.duration {
             let healed_at = tokio::time::Instant::now() + duration;
             if row.fault == Fault::Network(Network::Reordering) {
-                // A backup switches to a new WAL segment. Commits then wait until a standby has received the rest of the old
-                // segment, and TCP is very slow while packets are reordered. The backups need not finish.
-                let backups = self.cluster().dujiang(&["db", "backup", "--all"]);
-                if let Ok(Err(error)) = timeout_at(healed_at, backups).await
-                    && phase.is_single_fault()
-                {
-                    result.not_injected = Some(error.to_string());
-                }
+                result.not_injected = self.back_up_until(healed_at).await.err();
             }
 
             sleep_until(healed_at).await;
@@ -221,6 +216,20 @@ impl Testbed {
             }
 
             sleep(CURE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs a backup until the backup ends or `deadline` passes. An error gives the reason why the backup failed.
+    ///
+    /// A backup switches to a new WAL segment. Commits then wait until a standby has received the rest of the old
+    /// segment, and TCP is very slow while packets are reordered.
+    async fn back_up_until(&self, deadline: tokio::time::Instant) -> Result<(), String> {
+        let unit = unit(UNDISTURBED_UNIT);
+        let command = ["db", "backup", unit.as_str()];
+
+        match timeout_at(deadline, self.cluster().dujiang(&command)).await {
+            Ok(Err(error)) => Err(error.to_string()),
+            Ok(Ok(_)) | Err(_) => Ok(()),
         }
     }
 }

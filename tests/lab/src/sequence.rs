@@ -177,6 +177,7 @@ async fn target(testbed: &Testbed, planned: &ScheduledFault) -> Target {
         dc,
         units: vec![unit],
         leader,
+        destination: None,
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::status::Status;
 use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::RetryPolicy;
+use dujiang_bank_tools::verify;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_platform::cluster::Cluster;
@@ -314,7 +315,12 @@ impl Testbed {
         }
 
         let leader = DcId::new(self.status().await?.leader).unwrap_or_else(|_| dc.clone());
-        Ok(Target { dc, units, leader })
+        Ok(Target {
+            dc,
+            units,
+            leader,
+            destination: None,
+        })
     }
 
     /// Waits until the platform is healthy and, under `load`, every unit has committed a new write.
@@ -410,6 +416,14 @@ impl Testbed {
                         .take(REPORTED_VIOLATIONS_MAX)
                         .map(ToString::to_string),
                 );
+
+                // The checker tolerates messages that have been in transit for a few minutes. On a healthy platform
+                // without clients, such a message is stuck.
+                if report.settled_s >= verify::Options::default().settle.as_secs_f64() {
+                    let seconds = report.settled_s;
+                    let failure = format!("messages were still in transit after {seconds:.0} s");
+                    result.failures.push(failure);
+                }
             }
             Err(error) => result.failures.push(error.to_string()),
         }

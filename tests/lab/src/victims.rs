@@ -3,7 +3,7 @@
 use std::{io, iter};
 
 use dujiang_local::processes::{self, Kind, Process};
-use dujiang_platform::cluster::{Cluster, DATA_CENTERS};
+use dujiang_platform::cluster::Cluster;
 use dujiang_types::{DcId, UnitId};
 
 use crate::catalog::Victim;
@@ -21,6 +21,8 @@ pub struct Target {
     pub units: Vec<UnitId>,
     /// The data center of the control plane leader.
     pub leader: DcId,
+    /// The data center to which the units are moving, if the fault strikes during a move.
+    pub destination: Option<DcId>,
 }
 
 /// The running processes of a victim. Fails if there are none, because the fault would have no effect.
@@ -39,7 +41,7 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
         }
         Victim::Backend => {
             for unit in &target.units {
-                found.extend(find_backend(cluster, dc, unit)?);
+                found.extend(find_backend(cluster, target, unit)?);
             }
         }
         Victim::Postmaster => found = processes::replica(cluster.data(), dc, &target.units[0])?,
@@ -55,12 +57,11 @@ pub(crate) fn find(cluster: &Cluster, victim: Victim, target: &Target) -> io::Re
     Ok(found)
 }
 
-/// A backend of the unit's application in `dc`. If a move has already stopped that primary, returns a backend of
-/// another replica instead: the application connects to the target of a move before its promotion.
-fn find_backend(cluster: &Cluster, dc: &DcId, unit: &UnitId) -> io::Result<Option<Process>> {
-    let others = DATA_CENTERS.iter().filter_map(|name| DcId::new(*name).ok());
-    for candidate in iter::once(dc.clone()).chain(others) {
-        let replica = processes::replica(cluster.data(), &candidate, unit)?;
+/// A backend of the unit's application in the target's data center. If a move has already stopped that primary, returns
+/// a backend in the move's destination instead: the application connects to the destination before its promotion.
+fn find_backend(cluster: &Cluster, target: &Target, unit: &UnitId) -> io::Result<Option<Process>> {
+    for dc in iter::once(&target.dc).chain(&target.destination) {
+        let replica = processes::replica(cluster.data(), dc, unit)?;
         if let Some(backend) = replica.into_iter().find(is_backend) {
             return Ok(Some(backend));
         }
