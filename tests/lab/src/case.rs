@@ -95,8 +95,10 @@ impl Testbed {
         if let Some(load) = load {
             let history = Self::stop_load(&mut result, load, started_at).await?;
             result.misreports = misreports::find(&history);
-            if phase.is_single_fault() {
-                judge_gap(&mut result, row, history.longest_gap(started_at));
+            if phase.is_single_fault()
+                && let Some(target) = row.gap_target
+            {
+                result.judge_gap(history.longest_gap(started_at), target);
             }
             if phase.is_single_fault() && row.fault == Fault::HostileTenant {
                 let quiet = started_at.saturating_sub(QUIET_DURATION)..started_at;
@@ -255,18 +257,6 @@ async fn warm_up(load: &Loads) -> Result<(), CaseError> {
     match silent.first() {
         Some(unit) => Err(format!("{unit} committed nothing before the fault").into()),
         None => Ok(()),
-    }
-}
-
-fn judge_gap(result: &mut CaseResult, row: Row, gap: Duration) {
-    if let Some(target) = row.gap_target
-        && gap > target
-    {
-        result.missed_targets.push(format!(
-            "the write gap of {:.1} s exceeds the target of {} s",
-            gap.as_secs_f64(),
-            target.as_secs()
-        ));
     }
 }
 

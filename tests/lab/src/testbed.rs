@@ -86,6 +86,17 @@ impl CaseResult {
         self.steps.push((name, duration));
     }
 
+    /// Records a missed target if the longest write gap, `gap`, exceeds `target`.
+    pub fn judge_gap(&mut self, gap: Duration, target: Duration) {
+        if gap > target {
+            self.missed_targets.push(format!(
+                "the write gap of {:.1} s exceeds the target of {} s",
+                gap.as_secs_f64(),
+                target.as_secs()
+            ));
+        }
+    }
+
     /// Whether the case has a failure or a misreport.
     pub fn has_failed(&self) -> bool {
         !self.failures.is_empty() || !self.misreports.is_empty()

@@ -16,7 +16,7 @@ use dujiang_lab::catalog::{Equipment, ROWS, Row};
 use dujiang_lab::findings::{Findings, Verdict, brief};
 use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
-use dujiang_lab::{drills, namespaces, observer, sequence};
+use dujiang_lab::{drills, misreports, namespaces, observer, sequence};
 use dujiang_types::error::chain;
 use jiff::Timestamp;
 
@@ -29,6 +29,8 @@ const SEQUENCES_PER_PLATFORM: u32 = 20;
 const ROWS_PER_PLATFORM: u32 = 4;
 /// How often a cell is run at most, until its fault hits the move or the failover.
 const CELL_ATTEMPTS_MAX: u32 = 5;
+/// The target for the longest write gap in the soak test. Repeated TCP retransmissions alone can take 10 s.
+const SOAK_GAP_TARGET: Duration = Duration::from_secs(20);
 /// With `--more-rows`, this line reports that a row has passed. The same text is in `verify/matrix.py`.
 const PROMPT: &str = "the row has passed; waiting for the name of the next row";
 /// The order in which the cells of a row run. The move is last, because any later cell would first have to move the
@@ -319,7 +321,7 @@ async fn drills(
     Ok(())
 }
 
-/// Runs the soak test, in which no unit may fail over.
+/// Runs the soak test, in which no unit may fail over or stop committing.
 async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
     let mut testbed = Testbed::set_up(lab, Equipment::None, 1).await?;
     let before = testbed.injector.cluster.wait_healthy().await?;
@@ -347,6 +349,9 @@ async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(
     let after = testbed.injector.cluster.control()?.status().await?;
     let history = Testbed::stop_load(&mut result, load, started_at).await?;
     testbed.verify(&mut result).await?;
+
+    result.misreports = misreports::find(&history);
+    result.judge_gap(history.longest_gap(started_at), SOAK_GAP_TARGET);
 
     for (unit, view) in &before.units {
         let old = &view.unit.status;

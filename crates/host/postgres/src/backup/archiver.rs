@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 
 use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
+use super::segment_end::{Replication, end_segment, no_position};
 use super::stanzas::{parse_stanza_name, stanza_name};
 use super::verification::Findings;
 use crate::error::{PostgresError, file_error};
@@ -45,6 +46,8 @@ const BATCH_DELAY_MAX: Duration = Duration::from_secs(10);
 /// The longest wait for a backup's recorded end time to pass. That time is rounded up, because pgBackRest records whole
 /// seconds.
 const ROUNDING_MAX: Duration = Duration::from_secs(1);
+/// How long scheduled backups are postponed after the standbys were found to be slow.
+const POSTPONEMENT: Duration = Duration::from_secs(300);
 
 /// Archives the WAL and takes the backups of one database history (a series). An archiver is valid for one epoch of one
 /// primary.
@@ -99,6 +102,8 @@ struct ArchiveProgress {
     secret_version: Option<u32>,
     /// The latest time to which the archive is known to be restorable, because a later commit is archived.
     until: Option<Timestamp>,
+    /// When a flush last found that the synchronous standbys receive WAL slowly.
+    slow_standbys_at: Option<Instant>,
     archive_error: Option<String>,
     backup_error: Option<String>,
 }
@@ -167,7 +172,7 @@ impl Archiver {
                 None => Box::pin(self.connect()).await?,
             };
             let until = if flush {
-                Some(switch_segment(&cursor.session).await?)
+                Some(Box::pin(self.switch_segment(&cursor.session)).await?)
             } else {
                 None
             };
@@ -190,6 +195,23 @@ impl Archiver {
             .err()
             .map(|error| format!("cannot archive WAL: {}", error.chain()));
         result
+    }
+
+    /// Commits a probe write and ends the current WAL segment. Returns a time just before that commit: PostgreSQL can
+    /// recover to a time only if the WAL has a later commit.
+    async fn switch_segment(&self, session: &Session) -> Result<Timestamp, PostgresError> {
+        let clock = "SELECT (extract(epoch FROM now()) * 1e6)::bigint";
+        let row = session.row("read the clock", clock).await?;
+        let probe = "UPDATE dujiang.probe SET written_at = now()";
+        session.rows("write the probe", probe).await?;
+
+        if end_segment(session).await? == Replication::Slow {
+            lock(&self.progress).slow_standbys_at = Some(Instant::now());
+        }
+
+        field(&row, 0)
+            .and_then(|us| Timestamp::from_microsecond(us).ok())
+            .ok_or_else(no_position)
     }
 
     async fn read_progress(
@@ -227,7 +249,16 @@ impl Archiver {
     pub async fn back_up(&self, kind: BackupType) -> Result<BackupSet, PostgresError> {
         let _running = self.backup.lock().await;
         let stanza = self.archive(true).await?;
-        let result = Box::pin(self.take_backup(&stanza, kind)).await;
+        self.take_reported_backup(&stanza, kind).await
+    }
+
+    /// Takes a backup, and shows a failure in the status.
+    async fn take_reported_backup(
+        &self,
+        stanza: &str,
+        kind: BackupType,
+    ) -> Result<BackupSet, PostgresError> {
+        let result = Box::pin(self.take_backup(stanza, kind)).await;
         lock(&self.progress).backup_error = result
             .as_ref()
             .err()
@@ -237,7 +268,7 @@ impl Archiver {
     }
 
     /// Takes the backup that the schedule calls for, if any. Returns `None` if no backup is due, another backup is
-    /// running, or WAL archiving is failing.
+    /// running, WAL archiving is failing, or the backup is postponed because it would block commits.
     pub async fn back_up_if_due(&self) -> Result<Option<BackupSet>, PostgresError> {
         let due = {
             let progress = lock(&self.progress);
@@ -263,11 +294,31 @@ impl Archiver {
         let Some(kind) = due else {
             return Ok(None);
         };
-        if self.backup.try_lock().is_err() {
+        let Ok(_running) = self.backup.try_lock() else {
+            return Ok(None);
+        };
+
+        let stanza = self.archive(true).await?;
+        if self.postpone_if_standbys_are_slow() {
             return Ok(None);
         }
 
-        self.back_up(kind).await.map(Some)
+        self.take_reported_backup(&stanza, kind).await.map(Some)
+    }
+
+    /// Returns whether a scheduled backup must wait, and then shows the reason in the status. PostgreSQL switches WAL
+    /// segments at the start and the end of a backup, and commits wait until the standbys have received both segments.
+    fn postpone_if_standbys_are_slow(&self) -> bool {
+        let mut progress = lock(&self.progress);
+        let are_slow = progress
+            .slow_standbys_at
+            .is_some_and(|found_at| found_at.elapsed() < POSTPONEMENT);
+
+        if are_slow {
+            let reason = "the scheduled backup is postponed, because the standbys receive WAL slowly; check the network between the data centers";
+            progress.backup_error = Some(reason.to_owned());
+        }
+        are_slow
     }
 
     async fn take_backup(
@@ -713,38 +764,6 @@ pub async fn drop_archive_slot(replica: &Replica) -> Result<(), PostgresError> {
         .rows("drop the archive's slot", &sql)
         .await
         .map(drop)
-}
-
-fn no_position() -> PostgresError {
-    PostgresError::State("the server returned no WAL position".to_owned())
-}
-
-/// Commits a probe write and ends the current WAL segment. Returns a time just before that commit: PostgreSQL can
-/// recover to a time only if the WAL has a later commit.
-async fn switch_segment(session: &Session) -> Result<Timestamp, PostgresError> {
-    let row = session
-        .row(
-            "read the clock",
-            "SELECT (extract(epoch FROM now()) * 1e6)::bigint",
-        )
-        .await?;
-    session
-        .rows(
-            "write the probe",
-            "UPDATE dujiang.probe SET written_at = now()",
-        )
-        .await?;
-    session
-        .rows_within(
-            CHECKPOINT_TIMEOUT,
-            "switch the WAL segment",
-            "SELECT pg_switch_wal()",
-        )
-        .await?;
-
-    field(&row, 0)
-        .and_then(|us| Timestamp::from_microsecond(us).ok())
-        .ok_or_else(no_position)
 }
 
 /// Advances the archive's replication slot to the start of `segment`, which releases the earlier WAL. Creates the slot

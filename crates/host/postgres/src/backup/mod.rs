@@ -14,6 +14,7 @@ mod copies;
 mod info;
 mod pgbackrest;
 mod restore;
+mod segment_end;
 mod stanzas;
 mod verification;
 mod verify_output;

@@ -1,0 +1,212 @@
+//! Ends the current WAL segment without delaying commits.
+//!
+//! Only a complete segment can be archived. `pg_switch_wal` completes a segment by filling it with zeros, and every
+//! later commit waits until the synchronous standbys have received those zeros. On a link that carries 70 kB/s, no
+//! commit would succeed for a minute.
+//!
+//! The segment is therefore filled in chunks, and each chunk waits for the standbys' acknowledgment of the previous
+//! chunk. A commit then waits for one chunk at most. Chunks grow while they are acknowledged quickly. For example, a
+//! fast link receives chunks of 16, 64, 256 and 1,024 KiB, and then the zeros of `pg_switch_wal`.
+
+use std::time::Duration;
+
+use dujiang_types::Lsn;
+use tokio::time::{Instant, sleep};
+
+use crate::error::PostgresError;
+use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::sql::{Session, field};
+use crate::wal::SEGMENT_BYTES;
+
+/// The size of the first chunk, which is also the smallest size.
+const CHUNK_BYTES_MIN: u64 = 16 << 10;
+/// A chunk is at most this many times larger than the previous chunk.
+const GROWTH_MAX: u64 = 4;
+/// The time in which the standbys should acknowledge a chunk, unless their latency is higher.
+const CHUNK_DURATION: Duration = Duration::from_millis(250);
+/// How long to wait for the acknowledgment of a chunk. After this time, commits are blocked anyway, and the archive
+/// must not wait for the standbys any longer.
+const ACKNOWLEDGMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of chunks from which replication counts as slow. So many chunks take about 10 s. A single stall adds only
+/// a few chunks.
+const SLOW_CHUNKS_MIN: u32 = 40;
+
+/// Selects the end of the primary's durable WAL, and the position up to which enough standbys have acknowledged the
+/// WAL. The second column is null if too few synchronous standbys are connected.
+const POSITIONS: &str = r"
+    SELECT pg_current_wal_flush_lsn(), (
+        SELECT flush_lsn FROM pg_stat_replication WHERE sync_state = 'quorum' ORDER BY flush_lsn DESC
+        OFFSET substring(current_setting('synchronous_standby_names') FROM '^ANY (\d+)')::int - 1 LIMIT 1)";
+
+/// How quickly the synchronous standbys received the rest of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Replication {
+    /// Nothing suggests that the standbys are slow.
+    Normal,
+    /// A whole segment at once would delay commits by more than about 10 s.
+    Slow,
+}
+
+/// Completes the WAL segment that contains the end of the durable WAL, so that the segment can be archived.
+///
+/// # Errors
+/// If a statement fails or times out. Absent or silent standbys are not an error.
+pub(super) async fn end_segment(session: &Session) -> Result<Replication, PostgresError> {
+    let mut positions = Positions::read(session).await?;
+    let end = positions.flushed.next_multiple_of(SEGMENT_BYTES);
+    let mut pacer = Pacer::new();
+
+    while positions.flushed < end {
+        if positions.acknowledged.is_none() || pacer.chunk_bytes >= SEGMENT_BYTES {
+            let switch = "SELECT pg_switch_wal()";
+            session
+                .rows_within(CHECKPOINT_TIMEOUT, "switch the WAL segment", switch)
+                .await?;
+            break;
+        }
+
+        let bytes = pacer.chunk_bytes.min(end - positions.flushed);
+        let fill = format!("SELECT pg_logical_emit_message(true, 'dujiang', repeat(' ', {bytes}))");
+        session
+            .rows_within(CHECKPOINT_TIMEOUT, "fill the WAL segment", &fill)
+            .await?;
+
+        let sent_at = Instant::now();
+        positions = await_acknowledgment(session, end).await?;
+        pacer.record(sent_at.elapsed());
+    }
+
+    Ok(pacer.replication())
+}
+
+/// Waits until the standbys have acknowledged the WAL that is durable now, or until the primary has written up to
+/// `segment_end`. Returns the latest positions, without an acknowledged position after a timeout.
+async fn await_acknowledgment(
+    session: &Session,
+    segment_end: u64,
+) -> Result<Positions, PostgresError> {
+    let deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
+    let mut positions = Positions::read(session).await?;
+    let awaited = positions.flushed;
+
+    while positions.acknowledged < Some(awaited) && positions.flushed < segment_end {
+        if Instant::now() >= deadline {
+            positions.acknowledged = None;
+            break;
+        }
+
+        sleep(POLL_INTERVAL).await;
+        positions = Positions::read(session).await?;
+    }
+
+    Ok(positions)
+}
+
+/// The result of [`POSITIONS`], in bytes since the start of the WAL.
+#[derive(Debug, Clone, Copy)]
+struct Positions {
+    flushed: u64,
+    acknowledged: Option<u64>,
+}
+
+impl Positions {
+    async fn read(session: &Session) -> Result<Self, PostgresError> {
+        let row = session
+            .prepared_row("read the WAL position", POSITIONS)
+            .await?;
+
+        Ok(Self {
+            flushed: field::<Lsn>(&row, 0).ok_or_else(no_position)?.0,
+            acknowledged: field::<Lsn>(&row, 1).map(|lsn| lsn.0),
+        })
+    }
+}
+
+pub(super) fn no_position() -> PostgresError {
+    PostgresError::State("the server returned no WAL position".to_owned())
+}
+
+/// Chooses the size of each chunk from the times in which the earlier chunks were acknowledged.
+#[derive(Debug)]
+struct Pacer {
+    /// The size of the next chunk.
+    chunk_bytes: u64,
+    /// The number of chunks so far.
+    chunks: u32,
+    /// The shortest time of a chunk so far, which estimates the standbys' latency.
+    latency: Duration,
+}
+
+impl Pacer {
+    fn new() -> Self {
+        Self {
+            chunk_bytes: CHUNK_BYTES_MIN,
+            chunks: 0,
+            latency: Duration::MAX,
+        }
+    }
+
+    /// Records that the last chunk was acknowledged after `elapsed`, and sizes the next chunk.
+    fn record(&mut self, elapsed: Duration) {
+        self.chunks += 1;
+        self.latency = self.latency.min(elapsed);
+
+        // Smaller chunks do not help on a fast link with a high latency.
+        let allowed = CHUNK_DURATION.max(self.latency * 2);
+        let bytes = u128::from(self.chunk_bytes) * allowed.as_micros() / elapsed.as_micros().max(1);
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        self.chunk_bytes = bytes.clamp(CHUNK_BYTES_MIN, self.chunk_bytes * GROWTH_MAX);
+    }
+
+    fn replication(&self) -> Replication {
+        if self.chunks >= SLOW_CHUNKS_MIN {
+            Replication::Slow
+        } else {
+            Replication::Normal
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fills an empty segment over a link. Returns the pacer, and the longest time for which the link was occupied at
+    /// once, which includes the zeros of a final switch.
+    fn fill(latency: Duration, bytes_per_s: u64) -> (Pacer, Duration) {
+        let transfer = |bytes: u64| latency + Duration::from_millis(bytes * 1_000 / bytes_per_s);
+        let mut pacer = Pacer::new();
+        let mut remaining = SEGMENT_BYTES;
+        let mut longest = Duration::ZERO;
+
+        while remaining > 0 {
+            let bytes = pacer.chunk_bytes.min(remaining);
+            remaining -= bytes;
+            longest = longest.max(transfer(bytes));
+            pacer.record(transfer(bytes));
+        }
+
+        (pacer, longest)
+    }
+
+    #[test]
+    fn commits_wait_briefly_on_any_link() {
+        // Latency in ms, bytes per second, most chunks, longest wait in ms, and the verdict.
+        let links = [
+            (1, 1_000_000_000, 5, 10, Replication::Normal),
+            (30, 12_000_000, 6, 260, Replication::Normal),
+            (600, 100_000_000, 10, 700, Replication::Normal),
+            (30, 200_000, 110, 260, Replication::Slow),
+            (200, 70_000, 110, 900, Replication::Slow),
+        ];
+
+        for (latency_ms, bytes_per_s, chunks_max, wait_ms_max, replication) in links {
+            let (pacer, longest) = fill(Duration::from_millis(latency_ms), bytes_per_s);
+
+            assert!(pacer.chunks <= chunks_max, "{bytes_per_s}: {pacer:?}");
+            assert!(longest.as_millis() <= wait_ms_max, "{longest:?}");
+            assert_eq!(pacer.replication(), replication, "{bytes_per_s}");
+        }
+    }
+}
