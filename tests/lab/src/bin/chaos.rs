@@ -126,7 +126,7 @@ fn run(args: &Args, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
         if let Some(count) = args.sequences {
             sequences(&lab, args, count, findings).await
         } else if let Some(minutes) = args.soak_minutes {
-            soak_test(&lab, minutes, findings).await
+            soak_test(&lab, args, minutes, findings).await
         } else if let Some(rounds) = args.drills {
             drills(&lab, args, rounds, findings).await
         } else {
@@ -322,7 +322,12 @@ async fn drills(
 }
 
 /// Runs the soak test, in which no unit may fail over or stop committing.
-async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(), Box<dyn Error>> {
+async fn soak_test(
+    lab: &Lab,
+    args: &Args,
+    minutes: u64,
+    findings: &mut Findings,
+) -> Result<(), Box<dyn Error>> {
     let mut testbed = Testbed::set_up(lab, Equipment::None, 1).await?;
     let before = testbed.injector.cluster.wait_healthy().await?;
     let load = testbed.load().await?;
@@ -363,6 +368,10 @@ async fn soak_test(lab: &Lab, minutes: u64, findings: &mut Findings) -> Result<(
         if old.epoch != new.epoch {
             result.failures.push(format!("{unit} failed over"));
         }
+    }
+
+    if result.has_failed() {
+        save_logs(&testbed, &args.artifacts, "soak");
     }
 
     let units: Vec<_> = history.units.keys().cloned().collect();

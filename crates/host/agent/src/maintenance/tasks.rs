@@ -277,7 +277,9 @@ impl Maintenance {
                 let previous = archiver.status().error;
                 match archiver.archive(now >= flush_at).await {
                     Ok(_) if now >= flush_at => {
-                        flush_at = now + Duration::from_secs(schedule.archive_timeout_s.into());
+                        // A flush takes long on a slow link. The pause after the flush lets every standby catch up.
+                        let pause = Duration::from_secs(schedule.archive_timeout_s.into());
+                        flush_at = Instant::now() + pause;
                     }
                     Ok(_) => {}
                     Err(error) => {

@@ -17,6 +17,9 @@ use tokio::time::Instant;
 
 /// The wait from which commits count as stalled. It is just below the 10 s after which a gateway fails a request.
 const STALL_MIN: Duration = Duration::from_secs(8);
+/// A stall ends when the standbys acknowledge WAL that was written at least this long after the last long wait. If a
+/// second stall follows at once, no client can commit between the two stalls.
+const RECOVERY_MIN: Duration = Duration::from_secs(2);
 
 /// The recent WAL positions of a primary, from which the wait of its commits follows.
 #[derive(Debug, Default)]
@@ -24,10 +27,13 @@ pub(super) struct CommitWait {
     /// The primary's flush positions with the times of their observation, oldest first. Only the first sample can be
     /// `STALL_MIN` old.
     samples: VecDeque<(Instant, Lsn)>,
+    /// When commits were last seen to have waited for `STALL_MIN`. `None` once that stall has ended.
+    stalled_at: Option<Instant>,
 }
 
 impl CommitWait {
-    /// Records a fresh observation of PostgreSQL. Returns whether commits have waited for a standby for `STALL_MIN`.
+    /// Records a fresh observation of PostgreSQL. Returns whether commits are stalled: they have waited for a standby for
+    /// `STALL_MIN`, and have not recovered since.
     pub(super) fn observe(&mut self, process: &Process, now: Instant) -> bool {
         match process {
             Process::Primary {
@@ -39,9 +45,9 @@ impl CommitWait {
                 self.record(position.flushed, acknowledged(set, standbys), now)
             }
             // An overloaded primary misses some observations, and its commits keep waiting meanwhile.
-            Process::Starting => false,
+            Process::Starting => self.stalled_at.is_some(),
             _ => {
-                self.samples.clear();
+                *self = Self::default();
                 false
             }
         }
@@ -55,9 +61,17 @@ impl CommitWait {
             self.samples.pop_front();
         }
 
-        self.samples
-            .front()
-            .is_some_and(|(at, position)| is_old(*at) && *position > acknowledged)
+        let oldest = self.samples.front();
+        if oldest.is_some_and(|(at, position)| is_old(*at) && *position > acknowledged) {
+            self.stalled_at = Some(now);
+        }
+
+        self.stalled_at.take_if(|stalled_at| {
+            self.samples.iter().any(|(at, position)| {
+                *at >= *stalled_at + RECOVERY_MIN && *position <= acknowledged
+            })
+        });
+        self.stalled_at.is_some()
     }
 }
 
@@ -99,8 +113,22 @@ mod tests {
             (8, 4_020, 2_000),
             (20, 4_030, 3_000),
             (21, 4_040, 4_020),
+            (22, 4_050, 4_050),
         ];
-        assert_eq!(stalled_at(&observations), [8, 20]);
+        assert_eq!(stalled_at(&observations), [8, 20, 21]);
+    }
+
+    #[test]
+    fn two_stalls_in_a_row_are_one_stall() {
+        let observations = [
+            (0, 4_000, 100),
+            (8, 4_010, 3_000),
+            (9, 4_010, 4_010),
+            (10, 8_000, 4_100),
+            (15, 8_010, 7_000),
+            (16, 8_020, 8_000),
+        ];
+        assert_eq!(stalled_at(&observations), [8, 9, 10, 15]);
     }
 
     #[test]

@@ -298,6 +298,11 @@ impl Archiver {
             return Ok(None);
         };
 
+        if self.postpone_if_standbys_are_slow() {
+            return Ok(None);
+        }
+
+        // The flush measures the standbys again.
         let stanza = self.archive(true).await?;
         if self.postpone_if_standbys_are_slow() {
             return Ok(None);

@@ -24,13 +24,13 @@ const CHUNK_BYTES_MIN: u64 = 16 << 10;
 const GROWTH_MAX: u64 = 4;
 /// The time in which the standbys should acknowledge a chunk, unless their latency is higher.
 const CHUNK_DURATION: Duration = Duration::from_millis(250);
-/// How long to wait for the acknowledgment of a chunk. After this time, commits are blocked anyway, and the archive
-/// must not wait for the standbys any longer.
+/// How long to wait for standbys that acknowledge nothing. After this time, commits are blocked anyway, and the archive
+/// must not wait any longer.
 const ACKNOWLEDGMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The number of chunks from which replication counts as slow. So many chunks take about 10 s. A single stall adds only
-/// a few chunks.
-const SLOW_CHUNKS_MIN: u32 = 40;
+/// Replication counts as slow if the chunks of one segment take this long. The slowest chunk is left out, because a
+/// single stall says nothing about the link.
+const SLOW_DURATION_MIN: Duration = Duration::from_secs(5);
 
 /// Selects the end of the primary's durable WAL, and the position up to which enough standbys have acknowledged the
 /// WAL. The second column is null if too few synchronous standbys are connected.
@@ -44,7 +44,7 @@ const POSITIONS: &str = r"
 pub(super) enum Replication {
     /// Nothing suggests that the standbys are slow.
     Normal,
-    /// A whole segment at once would delay commits by more than about 10 s.
+    /// A whole segment at once would delay commits by several seconds or more.
     Slow,
 }
 
@@ -86,7 +86,7 @@ async fn await_acknowledgment(
     session: &Session,
     segment_end: u64,
 ) -> Result<Positions, PostgresError> {
-    let deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
+    let mut deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
     let mut positions = Positions::read(session).await?;
     let awaited = positions.flushed;
 
@@ -97,7 +97,11 @@ async fn await_acknowledgment(
         }
 
         sleep(POLL_INTERVAL).await;
+        let previous = positions.acknowledged;
         positions = Positions::read(session).await?;
+        if positions.acknowledged > previous {
+            deadline = Instant::now() + ACKNOWLEDGMENT_TIMEOUT;
+        }
     }
 
     Ok(positions)
@@ -132,35 +136,35 @@ pub(super) fn no_position() -> PostgresError {
 struct Pacer {
     /// The size of the next chunk.
     chunk_bytes: u64,
-    /// The number of chunks so far.
-    chunks: u32,
-    /// The shortest time of a chunk so far, which estimates the standbys' latency.
-    latency: Duration,
+    /// The time of each chunk so far.
+    durations: Vec<Duration>,
 }
 
 impl Pacer {
     fn new() -> Self {
         Self {
             chunk_bytes: CHUNK_BYTES_MIN,
-            chunks: 0,
-            latency: Duration::MAX,
+            durations: Vec::new(),
         }
     }
 
     /// Records that the last chunk was acknowledged after `elapsed`, and sizes the next chunk.
     fn record(&mut self, elapsed: Duration) {
-        self.chunks += 1;
-        self.latency = self.latency.min(elapsed);
+        self.durations.push(elapsed);
 
-        // Smaller chunks do not help on a fast link with a high latency.
-        let allowed = CHUNK_DURATION.max(self.latency * 2);
+        // Smaller chunks do not help on a fast link with a high latency. The quickest chunk shows the latency.
+        let latency = self.durations.iter().min().copied().unwrap_or_default();
+        let allowed = CHUNK_DURATION.max(latency * 2);
         let bytes = u128::from(self.chunk_bytes) * allowed.as_micros() / elapsed.as_micros().max(1);
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.chunk_bytes = bytes.clamp(CHUNK_BYTES_MIN, self.chunk_bytes * GROWTH_MAX);
     }
 
     fn replication(&self) -> Replication {
-        if self.chunks >= SLOW_CHUNKS_MIN {
+        let total: Duration = self.durations.iter().sum();
+        let slowest = self.durations.iter().max().copied().unwrap_or_default();
+
+        if total.saturating_sub(slowest) >= SLOW_DURATION_MIN {
             Replication::Slow
         } else {
             Replication::Normal
@@ -196,17 +200,28 @@ mod tests {
         let links = [
             (1, 1_000_000_000, 5, 10, Replication::Normal),
             (30, 12_000_000, 6, 260, Replication::Normal),
-            (600, 100_000_000, 10, 700, Replication::Normal),
+            (300, 100_000_000, 10, 400, Replication::Normal),
             (30, 200_000, 110, 260, Replication::Slow),
+            (200, 400_000, 50, 490, Replication::Slow),
             (200, 70_000, 110, 900, Replication::Slow),
         ];
 
         for (latency_ms, bytes_per_s, chunks_max, wait_ms_max, replication) in links {
             let (pacer, longest) = fill(Duration::from_millis(latency_ms), bytes_per_s);
 
-            assert!(pacer.chunks <= chunks_max, "{bytes_per_s}: {pacer:?}");
+            assert!(pacer.durations.len() <= chunks_max, "{pacer:?}");
             assert!(longest.as_millis() <= wait_ms_max, "{longest:?}");
             assert_eq!(pacer.replication(), replication, "{bytes_per_s}");
         }
+    }
+
+    #[test]
+    fn single_stall_is_not_a_slow_link() {
+        let mut pacer = Pacer::new();
+        for milliseconds in [2, 9_000, 2, 3, 5, 10] {
+            pacer.record(Duration::from_millis(milliseconds));
+        }
+
+        assert_eq!(pacer.replication(), Replication::Normal);
     }
 }
