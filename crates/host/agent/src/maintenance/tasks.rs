@@ -273,10 +273,16 @@ impl Maintenance {
             let mut flush_at = Instant::now();
             loop {
                 sleep(ARCHIVE_INTERVAL).await;
-                let now = Instant::now();
+                let is_flush_due = Instant::now() >= flush_at;
                 let previous = archiver.status().error;
-                match archiver.archive(now >= flush_at).await {
-                    Ok(_) if now >= flush_at => {
+                let outcome = if is_flush_due {
+                    archiver.flush_at_standby_pace().await
+                } else {
+                    archiver.archive(false).await
+                };
+
+                match outcome {
+                    Ok(_) if is_flush_due => {
                         // A flush takes long on a slow link. The pause after the flush lets every standby catch up.
                         let pause = Duration::from_secs(schedule.archive_timeout_s.into());
                         flush_at = Instant::now() + pause;

@@ -22,18 +22,14 @@ use tokio::sync::Notify;
 
 use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
-use super::segment_end::{Replication, end_segment, no_position};
+use super::segment_end::{Replication, fill_segment, no_position, switch_segment, write_probe};
+use super::slot::advance_slot;
 use super::stanzas::{parse_stanza_name, stanza_name};
 use super::verification::Findings;
 use crate::error::{PostgresError, file_error};
-use crate::primary::CHECKPOINT_TIMEOUT;
-use crate::replica::Replica;
 use crate::sql::{Session, field};
 use crate::wal::{self, History, SEGMENT_BYTES};
 
-/// The name of the replication slot that retains WAL until it is archived. No standby's slot has this name, because
-/// host names start with a letter.
-const SLOT: &str = "_archive";
 /// The maximum number of WAL segments in one batch. The archive's replication slot advances after each batch.
 const BATCH_MAX: u64 = 16;
 /// The minimum number of WAL segments for which a batch is used. A single segment is cheaper to push without a worker
@@ -67,6 +63,16 @@ pub struct Archiver {
     verification: tokio::sync::Mutex<Option<Instant>>,
     progress: Mutex<ArchiveProgress>,
     key_changed: Notify,
+    /// Interrupts paced flushes, so that a requested flush does not wait for slow standbys.
+    flush_requested: Notify,
+}
+
+/// Whether and how a round of archiving ends the current WAL segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flush {
+    No,
+    Now,
+    Paced,
 }
 
 #[derive(Debug)]
@@ -104,6 +110,8 @@ struct ArchiveProgress {
     until: Option<Timestamp>,
     /// When a flush last found that the synchronous standbys receive WAL slowly.
     slow_standbys_at: Option<Instant>,
+    /// Whether a scheduled backup is due, and waits for faster standbys.
+    is_backup_postponed: bool,
     archive_error: Option<String>,
     backup_error: Option<String>,
 }
@@ -119,6 +127,7 @@ impl Archiver {
             verification: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
             key_changed: Notify::new(),
+            flush_requested: Notify::new(),
         }
     }
 
@@ -138,6 +147,10 @@ impl Archiver {
                 )
             });
 
+        let postponement = progress.is_backup_postponed.then(|| {
+            "the scheduled backup is postponed, because the standbys receive WAL slowly; check the network between the data centers".to_owned()
+        });
+
         BackupStatus {
             series: progress.series.clone(),
             secret_version: progress.secret_version,
@@ -150,7 +163,8 @@ impl Archiver {
                 .archive_error
                 .clone()
                 .or_else(|| progress.backup_error.clone())
-                .or(damage),
+                .or(damage)
+                .or(postponement),
         }
     }
 
@@ -159,26 +173,53 @@ impl Archiver {
     ///
     /// Returns the name of the stanza for new backups.
     pub async fn archive(&self, flush: bool) -> Result<String, PostgresError> {
+        if !flush {
+            return self.archive_round(Flush::No).await;
+        }
+
+        self.flush_requested.notify_waiters();
+        self.archive_round(Flush::Now).await
+    }
+
+    /// Like [`Self::archive`] with `flush`, but does not delay commits, and can therefore take minutes on a slow link.
+    /// Returns early if another caller requests a flush meanwhile.
+    pub async fn flush_at_standby_pace(&self) -> Result<String, PostgresError> {
+        self.archive_round(Flush::Paced).await
+    }
+
+    async fn archive_round(&self, flush: Flush) -> Result<String, PostgresError> {
+        let flush_requested = self.flush_requested.notified();
         let mut slot = self.cursor.lock().await;
         let in_force = self.repository.replica.secret_version();
         let is_rotated = slot
             .take_if(|cursor| Some(cursor.secret_version) < in_force)
             .is_some();
-        let flush = flush || is_rotated;
+        let flush = if is_rotated { Flush::Now } else { flush };
 
         let result = async {
             let mut cursor = match slot.take() {
                 Some(cursor) => cursor,
                 None => Box::pin(self.connect()).await?,
             };
-            let until = if flush {
-                Some(Box::pin(self.switch_segment(&cursor.session)).await?)
-            } else {
-                None
+            let until = match flush {
+                Flush::No => None,
+                Flush::Now => {
+                    let until = write_probe(&cursor.session).await?;
+                    switch_segment(&cursor.session).await?;
+                    Some(until)
+                }
+                Flush::Paced => {
+                    // Complete segments must not wait for the standbys.
+                    Box::pin(self.push_segments(&mut cursor, true)).await?;
+                    tokio::select! {
+                        until = Box::pin(self.fill_segment(&cursor.session)) => Some(until?),
+                        () = flush_requested => None,
+                    }
+                }
             };
-            self.push_segments(&mut cursor, flush).await?;
+            self.push_segments(&mut cursor, until.is_some()).await?;
 
-            if flush {
+            if until.is_some() {
                 Box::pin(self.read_progress(&cursor, until)).await?;
             }
 
@@ -197,21 +238,14 @@ impl Archiver {
         result
     }
 
-    /// Commits a probe write and ends the current WAL segment. Returns a time just before that commit: PostgreSQL can
-    /// recover to a time only if the WAL has a later commit.
-    async fn switch_segment(&self, session: &Session) -> Result<Timestamp, PostgresError> {
-        let clock = "SELECT (extract(epoch FROM now()) * 1e6)::bigint";
-        let row = session.row("read the clock", clock).await?;
-        let probe = "UPDATE dujiang.probe SET written_at = now()";
-        session.rows("write the probe", probe).await?;
-
-        if end_segment(session).await? == Replication::Slow {
+    /// Fills the current WAL segment, and notes slow standbys. Returns the time that the segment makes restorable.
+    async fn fill_segment(&self, session: &Session) -> Result<Timestamp, PostgresError> {
+        let until = write_probe(session).await?;
+        if fill_segment(session).await? == Replication::Slow {
             lock(&self.progress).slow_standbys_at = Some(Instant::now());
         }
 
-        field(&row, 0)
-            .and_then(|us| Timestamp::from_microsecond(us).ok())
-            .ok_or_else(no_position)
+        Ok(until)
     }
 
     async fn read_progress(
@@ -258,6 +292,7 @@ impl Archiver {
         stanza: &str,
         kind: BackupType,
     ) -> Result<BackupSet, PostgresError> {
+        lock(&self.progress).is_backup_postponed = false;
         let result = Box::pin(self.take_backup(stanza, kind)).await;
         lock(&self.progress).backup_error = result
             .as_ref()
@@ -303,7 +338,7 @@ impl Archiver {
         }
 
         // The flush measures the standbys again.
-        let stanza = self.archive(true).await?;
+        let stanza = self.flush_at_standby_pace().await?;
         if self.postpone_if_standbys_are_slow() {
             return Ok(None);
         }
@@ -315,15 +350,10 @@ impl Archiver {
     /// segments at the start and the end of a backup, and commits wait until the standbys have received both segments.
     fn postpone_if_standbys_are_slow(&self) -> bool {
         let mut progress = lock(&self.progress);
-        let are_slow = progress
+        progress.is_backup_postponed = progress
             .slow_standbys_at
             .is_some_and(|found_at| found_at.elapsed() < POSTPONEMENT);
-
-        if are_slow {
-            let reason = "the scheduled backup is postponed, because the standbys receive WAL slowly; check the network between the data centers";
-            progress.backup_error = Some(reason.to_owned());
-        }
-        are_slow
+        progress.is_backup_postponed
     }
 
     async fn take_backup(
@@ -755,35 +785,4 @@ impl Archiver {
 
         Ok(())
     }
-}
-
-/// Drops the replication slot that retains WAL for the archive, if the slot exists. A primary without a backup
-/// repository calls this function, so that WAL does not accumulate.
-pub async fn drop_archive_slot(replica: &Replica) -> Result<(), PostgresError> {
-    let sql = format!(
-        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
-    );
-    replica
-        .new_session()
-        .await?
-        .rows("drop the archive's slot", &sql)
-        .await
-        .map(drop)
-}
-
-/// Advances the archive's replication slot to the start of `segment`, which releases the earlier WAL. Creates the slot
-/// if it is missing or was invalidated.
-async fn advance_slot(session: &Session, segment: u64) -> Result<(), PostgresError> {
-    let to = Lsn(segment * SEGMENT_BYTES);
-    let slot = format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'");
-    let sql = format!(
-        "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
-         SELECT pg_create_physical_replication_slot('{SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
-         SELECT pg_replication_slot_advance(slot_name, '{to}') {slot} AND restart_lsn < '{to}'"
-    );
-
-    session
-        .rows_within(CHECKPOINT_TIMEOUT, "advance the archive's slot", &sql)
-        .await
-        .map(drop)
 }

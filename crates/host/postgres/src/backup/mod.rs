@@ -15,13 +15,15 @@ mod info;
 mod pgbackrest;
 mod restore;
 mod segment_end;
+mod slot;
 mod stanzas;
 mod verification;
 mod verify_output;
 mod wal_reader;
 mod writable;
 
-pub use archiver::{Archiver, drop_archive_slot};
+pub use archiver::Archiver;
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};
 pub use pgbackrest::{Repository, pgbackrest_program};
 pub use restore::restore;
+pub use slot::drop_archive_slot;

@@ -1,16 +1,17 @@
-//! Ends the current WAL segment without delaying commits.
+//! Ends the current WAL segment, either at once or without delaying commits.
 //!
 //! Only a complete segment can be archived. `pg_switch_wal` completes a segment by filling it with zeros, and every
 //! later commit waits until the synchronous standbys have received those zeros. On a link that carries 70 kB/s, no
 //! commit would succeed for a minute.
 //!
-//! The segment is therefore filled in chunks, and each chunk waits for the standbys' acknowledgment of the previous
+//! Routine archiving therefore fills the segment in chunks, and each chunk waits for the standbys' acknowledgment of the previous
 //! chunk. A commit then waits for one chunk at most. Chunks grow while they are acknowledged quickly. For example, a
 //! fast link receives chunks of 16, 64, 256 and 1,024 KiB, and then the zeros of `pg_switch_wal`.
 
 use std::time::Duration;
 
 use dujiang_types::Lsn;
+use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
@@ -32,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// single stall says nothing about the link.
 const SLOW_DURATION_MIN: Duration = Duration::from_secs(5);
 
+const WRITE_PROBE: &str = "UPDATE dujiang.probe SET written_at = now()";
+
 /// Selects the end of the primary's durable WAL, and the position up to which enough standbys have acknowledged the
 /// WAL. The second column is null if too few synchronous standbys are connected.
 const POSITIONS: &str = r"
@@ -48,26 +51,48 @@ pub(super) enum Replication {
     Slow,
 }
 
-/// Completes the WAL segment that contains the end of the durable WAL, so that the segment can be archived.
+/// Commits a probe write. Returns a time just before that commit: PostgreSQL can recover to a time only if the WAL has
+/// a later commit.
+pub(super) async fn write_probe(session: &Session) -> Result<Timestamp, PostgresError> {
+    let clock = "SELECT (extract(epoch FROM now()) * 1e6)::bigint";
+    let row = session.row("read the clock", clock).await?;
+    session.rows("write the probe", WRITE_PROBE).await?;
+
+    field(&row, 0)
+        .and_then(|us| Timestamp::from_microsecond(us).ok())
+        .ok_or_else(no_position)
+}
+
+/// Completes the current WAL segment at once. Commits then wait until the standbys have received the whole segment.
+pub(super) async fn switch_segment(session: &Session) -> Result<(), PostgresError> {
+    let switch = "SELECT pg_switch_wal()";
+    session
+        .rows_within(CHECKPOINT_TIMEOUT, "switch the WAL segment", switch)
+        .await
+        .map(drop)
+}
+
+/// Completes the WAL segment that contains the end of the durable WAL, at the pace of the synchronous standbys.
 ///
 /// # Errors
 /// If a statement fails or times out. Absent or silent standbys are not an error.
-pub(super) async fn end_segment(session: &Session) -> Result<Replication, PostgresError> {
+pub(super) async fn fill_segment(session: &Session) -> Result<Replication, PostgresError> {
     let mut positions = Positions::read(session).await?;
     let end = positions.flushed.next_multiple_of(SEGMENT_BYTES);
     let mut pacer = Pacer::new();
 
     while positions.flushed < end {
         if positions.acknowledged.is_none() || pacer.chunk_bytes >= SEGMENT_BYTES {
-            let switch = "SELECT pg_switch_wal()";
-            session
-                .rows_within(CHECKPOINT_TIMEOUT, "switch the WAL segment", switch)
-                .await?;
+            switch_segment(session).await?;
             break;
         }
 
+        // The probe write marks the transaction as bookkeeping. Otherwise a loss manifest would list the transaction if
+        // the primary failed now.
         let bytes = pacer.chunk_bytes.min(end - positions.flushed);
-        let fill = format!("SELECT pg_logical_emit_message(true, 'dujiang', repeat(' ', {bytes}))");
+        let fill = format!(
+            "SELECT pg_logical_emit_message(true, 'dujiang', repeat(' ', {bytes})); {WRITE_PROBE}"
+        );
         session
             .rows_within(CHECKPOINT_TIMEOUT, "fill the WAL segment", &fill)
             .await?;
