@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::status::Status;
 use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::RetryPolicy;
-use dujiang_bank_tools::verify;
+use dujiang_bank_tools::verify::{self, Report};
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::health::{ClientExt as _, Goal};
 use dujiang_platform::cluster::Cluster;
@@ -428,9 +428,7 @@ impl Testbed {
                         .map(ToString::to_string),
                 );
 
-                // The checker tolerates messages that have been in transit for a few minutes. On a healthy platform
-                // without clients, such a message is stuck.
-                if report.settled_s >= verify::Options::default().settle.as_secs_f64() {
+                if has_stuck_messages(&report, result.outage_s.unwrap_or_default()) {
                     let seconds = report.settled_s;
                     let failure = format!("messages were still in transit after {seconds:.0} s");
                     result.failures.push(failure);
@@ -441,4 +439,16 @@ impl Testbed {
 
         Ok(())
     }
+}
+
+/// Whether the ledger checker gave up waiting for messages that should have arrived. The checker itself tolerates
+/// messages that have been in transit for a few minutes. `outage_s` is the longest write gap of the case.
+///
+/// An interbank payment is resent with an exponential backoff. After an outage that was longer than the checker's
+/// wait, a payment that is still in transit may therefore not be due yet.
+fn has_stuck_messages(report: &Report, outage_s: f64) -> bool {
+    let wait_s = verify::Options::default().settle.as_secs_f64();
+    let may_be_backing_off = report.backlog > 0 && outage_s >= wait_s;
+
+    report.settled_s >= wait_s && !may_be_backing_off
 }
