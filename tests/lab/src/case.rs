@@ -168,7 +168,8 @@ impl Testbed {
         if let Some(duration) = row.duration {
             let healed_at = tokio::time::Instant::now() + duration;
             if row.fault == Fault::Network(Network::Reordering) {
-                result.not_injected = self.back_up_until(healed_at).await.err();
+                let outcome = self.back_up_until(healed_at).await;
+                result.not_injected = outcome.err().map(|error| error.to_string());
             }
 
             sleep_until(healed_at).await;
@@ -225,12 +226,12 @@ impl Testbed {
     ///
     /// A backup switches to a new WAL segment. Commits then wait until a standby has received the rest of the old
     /// segment, and TCP is very slow while packets are reordered.
-    async fn back_up_until(&self, deadline: tokio::time::Instant) -> Result<(), String> {
+    async fn back_up_until(&self, deadline: tokio::time::Instant) -> Result<(), CaseError> {
         let unit = unit(UNDISTURBED_UNIT);
         let command = ["db", "backup", unit.as_str()];
 
         match timeout_at(deadline, self.cluster().dujiang(&command)).await {
-            Ok(Err(error)) => Err(error.to_string()),
+            Ok(Err(error)) => Err(error.into()),
             Ok(Ok(_)) | Err(_) => Ok(()),
         }
     }
