@@ -4,10 +4,12 @@
 //! ports are below the ephemeral range, and an abstract Unix socket locks each against other processes.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
+
+use socket2::{Domain, Socket, Type};
 
 /// The ports from which reservations are made. They lie below Linux's default ephemeral range, which starts at 32768.
 const PORTS: Range<u16> = 20_000..32_000;
@@ -26,11 +28,31 @@ fn lock(port: u16) -> io::Result<()> {
     let lock = UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!(
         "dujiang-port-{port}"
     ))?)?;
-    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
-    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
+    check_unused(port)?;
 
     // The kernel releases the name when the process exits.
     std::mem::forget(lock);
+    Ok(())
+}
+
+/// Fails if a TCP or UDP socket uses `port`.
+///
+/// The check must not occupy the port, even briefly. If another thread starts a child process at that moment, the child
+/// keeps a copy of the socket until it calls `exec`, and the server for which the port was reserved cannot bind.
+fn check_unused(port: u16) -> io::Result<()> {
+    // With SO_REUSEADDR, a TCP socket conflicts with a server only once the socket listens.
+    let tcp = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    tcp.set_reuse_address(true)?;
+    tcp.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
+
+    // UDP has no such state, so the kernel's socket tables are read. The IPv6 table is missing if IPv6 is disabled.
+    let ipv4 = procfs::net::udp().map_err(io::Error::other)?;
+    let ipv6 = procfs::net::udp6().unwrap_or_default();
+    let mut sockets = ipv4.iter().chain(&ipv6);
+    if sockets.any(|socket| socket.local_address.port() == port) {
+        return Err(io::ErrorKind::AddrInUse.into());
+    }
+
     Ok(())
 }
 
@@ -46,6 +68,8 @@ pub fn free_address() -> SocketAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
     use super::*;
 
     #[test]
@@ -54,7 +78,11 @@ mod tests {
         assert!(lock(reserved.port()).is_err());
         assert_ne!(free_port(), reserved.port());
         TcpListener::bind(reserved).unwrap();
-        let bound = TcpListener::bind("127.0.0.2:0").unwrap();
-        assert!(lock(bound.local_addr().unwrap().port()).is_err());
+
+        let tcp = TcpListener::bind("127.0.0.2:0").unwrap();
+        assert!(lock(tcp.local_addr().unwrap().port()).is_err());
+
+        let udp = UdpSocket::bind("127.0.0.2:0").unwrap();
+        assert!(lock(udp.local_addr().unwrap().port()).is_err());
     }
 }
