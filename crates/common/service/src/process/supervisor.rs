@@ -25,8 +25,7 @@ const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Least time between two samples of a process's activity, each of which reads several files in `/proc`.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum time between two activity samples of a process without a readiness probe. Such a process is sampled even
-/// while nothing suggests a fault.
+/// The minimum time between two activity samples of a process while nothing suggests a fault.
 const ROUTINE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a running process may take to exit after `SIGTERM` when it is replaced because its spec has changed. After
@@ -114,6 +113,34 @@ struct Worker {
 }
 
 type Stops = mpsc::Receiver<(Duration, oneshot::Sender<()>)>;
+
+/// Looks for a process that a signal has stopped, in a process tree whose readiness probe succeeds. For example, a
+/// sidecar keeps answering the probe for several seconds after its program has stopped.
+struct StopCheck {
+    root: i32,
+    checked_at: Instant,
+    found_stopped: bool,
+}
+
+impl StopCheck {
+    fn new(root: i32) -> Self {
+        Self {
+            root,
+            checked_at: Instant::now(),
+            found_stopped: false,
+        }
+    }
+
+    /// Whether the latest sample of the tree found a stopped process. Takes a new sample if one is due.
+    fn finds_stopped(&mut self) -> bool {
+        if self.checked_at.elapsed() >= ROUTINE_SAMPLE_INTERVAL {
+            self.checked_at = Instant::now();
+            self.found_stopped = activity_of_tree(self.root) == Activity::Stopped;
+        }
+
+        self.found_stopped
+    }
+}
 
 impl Worker {
     async fn run(mut self, mut stops: Stops) {
@@ -257,12 +284,14 @@ impl Worker {
             None => ROUTINE_SAMPLE_INTERVAL,
         };
 
+        // The lease protocol deals with a hung process on the lease path, and tolerates longer stalls than this check.
+        let is_exempt = self.spec.priority == Priority::Critical;
+        let mut stop_check = (!is_exempt).then(|| StopCheck::new(process.pid()));
+
         loop {
-            let (probe, is_ready) = self.probe(started).await;
+            let (probe, is_ready) = self.probe(started, stop_check.as_mut()).await;
             let elapsed = sampled_at.elapsed();
 
-            // The lease protocol deals with a hung process on the lease path, and tolerates longer stalls than this check.
-            let is_exempt = self.spec.priority == Priority::Critical;
             if is_exempt || (probe == Probe::Answered && is_ready) {
                 liveness.observe(Probe::Answered, Activity::Busy, 0);
                 sampled_at = Instant::now();
@@ -324,7 +353,8 @@ impl Worker {
     }
 
     /// Probes the process once and publishes its readiness. Returns the probe's result, and whether the process is ready.
-    async fn probe(&self, started: Instant) -> (Probe, bool) {
+    /// The process is not ready while `stop_check` finds a stopped process, whatever the probe returns.
+    async fn probe(&self, started: Instant, stop_check: Option<&mut StopCheck>) -> (Probe, bool) {
         let (probe, ready, note) = match &self.spec.ready {
             None if started.elapsed() < self.min_ready => {
                 (Probe::NotSent, false, "started".to_owned())
@@ -332,7 +362,12 @@ impl Worker {
             None => (Probe::NotSent, true, "running".to_owned()),
             Some(url) => match self.client.get(url).timeout(PROBE_TIMEOUT).send().await {
                 Ok(response) if response.status().is_success() => {
-                    (Probe::Answered, true, "ready".to_owned())
+                    if stop_check.is_some_and(StopCheck::finds_stopped) {
+                        let note = "a signal has stopped the process".to_owned();
+                        (Probe::Answered, false, note)
+                    } else {
+                        (Probe::Answered, true, "ready".to_owned())
+                    }
                 }
                 Ok(response) => (
                     Probe::Answered,

@@ -356,6 +356,37 @@ async fn serve_probe(listener: TcpListener, mode: Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits until a process counts as hung"]
+async fn restarts_a_stopped_process_whose_probe_succeeds() {
+    // The test answers the probes, as a sidecar does for its program.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/readyz", listener.local_addr().unwrap());
+    let serving = tokio::spawn(serve_probe(listener, Arc::new(AtomicUsize::new(200))));
+
+    let dir = Sandbox::new();
+    let spec = Spec {
+        ready: Some(url),
+        ..script(dir.path(), "exec sleep 1000")
+    };
+    let supervisor = ProcessSupervisor::start(spec, client());
+    let first = status(&supervisor, "a start", |status| status.ready).await;
+    send(first.pid.unwrap(), Signal::SIGSTOP);
+
+    let stopped = status(&supervisor, "the stop", |status| {
+        status.note == "a signal has stopped the process"
+    })
+    .await;
+    assert!(!stopped.ready);
+
+    status(&supervisor, "a restart", |status| {
+        status.ready && status.starts == 2
+    })
+    .await;
+    supervisor.stop(GRACE).await;
+    serving.abort();
+}
+
+#[tokio::test]
 async fn brief_probe_failures_do_not_restart() {
     let dir = Sandbox::new();
     let address = free_address();
