@@ -24,7 +24,7 @@ use crate::error::{PostgresError, file_error};
 use crate::lifecycle::poll_pause;
 use crate::observe::standbys;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, WRITE_PROBE, field, flag, literal};
 use crate::state::State;
 use crate::unproven_promotion::UnprovenPromotion;
 use crate::wal;
@@ -276,10 +276,7 @@ impl Replica {
         }
 
         session
-            .rows(
-                "write the confirming commit",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .rows("write the confirming commit", WRITE_PROBE)
             .await?;
 
         let row = session
@@ -352,11 +349,7 @@ impl Replica {
         };
         let limit = Duration::from_millis(self.timing().probe_ms_max);
         session
-            .rows_within(
-                limit,
-                "write to the disk",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .rows_within(limit, "write to the disk", WRITE_PROBE)
             .await?;
 
         // A session is reused only after success; a stalled one is dropped.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::settings::ROLE_DBA;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Session, WRITE_PROBE, field, flag, literal};
 
 /// How long the application's sessions may take to end after they were terminated. A session ends at once unless it is
 /// blocked on I/O.
@@ -260,10 +260,7 @@ impl Replica {
         }
 
         session
-            .commit_replicated(
-                "replicate the fence",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .commit_replicated("replicate the fence", WRITE_PROBE)
             .await?;
 
         let roles = self.writer_roles().map(literal).join(", ");

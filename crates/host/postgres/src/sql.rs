@@ -385,6 +385,9 @@ pub(crate) const IS_PLAIN: &str = "r.relkind IN ('r', 'p') AND NOT EXISTS (SELEC
 /// application's code or skip rows that violate a constraint.
 pub(crate) const NO_EXCLUSION: &str = "SET constraint_exclusion = off";
 
+/// Makes the smallest possible write, so that a transaction has a commit record which the standbys must acknowledge.
+pub(crate) const WRITE_PROBE: &str = "UPDATE dujiang.probe SET written_at = now()";
+
 /// Quotes an SQL literal.
 pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
 use crate::primary::CHECKPOINT_TIMEOUT;
-use crate::sql::{Session, field};
+use crate::sql::{Session, WRITE_PROBE, field};
 use crate::wal::SEGMENT_BYTES;
 
 /// The size of the first chunk, which is also the smallest size.
@@ -32,8 +32,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Replication counts as slow if the chunks of one segment take this long. The slowest chunk is left out, because a
 /// single stall says nothing about the link.
 const SLOW_DURATION_MIN: Duration = Duration::from_secs(5);
-
-const WRITE_PROBE: &str = "UPDATE dujiang.probe SET written_at = now()";
 
 /// Selects the end of the primary's durable WAL, and the position up to which enough standbys have acknowledged the
 /// WAL. The second column is null if too few synchronous standbys are connected.

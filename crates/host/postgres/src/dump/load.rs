@@ -17,7 +17,7 @@ use crate::error::PostgresError;
 use crate::logical::stream::{SCAN_TIMEOUT, SETUP_TIMEOUT, marker_sql, relations_sql, tables};
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
-use crate::sql::{Session, identifier, literal};
+use crate::sql::{Session, WRITE_PROBE, identifier, literal};
 
 /// SQL that takes the advisory lock which a dump's load holds until its transaction ends.
 const LOAD_LOCK: &str = "SELECT pg_advisory_xact_lock(1684826985, 100)";
@@ -314,10 +314,7 @@ impl Dump<'_> {
         let session = self.replica.new_session().await?;
         session.rows("wait for the import", LOAD_LOCK).await?;
         session
-            .commit_replicated(
-                "replicate the import",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .commit_replicated("replicate the import", WRITE_PROBE)
             .await?;
         session
             .exists("find the import's marker", &marker_sql(token))

@@ -24,7 +24,7 @@ use crate::logical::stream::{NAME, SETUP_TIMEOUT, marker_sql, slot_status, write
 use crate::logical::subscriber::{Start, major_version, subscribe};
 use crate::options::compare_locales;
 use crate::replica::Replica;
-use crate::sql::{Session, field, literal};
+use crate::sql::{Session, WRITE_PROBE, field, literal};
 
 const SETTINGS_SHOWN: usize = 20;
 const PIPE_FILE: &str = "snapshot.pipe";
@@ -315,10 +315,7 @@ impl Import<'_> {
 
         // The standbys may still be receiving the copy.
         admin
-            .commit_replicated(
-                "replicate the copy",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .commit_replicated("replicate the copy", WRITE_PROBE)
             .await?;
         self.catch_up(&self.source_session().await?).await
     }

@@ -25,7 +25,7 @@ use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::options::compare_locales;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
-use crate::sql::{Session, field, flag, identifier, literal};
+use crate::sql::{Session, WRITE_PROBE, field, flag, identifier, literal};
 use crate::state::Upstream;
 
 /// The `application_name` of a subscriber's connection. The name is not a valid host name, so the subscriber never
@@ -413,10 +413,7 @@ impl LogicalReplication<'_> {
         }
 
         admin
-            .commit_replicated(
-                "replicate the cutover",
-                "UPDATE dujiang.probe SET written_at = now()",
-            )
+            .commit_replicated("replicate the cutover", WRITE_PROBE)
             .await?;
 
         // The reverse replication must skip what this database has received.
