@@ -26,7 +26,7 @@ use crate::victims::{self, Target};
 /// least one write probe, and is shorter than a lease.
 const DIVERGENCE_DURATION: Duration = Duration::from_secs(1);
 /// The largest delay that jitter adds to a packet.
-const JITTER_US: u64 = 200_000;
+pub const JITTER_US: u64 = 200_000;
 
 /// An injected fault that has not been healed.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use clap::{ArgGroup, Parser};
 use dujiang_drill::health::ClientExt as _;
 use dujiang_lab::activity::Activity;
 use dujiang_lab::catalog::{Equipment, ROWS, Row};
+use dujiang_lab::fault::JITTER_US;
 use dujiang_lab::findings::{Findings, Verdict, brief};
 use dujiang_lab::testbed::{CaseResult, Testbed};
 use dujiang_lab::topology::Lab;
@@ -333,7 +334,7 @@ async fn soak_test(
     let load = testbed.load().await?;
     let mut cut_off = testbed.cut_off().await?;
     let started_at = observer::now();
-    lab.change_all(|link| (link.jitter_us, link.loss_per_mille) = (200_000, 10));
+    lab.change_all(|link| (link.jitter_us, link.loss_per_mille) = (JITTER_US, 10));
     cut_off.release();
 
     for minute in 1..=minutes {
@@ -370,7 +371,7 @@ async fn soak_test(
         }
     }
 
-    if result.has_failed() {
+    if result.has_failed() || !result.missed_targets.is_empty() {
         save_logs(&testbed, &args.artifacts, "soak");
     }
 
