@@ -76,7 +76,7 @@ pub struct BackupSchedule {
     /// Full backups to keep, each with the differential backups and WAL that follow it.
     pub retention: u16,
     /// Seconds after which an incomplete WAL segment is archived. This time bounds the data loss if all replicas are
-    /// destroyed.
+    /// destroyed. On a slow replication link, completing the segment takes additional time.
     pub archive_timeout_s: u16,
 }
 

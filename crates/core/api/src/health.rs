@@ -29,7 +29,8 @@ pub struct ReplicaHealth {
     /// What the running server fails to do in time, if anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<Stall>,
-    /// Whether the replica is a primary whose commits have waited for a standby for at least 8 seconds.
+    /// Whether the replica is a primary whose commits have waited for a standby for at least 8 seconds. The stall ends
+    /// when commits have been acknowledged again for 2 seconds.
     pub commits_stalled: bool,
     /// The number of rebuilds of this replica that have completed in the last hour.
     pub recent_rebuilds: usize,
