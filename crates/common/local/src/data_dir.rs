@@ -176,7 +176,14 @@ pub struct DataDir {
 /// An exclusive lock on a data directory. The kernel releases the lock when the process exits.
 #[derive(Debug)]
 pub struct Lock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that is being started has a copy until it calls `exec`.
+        let _ = self.file.unlock();
+    }
 }
 
 impl DataDir {
@@ -382,7 +389,7 @@ impl DataDir {
                     let pid = std::process::id().to_string();
                     file.write_all(pid.as_bytes())?;
                     file.set_len(pid.len() as u64)?;
-                    Ok(Ok(Lock { _file: file }))
+                    Ok(Ok(Lock { file }))
                 }
                 Err(TryLockError::WouldBlock) => {
                     let mut pid = String::new();
