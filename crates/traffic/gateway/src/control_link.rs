@@ -191,12 +191,13 @@ impl ControlLink {
         self.health.set_stable(&stable);
         self.canaries.update(&compiled, self.counts.threads.len());
         self.direct.drain(&compiled, &self.probe);
-        for address in new {
+        for (address, health) in new {
             tokio::spawn(probe(
                 self.health.clone(),
                 self.direct.clone(),
                 self.probe.clone(),
                 address,
+                health,
             ));
         }
 

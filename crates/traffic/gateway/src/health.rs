@@ -110,18 +110,27 @@ fn millis(duration: Duration) -> u64 {
 
 /// Tracks the health of all application instances on this host, by address. The probe tasks and all worker threads
 /// share it.
+///
+/// A later instance can get the address of a removed instance, as when a rollout follows a failed rollout. The later
+/// instance gets a new [`Health`], because no probe updates the removed instance's health any more.
 #[derive(Debug, Default)]
 pub(crate) struct HealthRegistry {
     instances: Mutex<HashMap<SocketAddr, Arc<Health>>>,
 }
 
 impl HealthRegistry {
-    pub(crate) fn get_or_insert(&self, address: SocketAddr) -> Arc<Health> {
-        let mut instances = lock(&self.instances);
-        instances
-            .entry(address)
-            .or_insert_with(|| Arc::new(Health::new()))
-            .clone()
+    /// The health of the instance at `address`. If a newer routing table has already removed the address, returns a
+    /// healthy state that is not tracked.
+    pub(crate) fn get(&self, address: SocketAddr) -> Arc<Health> {
+        let tracked = lock(&self.instances).get(&address).cloned();
+        tracked.unwrap_or_else(|| Arc::new(Health::new()))
+    }
+
+    /// Whether `health` belongs to the instance that has `address` now.
+    pub(crate) fn is_current(&self, address: SocketAddr, health: &Arc<Health>) -> bool {
+        lock(&self.instances)
+            .get(&address)
+            .is_some_and(|tracked| Arc::ptr_eq(tracked, health))
     }
 
     /// The address and health of every tracked instance on this host, sorted by address.
@@ -135,17 +144,18 @@ impl HealthRegistry {
         all
     }
 
-    /// Replaces the set of tracked instances with `addresses`. Returns the addresses that were not tracked before,
+    /// Replaces the set of tracked instances with `addresses`. Returns the instances that were not tracked before,
     /// which need a probe task.
-    pub(crate) fn set_instances(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    pub(crate) fn set_instances(&self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, Arc<Health>)> {
         let mut instances = lock(&self.instances);
         instances.retain(|address, _| addresses.contains(address));
 
         let mut new = Vec::new();
         for address in addresses {
             instances.entry(*address).or_insert_with(|| {
-                new.push(*address);
-                Arc::new(Health::new())
+                let health = Arc::new(Health::new());
+                new.push((*address, health.clone()));
+                health
             });
         }
 
@@ -161,10 +171,6 @@ impl HealthRegistry {
                 .store(addresses.contains(address), Ordering::Relaxed);
         }
     }
-
-    fn contains(&self, address: SocketAddr) -> bool {
-        lock(&self.instances).contains_key(&address)
-    }
 }
 
 /// Probes the readiness of the instance at `address` and updates its health, until the instance is removed from the
@@ -174,10 +180,10 @@ pub(crate) async fn probe(
     direct: Arc<DirectCalls>,
     client: reqwest::Client,
     address: SocketAddr,
+    health: Arc<Health>,
 ) {
     let url = format!("https://{address}/readyz");
-    while registry.contains(address) {
-        let health = registry.get_or_insert(address);
+    while registry.is_current(address, &health) {
         let mut request = client.get(&url).timeout(PROBE_TIMEOUT);
         if health.is_stable.load(Ordering::Relaxed) {
             request = request.header(HEADER_STABLE, "1");
@@ -250,12 +256,20 @@ mod tests {
         let registry = HealthRegistry::default();
         let a = SocketAddr::from(([127, 0, 0, 1], 1));
         let b = SocketAddr::from(([127, 0, 0, 1], 2));
-        assert_eq!(registry.set_instances(&[a]), [a]);
+        let added = |addresses: &[SocketAddr]| -> Vec<SocketAddr> {
+            let new = registry.set_instances(addresses);
+            new.into_iter().map(|(address, _)| address).collect()
+        };
+        assert_eq!(added(&[a]), [a]);
 
-        let before = registry.get_or_insert(a);
-        assert_eq!(registry.set_instances(&[a, b]), [b]);
-        assert!(Arc::ptr_eq(&before, &registry.get_or_insert(a)));
-        assert_eq!(registry.set_instances(&[b]), []);
-        assert!(!registry.contains(a));
+        let first = registry.get(a);
+        assert_eq!(added(&[a, b]), [b]);
+        assert!(registry.is_current(a, &first));
+
+        assert_eq!(added(&[b]), []);
+        assert!(!registry.is_current(a, &registry.get(a)));
+
+        assert_eq!(added(&[a, b]), [a]);
+        assert!(!registry.is_current(a, &first));
     }
 }

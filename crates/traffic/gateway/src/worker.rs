@@ -362,16 +362,21 @@ impl Worker {
                     .as_deref()
                     .map(|ca| Connector::external(&self.tls.identity, ca)),
             };
-            let health =
-                (*kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
+            let health = (*kind == UpstreamKind::Instance).then(|| self.health.get(address));
             Rc::new(Upstream::new(address, health, connector))
         };
 
         let mut targets = self.targets.borrow_mut();
-        targets
-            .entry((address, kind))
-            .or_insert_with_key(make)
-            .clone()
+        let key = (address, kind);
+
+        // A long request keeps the pool of a removed instance in `targets`. A later instance with the same address must
+        // not inherit the removed instance's health.
+        let health = targets.get(&key).and_then(|target| target.health.as_ref());
+        if health.is_some_and(|health| !self.health.is_current(address, health)) {
+            targets.remove(&key);
+        }
+
+        targets.entry(key).or_insert_with_key(make).clone()
     }
 
     /// Tracks a new client connection or HTTP/2 stream until the guard is dropped.

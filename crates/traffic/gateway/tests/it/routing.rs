@@ -117,11 +117,9 @@ async fn balances_across_healthy_instances() {
         .metric_reaches("dujiang_gateway_instance_ready", 2.0)
         .await;
 
-    let deadline = std::time::Instant::now() + crate::support::TIMEOUT;
-    while fixture.metric("dujiang_gateway_instance_ready").await > 1.0 {
-        assert!(std::time::Instant::now() < deadline);
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    fixture
+        .metric_falls_to("dujiang_gateway_instance_ready", 1.0)
+        .await;
 
     for _ in 0..10 {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
@@ -147,6 +145,37 @@ async fn balances_across_healthy_instances() {
     }
 
     assert_eq!(two.requests().len(), 15);
+}
+
+/// A rollout that follows a failed rollout starts its instance at the address of the instance that never became ready.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_instance_does_not_inherit_the_health_of_its_address() {
+    let gate = std::sync::Arc::new(tokio::sync::Semaphore::new(0));
+    let gate_handle = gate.clone();
+    let old = Instance::start(move |_, _| Action::Wait(gate.clone())).await;
+    let new = Instance::ok().await;
+    new.set_ready(false);
+
+    let both = table(1, &[old.address, new.address]);
+    let fixture = Fixture::start_with(both, |options| options.threads = 1).await;
+    fixture
+        .metric_falls_to("dujiang_gateway_instance_ready", 1.0)
+        .await;
+
+    // This request keeps using the first table, and thus both instances, until the end of the test.
+    let mut waiting = RawClient::connect(fixture.clients()).await;
+    waiting.send(get("/slow", "c1")).await;
+    wait_until("the request is in flight", || old.requests().len() == 1).await;
+
+    fixture.publish(table(2, &[old.address])).await;
+    new.set_ready(true);
+    fixture.publish(table(3, &[new.address])).await;
+
+    let mut client = RawClient::connect(fixture.clients()).await;
+    assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
+
+    gate_handle.add_permits(1);
+    assert_eq!(waiting.response(false).await.unwrap().status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

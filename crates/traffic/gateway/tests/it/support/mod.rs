@@ -273,6 +273,14 @@ impl Fixture {
         }
     }
 
+    pub(crate) async fn metric_falls_to(&self, name: &str, value: f64) {
+        let deadline = Instant::now() + TIMEOUT;
+        while self.metric(name).await > value {
+            assert!(Instant::now() < deadline, "{name} does not fall to {value}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     /// Restarts the gateway with the same cache.
     pub(crate) fn restart(&mut self) {
         self.gateway.take().unwrap().stop();
