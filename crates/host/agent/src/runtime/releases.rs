@@ -35,6 +35,9 @@ enum InstallError {
 struct Download {
     task: JoinHandle<()>,
     error: Arc<Mutex<Option<String>>>,
+    /// The release that the next attempt requests. Releases with the same package share a directory, and the control
+    /// plane serves only a release that is still assigned to this host.
+    release: Arc<Mutex<ReleaseRef>>,
 }
 
 impl Drop for Download {
@@ -79,13 +82,19 @@ impl Releases {
         let download = self.downloads.entry(dir.to_owned()).or_insert_with(|| {
             let control = self.control.clone();
             let host = self.host.clone();
-            let release = release.clone();
+            let release = Arc::new(Mutex::new(release.clone()));
+            let latest_release = release.clone();
             let dir = dir.to_owned();
             let completed = self.completed.clone();
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
-                while let Err(cause) = install(&control, &host, &release, &dir).await {
+                loop {
+                    let release = lock(&latest_release).clone();
+                    let Err(cause) = install(&control, &host, &release, &dir).await else {
+                        break;
+                    };
+
                     tracing::warn!(release = release.name, %cause, "cannot install a release");
                     *lock(&last_error) = Some(format!("cannot install {}: {cause}", release.name));
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -93,9 +102,14 @@ impl Releases {
                 completed.notify_one();
             });
 
-            Download { task, error }
+            Download {
+                task,
+                error,
+                release,
+            }
         });
 
+        lock(&download.release).clone_from(release);
         Err(lock(&download.error).clone())
     }
 
