@@ -203,11 +203,9 @@ pub(crate) async fn refresh(
     cache: watch::Sender<JwksCache>,
 ) {
     let platform = options.identity.name().platform();
-    let issuers_in = |resources: &ResourceCache| -> BTreeMap<String, Option<AuthSpec>> {
-        let local = resources.applications.values();
-        local
-            .map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone()))
-            .collect()
+    let issuers_in = |resources: &ResourceCache| {
+        let applications = resources.applications.values();
+        settings_by_issuer(platform, applications.map(|application| &application.spec))
     };
 
     let mut retry_delay = RETRY_DELAY;
@@ -222,10 +220,10 @@ pub(crate) async fn refresh(
         let control = &control;
         let cache = &cache;
         let mut refreshes = Vec::new();
-        for (issuer, auth) in &issuers {
+        for (issuer, settings) in &issuers {
             refreshes.push(async move {
-                let result = match auth {
-                    Some(auth) => fetch_from_provider(auth).await,
+                let result = match settings.split_first() {
+                    Some((first, others)) => fetch_with_any(first, others).await,
                     None => control
                         .get("/v1/jwks")
                         .await
@@ -267,6 +265,38 @@ pub(crate) async fn refresh(
             return;
         }
     }
+}
+
+/// The issuers of `applications`, each with one [`AuthSpec`] per CA file that an application names for that issuer. The
+/// list is empty for the platform's own issuer.
+fn settings_by_issuer<'a>(
+    platform: &PlatformId,
+    applications: impl Iterator<Item = &'a ApplicationSpec>,
+) -> BTreeMap<String, Vec<AuthSpec>> {
+    let mut issuers = BTreeMap::<String, Vec<AuthSpec>>::new();
+    for spec in applications {
+        let settings = issuers.entry(issuer_of(platform, spec)).or_default();
+        if let Some(auth) = &spec.auth
+            && settings.iter().all(|known| known.ca_file != auth.ca_file)
+        {
+            settings.push(auth.clone());
+        }
+    }
+
+    issuers
+}
+
+/// Fetches an issuer's keys with the first settings that work, or returns the last error. One application's wrong CA
+/// file thus cannot stop the refresh for the other applications of the same issuer.
+async fn fetch_with_any(first: &AuthSpec, others: &[AuthSpec]) -> Result<Jwks, FetchError> {
+    let mut result = fetch_from_provider(first).await;
+    for auth in others {
+        if result.is_err() {
+            result = fetch_from_provider(auth).await;
+        }
+    }
+
+    result
 }
 
 /// Fetches the token signing keys of an application's OIDC provider, which are found as in OIDC Discovery 1.0, section
@@ -406,6 +436,27 @@ mod tests {
             cause,
             "no token signing keys from https://login: /keys lists no keys"
         );
+    }
+
+    #[test]
+    fn keeps_every_ca_file_of_an_issuer() {
+        let with_ca = |file: &str| {
+            let mut spec = application(Some("https://login"));
+            spec.auth.as_mut().unwrap().ca_file = Some(file.to_owned());
+            spec
+        };
+        let applications = [
+            with_ca("/a"),
+            with_ca("/b"),
+            with_ca("/a"),
+            application(None),
+        ];
+        let issuers = settings_by_issuer(&PlatformId::new("p").unwrap(), applications.iter());
+
+        let settings = issuers["https://login"].iter();
+        let files: Vec<_> = settings.map(|auth| auth.ca_file.as_deref()).collect();
+        assert_eq!(files, [Some("/a"), Some("/b")]);
+        assert_eq!(issuers["urn:dujiang:p"], []);
     }
 
     #[tokio::test]
