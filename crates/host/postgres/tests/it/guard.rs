@@ -151,6 +151,11 @@ async fn survives_invalid_input_and_terminal_signals() {
     // If a script runs the tests in the background, their child processes ignore SIGQUIT unless they reset that signal.
     let guard = TestGuard::start("/usr/bin/env", &["--default-signal=QUIT", "sleep", "1000"]);
     let postmaster = guard.status().await.postmaster;
+    wait_for("the reset of SIGQUIT", || {
+        proc::name(postmaster).is_some_and(|name| name == "sleep")
+    })
+    .await;
+
     let long = "x".repeat(5000);
     for invalid in [
         "hello\n",
