@@ -3,12 +3,13 @@
 //! Each host has a data directory. `dujiang up` has one too, and keeps the data directories of its hosts under `dc/`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dujiang_pki::KeyStore;
+use dujiang_service::files::FileLock;
 use dujiang_service::layout::{HOSTS_DIR, MARKER_FILE};
 use dujiang_service::{control_servers, files};
 use dujiang_types::{DcId, Failure};
@@ -171,19 +172,6 @@ impl RunState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDir {
     path: PathBuf,
-}
-
-/// An exclusive lock on a data directory. The kernel releases the lock when the process exits.
-#[derive(Debug)]
-pub struct Lock {
-    file: File,
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing the file is not enough: a child process that is being started has a copy until it calls `exec`.
-        let _ = self.file.unlock();
-    }
 }
 
 impl DataDir {
@@ -370,7 +358,7 @@ impl DataDir {
 
     /// Tries to lock the directory without waiting. If another process holds the lock, the inner error is that
     /// process's ID, or 0 if the holder has not written its ID yet.
-    pub fn lock(&self) -> Result<Result<Lock, u32>, Failure> {
+    pub fn lock(&self) -> Result<Result<FileLock, u32>, Failure> {
         let path = self.join("run/supervisor.lock");
         let try_lock = || -> io::Result<_> {
             // An interrupted purge may have removed the directory.
@@ -383,13 +371,13 @@ impl DataDir {
                 .truncate(false)
                 .open(&path)?;
 
-            match file.try_lock() {
-                Ok(()) => {
+            match FileLock::try_acquire(&file) {
+                Ok(lock) => {
                     // Overwritten in place, so that an agent also starts on a full disk.
                     let pid = std::process::id().to_string();
                     file.write_all(pid.as_bytes())?;
                     file.set_len(pid.len() as u64)?;
-                    Ok(Ok(Lock { file }))
+                    Ok(Ok(lock))
                 }
                 Err(TryLockError::WouldBlock) => {
                     let mut pid = String::new();

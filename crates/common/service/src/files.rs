@@ -1,6 +1,6 @@
 //! Atomic file replacement, and helpers for small state files and directories.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -160,6 +160,27 @@ impl FileVersion {
     }
 }
 
+/// An exclusive lock on a file (`flock(2)`). The lock ends when this value is dropped, or when the process exits.
+#[derive(Debug)]
+pub struct FileLock(File);
+
+impl FileLock {
+    /// Locks `file` without waiting. Fails with [`TryLockError::WouldBlock`] if the file is already locked.
+    pub fn try_acquire(file: &File) -> Result<Self, TryLockError> {
+        let file = file.try_clone().map_err(TryLockError::Error)?;
+        file.try_lock()?;
+
+        Ok(Self(file))
+    }
+}
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that is being started has a copy until it calls `exec`.
+        let _ = self.0.unlock();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,6 +197,21 @@ mod tests {
         fs::set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
         restrict_dir(&dir).unwrap();
         assert_eq!(mode(), 0o700);
+    }
+
+    #[test]
+    fn lock_ends_although_a_copy_of_its_file_is_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let file = File::create(&path).unwrap();
+        let other = File::open(&path).unwrap();
+
+        let lock = FileLock::try_acquire(&file).unwrap();
+        let refusal = FileLock::try_acquire(&other).unwrap_err();
+        assert!(matches!(refusal, TryLockError::WouldBlock));
+
+        drop(lock);
+        FileLock::try_acquire(&other).unwrap();
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_hooks::environment::no_platform;
-use dujiang_service::files;
+use dujiang_service::files::{self, FileLock};
 use dujiang_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The lock that lets only one drill run on a platform at a time. It is an exclusive file lock, which the kernel
 /// releases when its process exits.
 pub(crate) struct DrillLock {
-    _file: File,
+    _lock: FileLock,
 }
 
 impl DrillLock {
@@ -42,10 +42,10 @@ impl DrillLock {
             .open(data.join(LOCK_FILE))
             .map_err(failed)?;
 
-        match file.try_lock() {
+        match FileLock::try_acquire(&file) {
             // The previous drill may have ended before it saw a stop request.
-            Ok(()) => files::remove_file(&data.join(STOP_FILE))
-                .map(|()| Some(Self { _file: file }))
+            Ok(lock) => files::remove_file(&data.join(STOP_FILE))
+                .map(|()| Some(Self { _lock: lock }))
                 .map_err(failed),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(failed(error)),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dujiang_agent::member::{MemberDir, MemberRecord, Peers};
 use dujiang_api::member::{MemberReport, MemberState};
 use dujiang_local::data_dir::DataDir;
-use dujiang_service::files;
+use dujiang_service::files::{self, FileLock};
 use dujiang_store::backup::Snapshot;
 use dujiang_types::{Failure, Revision};
 use tokio::net::TcpStream;
@@ -34,7 +34,7 @@ pub struct ControlHost {
     pub config: HostConfig,
     pub(super) data: DataDir,
     pub(super) member: MemberDir,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl ControlHost {
@@ -51,10 +51,10 @@ impl ControlHost {
         };
 
         let path = data.join(LOCK_FILE);
-        let lock = std::fs::create_dir_all(files::parent(&path))
+        let file = std::fs::create_dir_all(files::parent(&path))
             .and_then(|()| File::create(&path))
             .map_err(Failure::file("create", &path))?;
-        lock.try_lock().map_err(|_| {
+        let lock = FileLock::try_acquire(&file).map_err(|_| {
             Failure::rejected("another `dujiang store` command is running on this host")
         })?;
 

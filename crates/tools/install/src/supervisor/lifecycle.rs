@@ -12,10 +12,11 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::status::Status;
 use dujiang_client::Client;
 use dujiang_local::data_dir::{
-    DataDir, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION, host_dirs,
+    DataDir, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION, host_dirs,
     is_installed_host, key_dir, operator_file,
 };
 use dujiang_pki::ca_file;
+use dujiang_service::files::FileLock;
 use dujiang_service::{files, logging};
 use dujiang_types::{AppId, DcId, Failure};
 use futures_util::future::try_join_all;
@@ -65,7 +66,7 @@ pub struct Supervisor {
     /// The configurations of the simulated hosts that an earlier `dujiang up` has installed in the data directory.
     installed: Vec<HostConfig>,
     children: Children,
-    _lock: Lock,
+    _lock: FileLock,
 }
 
 /// A local platform that the supervisor has started, with a client for its API. Its manifest is applied and its hosts
@@ -353,7 +354,7 @@ fn mirror(source: &Path, copy: &Path, mode: u32) -> Result<(), Failure> {
 /// Stops the local platform in `data` for `dujiang down`: signals its supervisor and waits, or stops the processes that
 /// a killed supervisor has left. Returns the directory's lock, which keeps another `up` from starting, and whether
 /// anything was running.
-pub async fn shut_down(data: &DataDir) -> Result<(Lock, bool), Failure> {
+pub async fn shut_down(data: &DataDir) -> Result<(FileLock, bool), Failure> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     let mut signalled = None;
     while Instant::now() < deadline {
