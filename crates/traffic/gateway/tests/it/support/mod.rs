@@ -4,7 +4,9 @@ pub(crate) mod control;
 pub(crate) mod instance;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::SocketAddr;
+use std::ops::RangeBounds;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -266,17 +268,17 @@ impl Fixture {
     }
 
     pub(crate) async fn metric_reaches(&self, name: &str, value: f64) {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.metric(name).await < value {
-            assert!(Instant::now() < deadline, "{name} does not reach {value}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        self.wait_for_metric(name, value..).await;
     }
 
     pub(crate) async fn metric_falls_to(&self, name: &str, value: f64) {
+        self.wait_for_metric(name, ..=value).await;
+    }
+
+    async fn wait_for_metric(&self, name: &str, range: impl RangeBounds<f64> + Debug) {
         let deadline = Instant::now() + TIMEOUT;
-        while self.metric(name).await > value {
-            assert!(Instant::now() < deadline, "{name} does not fall to {value}");
+        while !range.contains(&self.metric(name).await) {
+            assert!(Instant::now() < deadline, "{name} stays outside {range:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
