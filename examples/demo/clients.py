@@ -46,10 +46,25 @@ class Cli:
         return any(resource["metadata"]["name"] == name for resource in self.list(kind, scope))
 
     def wait_for_mobile(self):
-        """Returns once the mobile service runs in every data center. Earlier requests would fail, and raise alerts."""
+        """Returns once the mobile service runs in every data center. Earlier requests would fail, and raise alerts.
+
+        Raises RuntimeError if the service is missing, is suspended, or has failed to start.
+        """
         while True:
+            applications = self.list("application", MOBILE_SCOPE)
+            mobile = next((application for application in applications if application["metadata"]["name"] == "mobile"), None)
+            if mobile is None or mobile["spec"].get("suspended"):
+                raise RuntimeError(
+                    f"the mobile service is not running. `dujiang get operations --scope {MOBILE_SCOPE}` shows whether its rollout "
+                    "has failed. To deploy the service again, stop the platform and run `make up`."
+                )
+
+            for condition in mobile.get("status", {}).get("conditions", []):
+                if (condition["type"], condition["status"]) == ("Updated", "False"):
+                    raise RuntimeError(f"the mobile service has failed to start: {condition['reason']}")
+
             try:
-                self.run("wait", "application", "mobile", "--scope", MOBILE_SCOPE, "--for=condition=Updated", "--timeout=40s")
+                self.run("wait", "application", "mobile", "--scope", MOBILE_SCOPE, "--for=condition=Updated", "--timeout=10s")
                 return
             except (RuntimeError, subprocess.TimeoutExpired) as error:
                 logging.info("still waiting for the mobile service: %s", error)

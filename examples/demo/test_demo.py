@@ -41,6 +41,26 @@ class WithDirectory(unittest.TestCase):
         self.data = self.enterContext(tempfile.TemporaryDirectory())
 
 
+class WaitingForMobile(unittest.TestCase):
+    def wait(self, applications):
+        cli = clients.Cli("dujiang", "data")
+        with mock.patch.object(cli, "run", return_value=json.dumps(applications)):
+            cli.wait_for_mobile()
+
+    def test_returns_for_a_running_service(self):
+        self.wait([{"metadata": {"name": "mobile"}, "spec": {}}])
+
+    def test_reports_a_missing_or_suspended_service(self):
+        for applications in [], [{"metadata": {"name": "mobile"}, "spec": {"suspended": True}}]:
+            with self.assertRaisesRegex(RuntimeError, "is not running"):
+                self.wait(applications)
+
+    def test_reports_why_the_service_has_failed_to_start(self):
+        condition = {"type": "Updated", "status": "False", "reason": "No module named 'flask'"}
+        with self.assertRaisesRegex(RuntimeError, "No module named 'flask'"):
+            self.wait([{"metadata": {"name": "mobile"}, "spec": {}, "status": {"conditions": [condition]}}])
+
+
 class Preparation(WithDirectory):
     def prepare(self, may_seed):
         return prepare({"data": self.data, "may_seed": may_seed, "arguments": {"bank": ["--cut-off", "22:00", "--bic", "X"]}})

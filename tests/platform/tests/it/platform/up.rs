@@ -381,3 +381,71 @@ async fn restart_preserves_changes_and_homes() {
         assert_eq!(unit["status"]["home"], DATA_CENTERS[home], "{unit}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn up_repeats_an_unfinished_first_deployment() {
+    let cluster = Cluster::prepare().unwrap();
+    let manifest = cluster.manifest().display().to_string();
+    let project = cluster.data().with_file_name("pages");
+    fs::create_dir(&project).unwrap();
+
+    // Because of its database, the application stays after a failed first rollout.
+    let write_project = |program: &str| {
+        let command = format!("[/bin/sh, -c, 'exec {program} -m http.server --bind $HOST $PORT']");
+        let text =
+            format!("name: pages\nowner: web\ndatabase: true\nprobe: /\ncommand: {command}\n");
+        fs::write(project.join("dujiang.yaml"), text).unwrap();
+    };
+    let up = async || {
+        let deploy = format!("--deploy={}", project.display());
+        let output = expect(&cluster, 0, &["up", "--detach", "-f", &manifest, &deploy]).await;
+        assert!(!output.contains("cannot deploy"), "{output}");
+    };
+    let get = async |arguments: &[&str]| -> Value {
+        let arguments = [&["get", "-o", "json"], arguments].concat();
+        serde_json::from_str(&expect(&cluster, 0, &arguments).await).unwrap()
+    };
+    let wait_for = async |resource: &[&str], condition: fn(&Value) -> bool| {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let current = get(resource).await;
+            if condition(&current) {
+                return;
+            }
+
+            assert!(Instant::now() < deadline, "{current}");
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+
+    write_project("/bin/false");
+    up().await;
+    wait_for(&["application", "pages"], |application| {
+        application["spec"]["suspended"] == true
+    })
+    .await;
+    cluster.down().await.unwrap();
+
+    // The second start ends while its rollout is running.
+    write_project("/usr/bin/python3");
+    up().await;
+    cluster.down().await.unwrap();
+
+    up().await;
+    wait_for(&["pipeline", "pages-deploy"], |pipeline| {
+        pipeline["status"]["deployments"][0].is_object()
+    })
+    .await;
+    let updated = ["wait", "application", "pages", "--for=condition=Updated"];
+    expect(&cluster, 0, &updated).await;
+    let releases = get(&["releases"]).await;
+    cluster.down().await.unwrap();
+
+    up().await;
+    assert_eq!(
+        get(&["releases"]).await.as_array().unwrap().len(),
+        releases.as_array().unwrap().len(),
+        "a deployed application is not deployed again"
+    );
+}

@@ -10,7 +10,7 @@ use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::{Promote, RollBackRelease};
-use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::pipeline::{PipelineSpec, is_implicit};
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::pipeline_of;
 use dujiang_types::{AppId, Failure};
@@ -19,6 +19,27 @@ use crate::operations;
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether the application `name` has been deployed. The result is false if the application is missing, if it is only a
+/// placeholder for its configuration, or if `app deploy` has created it but no rollout has become final.
+///
+/// For example, the platform is stopped during the first rollout. That rollout times out at the next start, and leaves
+/// a suspended application, which does not count as deployed.
+pub(super) async fn is_deployed(client: &Client, name: &AppId) -> Result<bool, Failure> {
+    let applications = client.resources::<ApplicationSpec>();
+    let Some(application) = applications.get_opt(name.as_str()).await? else {
+        return Ok(false);
+    };
+    let Some(release) = &application.spec.release else {
+        return Ok(!application.spec.is_placeholder());
+    };
+
+    let pipelines = client.resources::<PipelineSpec>();
+    let pipeline = pipelines.get_opt(&pipeline_of(&release.name)).await?;
+
+    Ok(pipeline
+        .is_none_or(|pipeline| !is_implicit(&pipeline) || !pipeline.status.deployments.is_empty()))
+}
 
 /// Packs and uploads the project in `dir`, and returns the pipeline run that builds it, without waiting for the build.
 /// Ignored files are left out unless the project names them.

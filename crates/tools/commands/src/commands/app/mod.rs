@@ -215,8 +215,8 @@ fn project_client(project: &Project, context: &Context) -> Result<Client, Failur
     Ok(client.with_scope(&scopes::at_level(scope, ScopeLevel::Environment)?))
 }
 
-/// Deploys the project in `dir` unless its application already exists, and returns the application's URLs. After a new
-/// deployment, calls `apply_file` for each of the directory's other YAML files.
+/// Deploys the project in `dir` unless its application is already deployed, and returns the application's URLs. After
+/// a new deployment, calls `apply_file` for each of the directory's other YAML files.
 pub async fn install(
     client: &Client,
     dir: &Path,
@@ -224,12 +224,7 @@ pub async fn install(
 ) -> Result<Vec<String>, Failure> {
     let project = project::read(dir)?;
     let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
-    if client
-        .resources::<ApplicationSpec>()
-        .get_opt(project.name.as_str())
-        .await?
-        .is_none()
-    {
+    if !deploy::is_deployed(client, &project.name).await? {
         let run = deploy::upload(client, &project, dir).await?;
         let rollout = deploy::promote(client, &run).await?.operation;
         if rollout.status.state == OperationState::Awaiting {
