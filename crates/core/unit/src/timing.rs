@@ -23,7 +23,12 @@ pub struct Timing {
     /// was lost together with the home would still count as available.
     pub fresh_ms: u64,
     /// Time without a completed write probe after which a primary's lease is no longer renewed. Longer than a
-    /// lease, because disks stall for seconds far more often than they fail silently.
+    /// lease, because disks stall for seconds far more often than they fail silently. This time is also the probe's
+    /// timeout.
+    ///
+    /// The value is the longest tolerated stall of a disk plus two renewal intervals: the stall may begin one interval
+    /// after the last probe, and the probe after the stall needs time too. For example, `fast` tolerates a stall of 8 s,
+    /// so its value is 9 s.
     pub probe_ms_max: u64,
     /// How long a move waits for gateways to hold and drain a unit's requests, before the move is aborted. The seal
     /// then waits for open transactions for the same time again.
@@ -53,7 +58,7 @@ impl Timing {
         renew_ms: 500,
         margin_ms: 500,
         fresh_ms: 1_500,
-        probe_ms_max: 8_000,
+        probe_ms_max: 9_000,
         drain_ms_max: 2_000,
         seal_ms_max: 5_000,
         promote_ms_max: 15_000,
@@ -70,7 +75,7 @@ impl Timing {
         renew_ms: 1_000,
         margin_ms: 700,
         fresh_ms: 7_500,
-        probe_ms_max: 20_000,
+        probe_ms_max: 22_000,
         drain_ms_max: 5_000,
         seal_ms_max: 15_000,
         promote_ms_max: 45_000,

@@ -340,19 +340,14 @@ impl Replica {
     }
 
     /// Checks that the primary can still write, by committing a small update to its local disk without waiting for
-    /// standbys. Fails if that takes two renewal intervals longer than the `probe_ms_max` of the timing profile.
+    /// standbys. Fails if that takes longer than the `probe_ms_max` of the timing profile.
     pub async fn write_probe(&self) -> Result<(), PostgresError> {
         let mut slot = self.probe.lock().await;
         let session = match slot.take() {
             Some(session) if !session.is_closed() => session,
             _ => self.new_session().await?,
         };
-
-        // The probe outlasts the longest tolerated stall of the disk. Otherwise the next probe would need a new session
-        // just when all delayed work resumes, and the lease could expire first. A lasting stall still fails the probe
-        // before the lease expires, so that the status names the cause.
-        let timing = self.timing();
-        let limit = Duration::from_millis(timing.probe_ms_max + 2 * timing.renew_ms);
+        let limit = Duration::from_millis(self.timing().probe_ms_max);
         session
             .rows_within(limit, "write to the disk", WRITE_PROBE)
             .await?;
