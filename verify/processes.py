@@ -7,6 +7,7 @@ makes it the parent of every orphan, so all processes that a part has started re
 import contextlib
 import ctypes
 import os
+import re
 import signal
 import subprocess
 import time
@@ -19,6 +20,8 @@ POLL_INTERVAL_S = 0.02
 PROGRESS_INTERVAL_S = 60
 # The time that processes get to remove their mounts, cgroups and shared memory after a signal.
 GRACE_S = 20
+# A line of /proc/PID/mounts for a disk that tests/lab/src/disk.rs has mounted.
+PLATFORM_DISK = re.compile(r"^/dev/loop\d+ (\S+/dujiang-cluster-\S+) ", re.M)
 
 
 class Interrupted(Exception):
@@ -49,6 +52,18 @@ def send(pids, number):
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
+
+
+def thaw_disks(pids):
+    """Thaws the disks of the test platforms that these processes see. Writers on a frozen disk cannot even be killed.
+
+    The fault injector freezes a loop device for some seconds. If the injector is interrupted meanwhile, the disk stays frozen.
+    """
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            for mount_point in PLATFORM_DISK.findall(Path(f"/proc/{pid}/mounts").read_text()):
+                # The command fails if the disk is not frozen.
+                subprocess.run(["fsfreeze", "--unfreeze", f"/proc/{pid}/root{mount_point}"], capture_output=True)
 
 
 class Supervisor:
@@ -137,6 +152,7 @@ class Supervisor:
         # A process that a test has frozen handles SIGTERM only once it continues.
         send(descendants(), signal.SIGTERM)
         send(descendants(), signal.SIGCONT)
+        thaw_disks(descendants())
         if self._wait(are_gone, GRACE_S):
             return
 
