@@ -42,8 +42,9 @@ class Cli:
     def list(self, kind, scope):
         return json.loads(self.run("get", kind, "--scope", scope, "-o", "json"))
 
-    def exists(self, kind, name, scope):
-        return any(resource["metadata"]["name"] == name for resource in self.list(kind, scope))
+    def find(self, kind, name, scope):
+        """Returns the resource, or None if it does not exist."""
+        return next((resource for resource in self.list(kind, scope) if resource["metadata"]["name"] == name), None)
 
     def wait_for_mobile(self):
         """Returns once the mobile service runs in every data center. Earlier requests would fail, and raise alerts.
@@ -51,8 +52,7 @@ class Cli:
         Raises RuntimeError if the service is missing, is suspended, or has failed to start.
         """
         while True:
-            applications = self.list("application", MOBILE_SCOPE)
-            mobile = next((application for application in applications if application["metadata"]["name"] == "mobile"), None)
+            mobile = self.find("application", "mobile", MOBILE_SCOPE)
             if mobile is None or mobile["spec"].get("suspended"):
                 raise RuntimeError(
                     f"the mobile service is not running. `dujiang get operations --scope {MOBILE_SCOPE}` shows whether its rollout "

@@ -40,6 +40,17 @@ pub struct Args {
     output: ResourceFormat,
 }
 
+/// Which documents [`apply`] stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Creates the missing resources, and replaces the existing ones.
+    Replace,
+    /// Creates the missing resources. An existing resource is neither changed nor reported.
+    CreateMissing,
+    /// Reports what [`Mode::Replace`] would do, and stores nothing.
+    DryRun,
+}
+
 /// The effect of `dujiang apply` on one resource: its name, its previous document if it existed, and its new document.
 pub(super) struct Change {
     /// The resource's name for messages, in the form `PLURAL/[SCOPE/]NAME`, such as `units/unit-1`.
@@ -76,38 +87,38 @@ impl Change {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let documents = read_in_scope(&args.filename, context)?;
     let mut written = Vec::new();
-    let suffix = if args.dry_run { " (dry run)" } else { "" };
-    context.block_on(apply(
-        &context.client()?,
-        documents,
-        args.dry_run,
-        |change| {
-            if args.output == ResourceFormat::Table {
-                // A closed pipe must not stop the remaining writes.
-                let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
-                if awaits_approval(&change.new) && !args.dry_run {
-                    let _ = output::line(format_args!(
-                        "another user must approve it: dujiang approve {}",
-                        name(&change.new)
-                    ));
-                }
+    let (mode, suffix) = if args.dry_run {
+        (Mode::DryRun, " (dry run)")
+    } else {
+        (Mode::Replace, "")
+    };
+    context.block_on(apply(&context.client()?, documents, mode, |change| {
+        if args.output == ResourceFormat::Table {
+            // A closed pipe must not stop the remaining writes.
+            let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
+            if awaits_approval(&change.new) && !args.dry_run {
+                let _ = output::line(format_args!(
+                    "another user must approve it: dujiang approve {}",
+                    name(&change.new)
+                ));
             }
-            written.push(change.new);
-        },
-    ))?;
+        }
+        written.push(change.new);
+    }))?;
 
     args.output.print(&written, || Ok(()))
 }
 
 /// Creates or replaces the resource of each document in `file`, in order, and passes each resulting change to `report`.
 /// Several documents are first validated together. A failure stops the remaining writes, but does not undo the earlier
-/// ones. With `dry_run`, nothing is stored.
+/// ones.
 pub(super) async fn apply(
     client: &Client,
     mut file: ResourceFile,
-    dry_run: bool,
+    mode: Mode,
     mut report: impl FnMut(Change),
 ) -> Result<(), Failure> {
+    let dry_run = mode == Mode::DryRun;
     let mut documents = std::mem::take(&mut file.documents);
     let discovery = discover(client).await?;
     let kinds = documents
@@ -138,6 +149,10 @@ pub(super) async fn apply(
         let name = name(document);
         let key = format!("{}/{}", kind.plural, path(document));
         let old = resources.get_opt(name).await?;
+        if mode == Mode::CreateMissing && old.is_some() {
+            continue;
+        }
+
         let revision = document["metadata"]["revision"]
             .as_u64()
             .filter(|&revision| revision > 0);

@@ -28,7 +28,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(apply::apply(
         &context.client()?,
         documents,
-        true,
+        apply::Mode::DryRun,
         |change| {
             let fields = changes::lines(&change.diff(), paint);
             if change.old.is_none() || !fields.is_empty() {

@@ -440,7 +440,20 @@ async fn up_repeats_an_unfinished_first_deployment() {
     let updated = ["wait", "application", "pages", "--for=condition=Updated"];
     expect(&cluster, 0, &updated).await;
     let releases = get(&["releases"]).await;
+    let existing = project.with_file_name("existing.yaml");
+    let tenant = |name: &str, display: &str| {
+        format!("kind: Tenant\nmetadata: {{ name: {name} }}\nspec: {{ display: {display} }}\n")
+    };
+    fs::write(&existing, tenant("edited", "By the operator")).unwrap();
+    expect(&cluster, 0, &["apply", "-f", existing.to_str().unwrap()]).await;
     cluster.down().await.unwrap();
+
+    // The application is deployed, but no start has stored the resources of this file.
+    let tenants = [
+        tenant("edited", "By the file"),
+        tenant("missing", "By the file"),
+    ];
+    fs::write(project.join("tenants.yaml"), tenants.join("---\n")).unwrap();
 
     up().await;
     assert_eq!(
@@ -448,4 +461,7 @@ async fn up_repeats_an_unfinished_first_deployment() {
         releases.as_array().unwrap().len(),
         "a deployed application is not deployed again"
     );
+    for (name, display) in [("edited", "By the operator"), ("missing", "By the file")] {
+        assert_eq!(get(&["tenant", name]).await["spec"]["display"], display);
+    }
 }

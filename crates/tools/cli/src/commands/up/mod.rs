@@ -51,7 +51,7 @@ pub struct Args {
     /// Return once the platform is ready, and keep it running until `dujiang down`
     #[arg(short, long)]
     detach: bool,
-    /// Deploy this project once the platform serves, and apply the other YAML files in its directory
+    /// Deploy this project once the platform serves, and create the missing resources of its other YAML files
     #[arg(long, value_name = "DIR")]
     deploy: Vec<PathBuf>,
     /// Run this program beside the platform to fill it with made-up data and traffic; refused in production
@@ -198,8 +198,16 @@ async fn deploy(
     projects: &[PathBuf],
     output: &Output,
 ) -> Vec<(String, Vec<String>)> {
-    let apply_file =
-        async |file: &Path| apply::apply(&platform.client, apply::read(file)?, false, drop).await;
+    let create_missing = async |file: &Path| {
+        let documents = apply::read(file)?;
+        apply::apply(
+            &platform.client,
+            documents,
+            apply::Mode::CreateMissing,
+            drop,
+        )
+        .await
+    };
 
     let mut deployed = Vec::new();
     for project in projects {
@@ -208,7 +216,7 @@ async fn deploy(
             .unwrap_or(project.as_os_str())
             .to_string_lossy();
         output.progress(&format!("deploying {name}"));
-        match app::install(&platform.client, project, &apply_file).await {
+        match app::install(&platform.client, project, &create_missing).await {
             Ok(urls) => deployed.push((name.into_owned(), urls)),
             Err(failure) => output.note(&format!("cannot deploy {name}: {failure}")),
         }

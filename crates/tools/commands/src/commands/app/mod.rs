@@ -215,12 +215,14 @@ fn project_client(project: &Project, context: &Context) -> Result<Client, Failur
     Ok(client.with_scope(&scopes::at_level(scope, ScopeLevel::Environment)?))
 }
 
-/// Deploys the project in `dir` unless its application is already deployed, and returns the application's URLs. After
-/// a new deployment, calls `apply_file` for each of the directory's other YAML files.
+/// Deploys the project in `dir` unless its application is already deployed, and returns the application's URLs.
+///
+/// Once the application exists, calls `create_missing` for each of the directory's other YAML files. These calls are
+/// made for a deployed application too, because an earlier attempt may have stopped between the rollout and the files.
 pub async fn install(
     client: &Client,
     dir: &Path,
-    apply_file: impl AsyncFn(&Path) -> Result<(), Failure>,
+    create_missing: impl AsyncFn(&Path) -> Result<(), Failure>,
 ) -> Result<Vec<String>, Failure> {
     let project = project::read(dir)?;
     let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
@@ -242,17 +244,15 @@ pub async fn install(
                 .any(|event| event.name == "checked")
         };
         deploy::wait_for(client, &rollout, has_created_application).await?;
+    }
 
-        let files = std::fs::read_dir(dir)
-            .map_err(Failure::file("read", dir))?
-            .flatten()
-            .map(|entry| entry.path());
-        for file in files.filter(|file| {
-            file.extension()
-                .is_some_and(|extension| extension == "yaml")
-                && !file.ends_with(PROJECT_FILE)
-        }) {
-            apply_file(&file).await?;
+    for entry in std::fs::read_dir(dir).map_err(Failure::file("read", dir))? {
+        let file = entry.map_err(Failure::file("read", dir))?.path();
+        let is_yaml = file
+            .extension()
+            .is_some_and(|extension| extension == "yaml");
+        if is_yaml && !file.ends_with(PROJECT_FILE) {
+            create_missing(&file).await?;
         }
     }
 
