@@ -62,7 +62,7 @@ def thaw_disks(pids):
     for pid in pids:
         with contextlib.suppress(OSError):
             for mount_point in PLATFORM_DISK.findall(Path(f"/proc/{pid}/mounts").read_text()):
-                # The command fails if the disk is not frozen.
+                # The command fails if the disk is not frozen. It runs for every process, because any process may exit meanwhile.
                 subprocess.run(["fsfreeze", "--unfreeze", f"/proc/{pid}/root{mount_point}"], capture_output=True)
 
 
