@@ -1,12 +1,15 @@
 //! Region loss: automatic failover is blocked, two operators force promotion, and the lost writes are
 //! reported.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::member::MemberState;
 use dujiang_api::operation::{ForcePromote, OperationSpec};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::RECONCILED;
+use dujiang_bank_domain::{Currency, Money};
+use dujiang_bank_tools::load::Options;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::workload::Mix;
@@ -171,7 +174,33 @@ async fn forced_promotion_reports_losses() {
         assert_eq!(view.unit.spec.replicas.len(), DATA_CENTERS.len());
     }
 
+    fund_payers(&cluster).await;
     correct_losses(&cluster, lost).await;
+}
+
+/// Deposits into each account the sum of its acknowledged transfers, so that every lost transfer can be booked again.
+///
+/// The load continues after the promotion. An account with a low balance can then spend the money of its lost transfer a
+/// second time, and the bank refuses to book that transfer until the account has the funds again.
+async fn fund_payers(cluster: &Cluster) {
+    let journal: Journal = Journal::read(&cluster.journal()).unwrap();
+    let mut paid_minor = BTreeMap::<String, i64>::new();
+    for operation in journal.operations.into_values() {
+        if let Request::Transfer { from, amount, .. } = operation.request
+            && operation.acknowledged_us.is_some()
+        {
+            *paid_minor.entry(from).or_default() += amount.minor;
+        }
+    }
+
+    let options = Options::new(cluster.environment().unwrap(), cluster.journal(), RATE, 0);
+    let client = options.client().unwrap();
+    for (account, minor) in paid_minor {
+        let key = format!("funds-{account}");
+        let amount = Money::new(minor, Currency::CNY);
+        let deposit = Request::Deposit { account, amount };
+        client.require(&key, 0, &deposit).await.unwrap();
+    }
 }
 
 /// Follows the runbook to correct the `lost` transfers of a drill. The drill has dismissed its gaps without comparing

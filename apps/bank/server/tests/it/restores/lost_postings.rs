@@ -74,3 +74,44 @@ async fn lost_transfer_is_booked_once_by_officers_or_its_channel() {
     invariants::audit(&world).await;
     close_day_and_audit(&world).await;
 }
+
+#[tokio::test]
+async fn lost_transfer_waits_for_funds_that_its_payer_has_spent_again() {
+    let mut world = World::new(1).await;
+    let payer = world.account(0, 100, 0).await;
+    let payee = world.account(0, 0, 0).await;
+    let other_payee = world.account(0, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    let lost = world.transfer("lost", &payer, &payee, 100).await;
+    let posting = lost.text("posting");
+    let query = format!("SELECT idempotency_key FROM postings WHERE posting = '{posting}'");
+    let stored_key = column(&world, &query).await.remove(0);
+    world.force_promote(time).await;
+    world.dismiss_gap(&payer).await;
+
+    let later = world.transfer("later", &payer, &other_payee, 100).await;
+    assert_eq!(later.status, 201);
+
+    let maker = tokens::token("officer", "0000", "gu");
+    let path = format!("/v1/accounts/{payer}/lost-postings");
+    let row = json!({"posting": posting, "key": stored_key, "kind": "transfer", "to": payee, "amount": amount(100), "text": "order"});
+    let order = world.post_as(&maker, &path, row).await;
+
+    let checker = tokens::token("officer", "0000", "shen");
+    let approval = format!("{}/approval", order.text("location"));
+    let refused = world.post_as(&checker, &approval, json!({})).await;
+    assert_eq!(refused.brief(), (422, "account.insufficient_funds"));
+    assert_eq!(world.balance(&payee).await, 0);
+
+    // The order is still pending.
+    let deposits = format!("/v1/accounts/{payer}/deposits");
+    let deposit = json!({"amount": amount(100)});
+    assert_eq!(world.post(&deposits, "funds", deposit).await.status, 201);
+
+    let approved = world.post_as(&checker, &approval, json!({})).await;
+    assert_eq!(approved.status, 201);
+    assert_eq!(world.balance(&payer).await, 0);
+    assert_eq!(world.balance(&payee).await, 100);
+    invariants::audit(&world).await;
+}
