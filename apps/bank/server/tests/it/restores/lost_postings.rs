@@ -3,8 +3,14 @@
 use dujiang_types::headers::{key_scope, scoped_key};
 use serde_json::{Value, json};
 
-use super::{close_day_and_audit, column};
+use super::{close_day_and_audit, column, deposit};
 use crate::support::{ApiResponse, World, amount, fresh_key, invariants, tokens};
+
+/// Returns the idempotency key of a posting in the form that the ledger stores and a loss report shows.
+async fn stored_key_of(world: &World, posting: &str) -> String {
+    let query = format!("SELECT idempotency_key FROM postings WHERE posting = '{posting}'");
+    column(world, &query).await.remove(0)
+}
 
 /// Orders as one officer that a lost posting is booked again, and returns the response to another officer's approval.
 async fn reapply(world: &World, path: &str, row: &Value) -> ApiResponse {
@@ -37,8 +43,7 @@ async fn lost_transfer_is_booked_once_by_officers_or_its_channel() {
             .post(&transfers, key, transfer.clone())
             .await
             .text("posting");
-        let query = format!("SELECT idempotency_key FROM postings WHERE posting = '{posting}'");
-        let stored_key = column(&world, &query).await.remove(0);
+        let stored_key = stored_key_of(&world, &posting).await;
         rows.push(json!({"posting": posting, "key": stored_key, "kind": "transfer", "to": payee, "amount": amount(100), "text": "order"}));
     }
     world.force_promote(time).await;
@@ -76,6 +81,7 @@ async fn lost_transfer_is_booked_once_by_officers_or_its_channel() {
 }
 
 #[tokio::test]
+#[ignore = "extended: starts the bank and PostgreSQL"]
 async fn lost_transfer_waits_for_funds_that_its_payer_has_spent_again() {
     let mut world = World::new(1).await;
     let payer = world.account(0, 100, 0).await;
@@ -85,8 +91,7 @@ async fn lost_transfer_waits_for_funds_that_its_payer_has_spent_again() {
 
     let lost = world.transfer("lost", &payer, &payee, 100).await;
     let posting = lost.text("posting");
-    let query = format!("SELECT idempotency_key FROM postings WHERE posting = '{posting}'");
-    let stored_key = column(&world, &query).await.remove(0);
+    let stored_key = stored_key_of(&world, &posting).await;
     world.force_promote(time).await;
     world.dismiss_gap(&payer).await;
 
@@ -105,9 +110,7 @@ async fn lost_transfer_waits_for_funds_that_its_payer_has_spent_again() {
     assert_eq!(world.balance(&payee).await, 0);
 
     // The order is still pending.
-    let deposits = format!("/v1/accounts/{payer}/deposits");
-    let deposit = json!({"amount": amount(100)});
-    assert_eq!(world.post(&deposits, "funds", deposit).await.status, 201);
+    assert_eq!(deposit(&world, "funds", &payer, 100).await.status, 201);
 
     let approved = world.post_as(&checker, &approval, json!({})).await;
     assert_eq!(approved.status, 201);
