@@ -1,5 +1,6 @@
 """Write probe for Dujiang and Patroni: a few clients commit small writes, and the longest gap between commits is the outage."""
 
+import collections
 import http.client
 import json
 import threading
@@ -21,6 +22,8 @@ WRITES = 50
 RECOVERY_TIMEOUT_S = 90
 # Longer than a write takes, and shorter than the detection of any failure.
 IN_FLIGHT_S = 0.5
+# The log of a sample shows this many different errors.
+ERRORS_SHOWN = 3
 
 
 def sample_write_gap(connect, event, directory, event_kills=False):
@@ -43,7 +46,11 @@ def sample_write_gap(connect, event, directory, event_kills=False):
                 cause_event()
             probe.wait_for_writes(WRITES, RECOVERY_TIMEOUT_S)
 
-    return timer.sample(probe.longest_gap_s(started_at), 1, failed_requests=probe.failures_since(started_at))
+    failures = probe.failures_since(started_at)
+    for error, count in collections.Counter(failures).most_common(ERRORS_SHOWN):
+        print(f"{count} writes failed with {error}", flush=True)
+
+    return timer.sample(probe.longest_gap_s(started_at), 1, failed_requests=len(failures))
 
 
 class Probe:
@@ -97,8 +104,8 @@ class Probe:
         return max(gaps, default=float("inf"))
 
     def failures_since(self, since):
-        """Writes that failed after `since`."""
-        return sum(1 for at, _ in self._failures if at > since)
+        """The error of each write that failed after `since`."""
+        return [error for at, error in self._failures if at > since]
 
 
 class PostgresWriter:
