@@ -55,6 +55,9 @@ release-tools: release
 package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
 	@scripts/verify status --brief || { echo "hint: run make verify. For an unverified package: make release && scripts/package $(TARGET)/release $(TARGET)/debian" >&2; exit 1; }
 	@$(MAKE) --no-print-directory release
+	@# The sources may have changed during that long build. Cargo notices an edit that was undone, and the record any other edit.
+	@$(MAKE) --no-print-directory release
+	@scripts/verify status --brief
 	@scripts/package $(TARGET)/release $(TARGET)/debian
 
 provider: ## build the OpenTofu provider into target/opentofu

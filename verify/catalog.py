@@ -13,7 +13,7 @@ MINUTES_MAX = 10
 # An entry with one of these keys stands for one part per item. The values are the prefixes of the parts' names.
 LISTS = {"guides": "guide", "phases": "package", "rows": "matrix"}
 KINDS = ["tests", "command", *LISTS]
-OPTIONS = ["name", "minutes", "needs", "inputs", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
+OPTIONS = ["name", "minutes", "needs", "inputs", "reads_prose", "env", "optimized", "tiers", "except", "arguments", "part_per_cell"]
 MATRIX_COLUMNS = ["idle", "under load", "mid-move", "mid-failover", "mid-rebuild"]
 
 
@@ -44,6 +44,8 @@ class Part:
     minutes: float
     needs: list
     inputs: list
+    # Whether all text of the Markdown inputs matters. For most parts, only the code blocks and the tables do.
+    reads_prose: bool
     env: dict
     # Whether the part runs the programs of the release build, which DUJIANG_BUILT then names.
     is_optimized: bool
@@ -68,6 +70,8 @@ class Catalog:
     def __init__(self, root):
         document = tomllib.loads((root / PATH).read_text())
         self.outside_build = document["outside_build"]
+        self.inside_build = document.get("inside_build", [])
+        self.print_build_commands = document.get("print_build_commands", ["true"])
         self.scenario_directories = document.get("scenario_directories", [])
         self.inputs_by_kind = document.get("inputs", {})
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}
@@ -106,6 +110,7 @@ class Catalog:
                 minutes=entry["minutes"],
                 needs=entry.get("needs", []),
                 inputs=entry.get("inputs", []),
+                reads_prose=entry.get("reads_prose", False),
                 env=entry.get("env", {}),
                 is_optimized=entry.get("optimized", kind in LISTS),
                 tiers=entry.get("tiers", []),

@@ -103,6 +103,6 @@ def check_measurements(root, catalog, record):
 def check_inputs(catalog, snapshot):
     """After a file has moved, its old pattern would no longer invalidate the results that depend on the file."""
     patterns = [pattern for owner in [*catalog.parts.values(), *catalog.needs.values()] for pattern in owner.inputs]
-    patterns += [pattern for inputs in catalog.inputs_by_kind.values() for pattern in inputs]
+    patterns += [pattern for inputs in [catalog.inside_build, *catalog.inputs_by_kind.values()] for pattern in inputs]
     for pattern in snapshot.unmatched(sorted(set(patterns))):
         yield f"the input {pattern} in {PATH} matches no file"

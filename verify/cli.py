@@ -76,6 +76,10 @@ def main(root, arguments):
     except Error as error:
         print(f"error: {error}", file=sys.stderr)
         return EXIT_ERROR
+    except OSError as error:
+        hint = "; after a run as root, give the files back to your user with chown" if isinstance(error, PermissionError) else ""
+        print(f"error: {error}{hint}", file=sys.stderr)
+        return EXIT_ERROR
     except (Interrupted, KeyboardInterrupt):
         print("Interrupted.", file=sys.stderr)
         return EXIT_INTERRUPTED
@@ -87,12 +91,13 @@ def summarize(counts):
     return EXIT_FAILED if counts[FAILED] else EXIT_NOT_RUN if counts[NOT_RUN] else EXIT_PASSED
 
 
-def release_status(root, record, parts_status):
-    """The exit status for all parts together. A release also needs its published numbers to come from the record."""
-    problems = measurements.unverified(root, record)
+def release_status(root, catalog, record, snapshot):
+    """The exit status once every part has passed. A release also needs its numbers and pages to come from the record."""
+    problems = measurements.unverified(root, record, dict.fromkeys(catalog.parts, PASSED))
+    problems += [f"{page} differs from the record; run `make verify`" for page in pages.outdated(root, catalog, record, snapshot)]
     for problem in problems:
         print(f"not verified: {problem}")
-    return parts_status or (EXIT_NOT_RUN if problems else EXIT_PASSED)
+    return EXIT_NOT_RUN if problems else EXIT_PASSED
 
 
 def run(root, catalog, options):
@@ -119,7 +124,7 @@ def run(root, catalog, options):
         return exit_status
     if options.debug:
         return exit_status or EXIT_NOT_RUN
-    return release_status(root, record, exit_status)
+    return exit_status or release_status(root, catalog, record, snapshot)
 
 
 def status(root, catalog, options):
@@ -139,7 +144,9 @@ def status(root, catalog, options):
 
     print(f"Build {snapshot.build}: ", end="")
     exit_status = summarize(Counter(outcomes.values()))
-    return exit_status if options.parts else release_status(root, record, exit_status)
+    if options.parts:
+        return exit_status
+    return exit_status or release_status(root, catalog, record, snapshot)
 
 
 def build_tests(root):

@@ -6,8 +6,18 @@ from pathlib import Path
 
 TMPFS = "/dev/shm"
 TMPFS_FREE_BYTES_MIN = 6 << 30
-# Our own convention, the summary of Python's unittest, and the summary of vitest.
-SKIP = re.compile(r"^\s*(SKIP: .*|OK \(.*skipped=\d+.*|Tests .*\d+ skipped.*)$", re.M)
+# Our own convention, two summaries of Python's unittest, and the summary of vitest.
+SKIP = re.compile(r"^\s*(SKIP: .*|OK \(.*skipped=\d+.*|Ran 0 tests .*|Tests .*\d+ skipped.*)$", re.M)
+# Variables that change the compiled code, the work of a test, or what a test accepts. DUJIANG_CARDDEMO only locates data.
+OVERRIDE = re.compile(r"DUJIANG_(?!CARDDEMO$).*|.*RUSTFLAGS|CARGO_PROFILE_.*|PROPTEST_.*|NEXTEST_.*|PREVIOUS_PACKAGE|SEED|UPDATE")
+
+
+def remove_overrides():
+    """Removes such variables from this process, and returns their names. A part sets its own variables in parts.toml."""
+    names = sorted(filter(OVERRIDE.fullmatch, os.environ))
+    for name in names:
+        del os.environ[name]
+    return names
 
 
 def temporary_directory():

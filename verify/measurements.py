@@ -50,10 +50,20 @@ def publish(root, record):
         (root / page).write_text(MARK.sub(replace, (root / page).read_text()))
 
 
-def unverified(root, record):
-    """Describes each published number that does not come from the record. A release must have none."""
-    unrecorded = [(page, part, measurement, text) for page, part, measurement, text in marks(root) if recorded(record, part, measurement) != text]
-    problems = [f"{page}: {part} has not recorded the published {', '.join(names)}" for (page, part), names in by_part(unrecorded).items()]
+def unverified(root, record, outcomes):
+    """Describes each published number that does not come from a pass on the present sources. A release must have none.
+
+    `outcomes` maps the name of each part to its outcome on the present sources.
+    """
+
+    def is_unverified(mark):
+        _, part, measurement, text = mark
+        return outcomes.get(part) != PASSED or recorded(record, part, measurement) != text
+
+    problems = [
+        f"{page}: {part} has not recorded the published {', '.join(names)} on these sources"
+        for (page, part), names in by_part(filter(is_unverified, marks(root))).items()
+    ]
 
     section = (root / PAGES[0]).read_text().partition("\n## Benchmarks\n")[2].partition("\n## ")[0]
     # The first line that starts with a bar and a space is the table's header.

@@ -5,6 +5,8 @@ import json
 import os
 from dataclasses import dataclass, field
 
+from . import Error
+
 PATH = "verify/record.json"
 PASSED = "passed"
 FAILED = "failed"
@@ -30,15 +32,24 @@ class Result:
     # Failed attempts with the same fingerprint before this one. A pass after a failure indicates an intermittent defect.
     earlier_failures: int = 0
 
+    def __post_init__(self):
+        if self.outcome not in (PASSED, FAILED, NOT_RUN):
+            raise ValueError(f"unknown outcome {self.outcome!r}")
+
 
 class Record:
     def __init__(self, root):
+        """Raises Error if the file is damaged, for example by a merge conflict."""
         self._path = root / PATH
-        document = json.loads(self._path.read_text()) if self._path.exists() else {}
-        self._results = {
-            name: {profile: Result(**result) for profile, result in profiles.items()}
-            for name, profiles in document.get("results", {}).items()
-        }
+        try:
+            document = json.loads(self._path.read_text()) if self._path.exists() else {}
+            self._results = {
+                name: {profile: Result(**result) for profile, result in profiles.items()}
+                for name, profiles in document.get("results", {}).items()
+            }
+        except (ValueError, TypeError, AttributeError) as error:
+            raise Error(f"{PATH} is damaged: {error}; restore the committed file with `git checkout HEAD {PATH}`") from None
+
         # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
         self.invariants = document.get("invariants", {})
 
@@ -69,5 +80,8 @@ class Record:
             if name in self._results
         }
         temporary = self._path.with_suffix(".new")
-        temporary.write_text(json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")
-        os.replace(temporary, self._path)
+        try:
+            temporary.write_text(json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")
+            os.replace(temporary, self._path)
+        finally:
+            temporary.unlink(missing_ok=True)

@@ -5,8 +5,9 @@ import fcntl
 import os
 import platform
 import time
+from fnmatch import fnmatchcase
 
-from . import Error, invariants, measurements, pages
+from . import Error, environment, invariants, measurements, pages
 from .builds import Builds
 from .execution import Executor
 from .inventory import target_dir
@@ -48,6 +49,9 @@ class Session:
         self._deadline = time.monotonic() + budget_s
         self._machine = describe_machine()
         self._is_provided = {}
+
+        for name in environment.remove_overrides():
+            print(f"Ignoring the variable {name}, which could change what is verified", flush=True)
 
         self._supervisor = Supervisor(root)
         self._builds = Builds(root, self._supervisor, profile)
@@ -97,18 +101,22 @@ class Session:
         return True
 
     def _build(self, parts):
+        before = Snapshot(self._root, self._catalog)
         self._builds.prepare(parts)
 
         after = Snapshot(self._root, self._catalog)
-        if changed := sorted({name for part in parts for name in self.snapshot.changes(after, part)}):
+        if changed := sorted({name for part in parts for name in self._changes(part, before, after)}):
             raise Error(f"{changed[0]} changed during the build, so the binaries may not match the sources; run this again")
 
         if self._builds.inventory:
             self._record.invariants = invariants.parts_by_invariant(self._root, self._catalog, self._builds.inventory.tests)
 
     def _run_part(self, part):
-        result = self._changed_input(part) or self._executor.run(part)
-        result = self._changed_input(part) or result
+        before = Snapshot(self._root, self._catalog)
+        result = self._changed_input(part, before, before) or self._executor.run(part)
+
+        after = Snapshot(self._root, self._catalog)
+        result = self._changed_input(part, before, after) or result
         self._add(part, result)
 
         print(f"    {result.outcome} in {result.seconds} s{': ' if result.reason else ''}{result.reason}", flush=True)
@@ -118,14 +126,23 @@ class Session:
                 print(f"    | {line[:200]}")
             print(f"    The whole output is in {log}", flush=True)
 
-    def _changed_input(self, part):
+    def _changes(self, part, before, after):
+        """The part's inputs that differ from this session's snapshot, or that were written between the two later snapshots."""
+        return self.snapshot.changes(after, part) + before.rewritten(after, part)
+
+    def _changed_input(self, part, before, after):
         """Returns a result of `not run` if the part may read a file that differs from this session's snapshot, or else None.
 
-        Rust files may be edited during a session, because its binaries are copies. Scripts and data are read from the work tree.
+        Rust files may be edited during a session, because its binaries are copies. The exception is a Rust file that the part's
+        `inputs` name. Such a file is read from the work tree, as scripts and data are.
         """
-        changed = self.snapshot.changes(Snapshot(self._root, self._catalog), part)
+
+        def is_only_compiled(name):
+            return name.endswith(".rs") and not any(fnmatchcase(name, pattern) for pattern in part.inputs)
+
+        changed = self._changes(part, before, after)
         if part.kind == "tests" or part.is_optimized:
-            changed = [name for name in changed if not name.endswith(".rs")]
+            changed = [name for name in changed if not is_only_compiled(name)]
         return Result(NOT_RUN, f"{changed[0]} changed during the session") if changed else None
 
     def _add(self, part, result):
@@ -144,12 +161,16 @@ class Session:
 
 @contextlib.contextmanager
 def exclusive(root):
-    """Two sessions would overwrite each other's binaries and results."""
-    directory = target_dir(root) / "verify"
-    directory.mkdir(parents=True, exist_ok=True)
-    with open(directory / "lock", "w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Error("another `make verify` is running in this directory; wait for it, or interrupt it") from None
+    """Two sessions would overwrite each other's record, which is in the sources, or binaries, which may be elsewhere."""
+    binaries = target_dir(root) / "verify"
+    binaries.mkdir(parents=True, exist_ok=True)
+
+    with contextlib.ExitStack() as locks:
+        for directory in [root / "verify", binaries]:
+            descriptor = os.open(directory, os.O_RDONLY)
+            locks.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise Error(f"another `make verify` is running in {directory}; wait for it, or interrupt it") from None
         yield

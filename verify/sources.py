@@ -18,8 +18,21 @@ from .scenarios import Scenarios
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
 NOT_PROSE = re.compile(rb"^ *```.*?^ *```|^\|[^\n]*|<!--.*?-->", re.M | re.S)
+# A file that the compiler reads besides the modules, as in `include_str!("../schema.sql")` or `#[path = "../model.rs"]`.
+INCLUDE = re.compile(rb'(?:include_(?:str|bytes)!\(|#\[path =)\s*"([^"]+)"')
 # Every run rewrites these files. They are inputs of no part, because the run would otherwise invalidate its own results.
 GENERATED = {record.PATH, pages.VERIFICATION, pages.MATRIX}
+# The one input of a build that is not a file.
+BUILD_COMMANDS = "the build's commands"
+
+
+def output_of(root, command):
+    # Under `make verify`, these variables would make an inner Make print more, or other, lines.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
+    result = subprocess.run(command, cwd=root, env=env, capture_output=True, text=True)
+    if result.returncode:
+        raise Error(f"{' '.join(command)} failed: {result.stderr.strip()}")
+    return result.stdout
 
 
 def git(root, *arguments):
@@ -33,14 +46,34 @@ def digest(value):
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
 
 
-def file_digest(path):
+@dataclasses.dataclass(frozen=True)
+class File:
+    digest: str
+    # For a Markdown file, the digest of only what programs read. For any other file, the same as `digest`.
+    digest_without_prose: str
+    # The paths that a Rust file includes, relative to its directory.
+    includes: list
+    # The time of the last write, in nanoseconds. It reveals an edit that has been undone.
+    changed_at: int
+
+
+def read_file(path):
+    status = path.lstat()
+    mode = b"x" if status.st_mode & 0o100 else b"-"
     content = os.readlink(path).encode() if path.is_symlink() else path.read_bytes()
+
+    without_prose = content
     if path.suffix == ".md":
         # Every run may rewrite the published numbers.
-        text = measurements.without_values(content.decode(errors="replace"))
-        content = b"\n".join(NOT_PROSE.findall(text.encode()))
-    mode = b"x" if path.lstat().st_mode & 0o100 else b"-"
-    return hashlib.sha256(mode + content).hexdigest()
+        content = measurements.without_values(content.decode(errors="replace")).encode()
+        without_prose = b"\n".join(NOT_PROSE.findall(content))
+
+    return File(
+        digest=hashlib.sha256(mode + content).hexdigest(),
+        digest_without_prose=hashlib.sha256(mode + without_prose).hexdigest(),
+        includes=[name.decode() for name in INCLUDE.findall(content)] if path.suffix == ".rs" else [],
+        changed_at=status.st_ctime_ns,
+    )
 
 
 class Snapshot:
@@ -49,13 +82,14 @@ class Snapshot:
     def __init__(self, root, catalog):
         self._catalog = catalog
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-        self._files = {name: file_digest(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
+        self._files = {name: read_file(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
         self._packages = self._read_packages(root)
         self._scenarios = [Scenarios(root, directory) for directory in catalog.scenario_directories]
 
-        outside = self._matching(catalog.outside_build)
-        self._build_files = {name: value for name, value in self._files.items() if name not in outside}
-        self.build = digest(self._build_files)
+        outside = self._matching(catalog.outside_build) - self._matching(catalog.inside_build)
+        self._build_inputs = {name: file.digest for name, file in self._files.items() if name not in outside}
+        self._build_inputs[BUILD_COMMANDS] = digest(output_of(root, catalog.print_build_commands))
+        self.build = digest(self._build_inputs)
 
         self._commit = git(root, "rev-parse", "--short=8", "HEAD").strip()
         changes = git(root, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all").split("\0")
@@ -87,6 +121,11 @@ class Snapshot:
         shared = self._matching(f"{directory}/{pattern}" for directory in used for pattern in ["src/*", "Cargo.toml"])
         return {name for name in own | shared if not name.endswith(".md")}
 
+    def _included_by(self, names):
+        """The files that the named Rust files include, such as a schema of another package or a table of the documentation."""
+        paths = (os.path.join(os.path.dirname(name), path) for name in names for path in self._files[name].includes)
+        return set(map(os.path.normpath, paths)) & self._files.keys()
+
     def inputs(self, part):
         """The digest of each file that can change the part's result: the build's files, and the part's tests and scripts."""
         patterns = [*part.inputs, *self._catalog.inputs_by_kind.get(part.kind, [])]
@@ -98,7 +137,11 @@ class Snapshot:
         if part.kind == "tests":
             unused = {name for scenarios in self._scenarios for name in scenarios.unused_files(part.subject)}
             names |= self._package_files([selector.partition(" ")[0] for selector in part.subject]) - unused
-        return self._build_files | {name: self._files[name] for name in names}
+            names |= self._included_by(names)
+
+        files = {name: self._files[name] for name in names}
+        own = {name: file.digest if part.reads_prose else file.digest_without_prose for name, file in files.items()}
+        return own | self._build_inputs
 
     def fingerprint(self, part):
         """A result is current as long as this value stays the same. The estimated duration is not part of it."""
@@ -113,6 +156,11 @@ class Snapshot:
     def changes(self, later, part):
         """The inputs of the part that differ in a later snapshot."""
         return sorted({name for name, _ in self.inputs(part).items() ^ later.inputs(part).items()})
+
+    def rewritten(self, later, part):
+        """The inputs of the part that have been written before a later snapshot, even if their contents are the same again."""
+        names = self.inputs(part).keys() & self._files.keys() & later._files.keys()
+        return sorted(name for name in names if self._files[name].changed_at != later._files[name].changed_at)
 
     def unmatched(self, patterns):
         return [pattern for pattern in patterns if not matching(self._files, pattern)]

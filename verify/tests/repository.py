@@ -13,6 +13,8 @@ ROOT = Path(__file__).resolve().parents[2]
 MAIN = "import pathlib, sys; from verify import cli; sys.exit(cli.main(pathlib.Path.cwd(), sys.argv[1:]))"
 HEADER = """
 outside_build = ["*.md", "docs/*", "scripts/*", "tests/*", "verify/*"]
+inside_build = ["docs/runbooks/*.md"]
+print_build_commands = ["cat", "scripts/flags"]
 [needs]
 absent = { probe = "false" }
 uninstallable = { install = "false" }
@@ -33,6 +35,7 @@ class RepositoryTest(unittest.TestCase):
         self.write(".gitignore", "/target\n")
         self.write("README.md", "# Example\n")
         self.write("src/main.rs", "fn main() {}\n")
+        self.write("scripts/flags", "--release\n")
         self.write("docs/reference/invariants.md", "")
         self.write("verify/fault-matrix.template", (ROOT / "verify/fault-matrix.template").read_text())
         self.git("init")

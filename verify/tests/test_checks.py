@@ -70,12 +70,14 @@ class Checks(RepositoryTest):
         self.write("tests/sim/Cargo.toml", '[package]\nname = "sim"\n[dev-dependencies]\nharness.workspace = true\n')
         self.write("tests/harness/Cargo.toml", '[package]\nname = "harness"\n')
         self.write("tests/lab/Cargo.toml", '[package]\nname = "lab"\n')
+        self.write("tests/sim/tests/main.rs", 'const SCHEMA: &str = include_str!("../../lab/schema.sql");\n')
 
         for name, is_input in [
             ("tests/sim/tests/seeds.rs", True),
             ("tests/harness/src/lib.rs", True),
             ("tests/harness/tests/it.rs", False),
             ("tests/lab/src/lib.rs", False),
+            ("tests/lab/schema.sql", True),
         ]:
             before = Snapshot(self.root, catalog).fingerprint(catalog.parts["sim"])
             self.write(name, "")

@@ -33,9 +33,10 @@ class Outcomes(RepositoryTest):
             command_part("status", "exit 77"),
             command_part("line", "echo '  SKIP: no disk'"),
             command_part("unittest", "echo 'OK (skipped=1)'"),
+            command_part("empty", "printf 'Ran 0 tests in 0.000s\\nOK\\n'"),
         )
-        self.assertIn("0 passed, 0 failed, 5 not run", self.verify(3, "run"))
-        self.assertEqual(self.take_ran(), ["status", "line", "unittest"])
+        self.assertIn("0 passed, 0 failed, 6 not run", self.verify(3, "run"))
+        self.assertEqual(self.take_ran(), ["status", "line", "unittest", "empty"])
         self.verify(3, "status")
 
     def test_ledger_violation_fails_a_part_that_exits_with_0(self):
@@ -78,6 +79,28 @@ class Outcomes(RepositoryTest):
         self.verify(0, "run")
         self.assertIn("gap_s -->2.5<!-- end --> s |", self.read("README.md"))
 
+        self.write("src/main.rs", "// fix\n")
+        self.verify(3, "run", "--budget", "0s")
+        self.assertIn("**Not verified.** README.md: bench/gap", self.read("docs/reference/verification.md"))
+
+    def test_damaged_record_or_edited_page_is_not_accepted(self):
+        self.declare(command_part("a", "true"))
+        self.verify(0, "run")
+        record = self.read("verify/record.json")
+
+        for damaged in [record[:-9], f"<<<<<<< HEAD\n{record}", record.replace('"passed"', '"skipped"'), "[]"]:
+            self.write("verify/record.json", damaged)
+            self.assertIn("verify/record.json is damaged", self.verify(2, "status"))
+
+        self.write("verify/record.json", record)
+        self.write("docs/reference/verification.md", "All is well.\n")
+        self.assertIn("verification.md differs from the record", self.verify(3, "status"))
+
+    def test_callers_variables_do_not_shorten_a_part(self):
+        self.declare(command_part("a", 'test -z "${DUJIANG_SEQUENCE_STEPS:-}" -a "$DUJIANG_BANK_SEEDS" = 7') + 'env.DUJIANG_BANK_SEEDS = "7"\n')
+        caller = "import os; os.environ.update(DUJIANG_SEQUENCE_STEPS='1', DUJIANG_BANK_SEEDS='1'); "
+        self.assertIn("Ignoring the variable DUJIANG_SEQUENCE_STEPS", self.verify(0, "run", prelude=caller))
+
 
 class Processes(RepositoryTest):
     def assert_daemon_is_gone(self):
@@ -101,6 +124,8 @@ class Processes(RepositoryTest):
         runner = self.start("run", prelude=IMPATIENT)
         self.wait_for((self.root / "target/pid").exists)
         self.assertIn("another `make verify` is running", self.verify(2, "run"))
+        other_target = "import os; os.environ['CARGO_TARGET_DIR'] = 'target/other'; "
+        self.assertIn("another `make verify` is running", self.verify(2, "run", prelude=other_target))
         runner.send_signal(signal.SIGINT)
         runner.communicate()
         self.assertEqual(runner.returncode, 130)
@@ -132,6 +157,16 @@ class Builds(RepositoryTest):
         self.verify(0, "run")
         self.assertEqual(self.take_ran(), ["a", "b"])
         self.assertRegex(self.result("a")["commit"], r"^[0-9a-f]{8}\+$")
+
+    def test_embedded_prose_and_compiler_flags_belong_to_the_build(self):
+        self.declare(command_part("a", "true"), command_part("links", "true", inputs=["*.md"], reads_prose=True))
+        self.verify(0, "run")
+        self.take_ran()
+
+        for name, invalidated in [("README.md", ["links"]), ("docs/runbooks/Full.md", ["a", "links"]), ("scripts/flags", ["a", "links"])]:
+            self.write(name, "Other words.\n")
+            self.verify(0, "run")
+            self.assertCountEqual(self.take_ran(), invalidated, name)
 
     def test_text_that_a_run_generates_invalidates_no_part(self):
         report = """cp target/result.json "$VERIFY_RESULT" """
@@ -174,3 +209,9 @@ class Builds(RepositoryTest):
         self.declare(command_part("a", "echo edit >> src/main.rs"))
         self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))
         self.assertEqual(self.result("a")["outcome"], "not run")
+
+    def test_edit_that_is_undone_during_a_part_voids_its_result(self):
+        # File times advance in ticks of the kernel's clock, so the part repeats the edit until the time has changed.
+        undone_edit = "echo edit >> src/main.rs; git checkout -q src/main.rs"
+        self.declare(command_part("a", f"touch target/start; until [ src/main.rs -nt target/start ]; do {undone_edit}; done"))
+        self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))
