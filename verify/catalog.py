@@ -68,7 +68,11 @@ def matches(selector, test):
 
 class Catalog:
     def __init__(self, root):
-        document = tomllib.loads((root / PATH).read_text())
+        try:
+            document = tomllib.loads((root / PATH).read_text())
+        except tomllib.TOMLDecodeError as error:
+            raise Error(f"{PATH}: {error}") from None
+
         self.outside_build = document["outside_build"]
         self.inside_build = document.get("inside_build", [])
         self.print_build_commands = document.get("print_build_commands", ["true"])

@@ -92,9 +92,10 @@ def summarize(counts):
 
 
 def release_status(root, catalog, record, snapshot):
-    """The exit status once every part has passed. A release also needs its numbers and pages to come from the record."""
+    """The exit status once every part has passed. A release also needs the recorded numbers and pages, and the verified flags."""
     problems = measurements.unverified(root, record, dict.fromkeys(catalog.parts, PASSED))
     problems += [f"{page} differs from the record; run `make verify`" for page in pages.outdated(root, catalog, record, snapshot)]
+    problems += [f"{name} would change the compiled code; unset the variable" for name in environment.compiler_overrides()]
     for problem in problems:
         print(f"not verified: {problem}")
     return EXIT_NOT_RUN if problems else EXIT_PASSED

@@ -8,15 +8,25 @@ TMPFS = "/dev/shm"
 TMPFS_FREE_BYTES_MIN = 6 << 30
 # Our own convention, two summaries of Python's unittest, and the summary of vitest.
 SKIP = re.compile(r"^\s*(SKIP: .*|OK \(.*skipped=\d+.*|Ran 0 tests .*|Tests .*\d+ skipped.*)$", re.M)
-# Variables that change the compiled code, the work of a test, or what a test accepts. DUJIANG_CARDDEMO only locates data.
-OVERRIDE = re.compile(r"DUJIANG_(?!CARDDEMO$).*|.*RUSTFLAGS|CARGO_PROFILE_.*|PROPTEST_.*|NEXTEST_.*|PREVIOUS_PACKAGE|SEED|UPDATE")
+# Variables that change the compiled code.
+COMPILER_OVERRIDE = re.compile(r".*RUSTFLAGS|CARGO_PROFILE_.*|CARGO_BUILD_TARGET")
+# Variables that change the work of a test, or what a test accepts. DUJIANG_CARDDEMO only locates data.
+TEST_OVERRIDE = re.compile(
+    r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|PREVIOUS_PACKAGE|SEED|UPDATE"
+)
+# Through these variables, `make verify` would pass its options, such as --ignore-errors, to the Make that builds the programs.
+MAKE_OPTIONS = ["MAKEFLAGS", "GNUMAKEFLAGS", "MAKEOVERRIDES", "MAKELEVEL"]
+
+
+def compiler_overrides():
+    return sorted(filter(COMPILER_OVERRIDE.fullmatch, os.environ))
 
 
 def remove_overrides():
-    """Removes such variables from this process, and returns their names. A part sets its own variables in parts.toml."""
-    names = sorted(filter(OVERRIDE.fullmatch, os.environ))
-    for name in names:
-        del os.environ[name]
+    """Removes the overrides from this process, and returns their names. A part sets its own variables in parts.toml."""
+    names = compiler_overrides() + sorted(filter(TEST_OVERRIDE.fullmatch, os.environ))
+    for name in names + MAKE_OPTIONS:
+        os.environ.pop(name, None)
     return names
 
 

@@ -35,6 +35,9 @@ class Result:
     def __post_init__(self):
         if self.outcome not in (PASSED, FAILED, NOT_RUN):
             raise ValueError(f"unknown outcome {self.outcome!r}")
+        for member in dataclasses.fields(self):
+            if not isinstance(getattr(self, member.name), member.type):
+                raise TypeError(f"{member.name} is not of the type {member.type.__name__}")
 
 
 class Record:
@@ -47,11 +50,10 @@ class Record:
                 name: {profile: Result(**result) for profile, result in profiles.items()}
                 for name, profiles in document.get("results", {}).items()
             }
+            # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
+            self.invariants = {text: list(names) for text, names in document.get("invariants", {}).items()}
         except (ValueError, TypeError, AttributeError) as error:
             raise Error(f"{PATH} is damaged: {error}; restore the committed file with `git checkout HEAD {PATH}`") from None
-
-        # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
-        self.invariants = document.get("invariants", {})
 
     def latest(self, name, profile=RELEASE):
         """The part's latest result, on any build; None if there is none."""

@@ -14,6 +14,7 @@ import tomllib
 from fnmatch import fnmatchcase, filter as matching
 
 from . import Error, measurements, pages, record
+from .environment import MAKE_OPTIONS
 from .scenarios import Scenarios
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
@@ -27,8 +28,7 @@ BUILD_COMMANDS = "the build's commands"
 
 
 def output_of(root, command):
-    # Under `make verify`, these variables would make an inner Make print more, or other, lines.
-    env = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
+    env = {name: value for name, value in os.environ.items() if name not in MAKE_OPTIONS}
     result = subprocess.run(command, cwd=root, env=env, capture_output=True, text=True)
     if result.returncode:
         raise Error(f"{' '.join(command)} failed: {result.stderr.strip()}")

@@ -9,6 +9,8 @@ import time
 import unittest
 from pathlib import Path
 
+from verify import environment
+
 ROOT = Path(__file__).resolve().parents[2]
 MAIN = "import pathlib, sys; from verify import cli; sys.exit(cli.main(pathlib.Path.cwd(), sys.argv[1:]))"
 HEADER = """
@@ -60,7 +62,8 @@ class RepositoryTest(unittest.TestCase):
         self.write("verify/parts.toml", HEADER + "".join(parts))
 
     def start(self, *arguments, prelude=""):
-        env = {name: value for name, value in os.environ.items() if name != "CARGO_TARGET_DIR"} | {"PYTHONPATH": str(ROOT)}
+        unwanted = ["CARGO_TARGET_DIR", *environment.compiler_overrides()]
+        env = {name: value for name, value in os.environ.items() if name not in unwanted} | {"PYTHONPATH": str(ROOT)}
         command = [sys.executable, "-B", "-c", prelude + MAIN, *arguments]
         return subprocess.Popen(command, cwd=self.root, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 

@@ -83,22 +83,25 @@ class Outcomes(RepositoryTest):
         self.verify(3, "run", "--budget", "0s")
         self.assertIn("**Not verified.** README.md: bench/gap", self.read("docs/reference/verification.md"))
 
-    def test_damaged_record_or_edited_page_is_not_accepted(self):
+    def test_release_needs_an_intact_record_its_pages_and_the_verified_flags(self):
         self.declare(command_part("a", "true"))
         self.verify(0, "run")
         record = self.read("verify/record.json")
 
-        for damaged in [record[:-9], f"<<<<<<< HEAD\n{record}", record.replace('"passed"', '"skipped"'), "[]"]:
+        for damaged in [record[:-9], f"<<<<<<< HEAD\n{record}", record.replace('"passed"', '"skipped"'), record.replace('"notes": []', '"notes": null')]:
             self.write("verify/record.json", damaged)
             self.assertIn("verify/record.json is damaged", self.verify(2, "status"))
 
         self.write("verify/record.json", record)
+        flags = "import os; os.environ['RUSTFLAGS'] = '-Cpanic=abort'; "
+        self.assertIn("RUSTFLAGS would change the compiled code", self.verify(3, "status", prelude=flags))
+
         self.write("docs/reference/verification.md", "All is well.\n")
         self.assertIn("verification.md differs from the record", self.verify(3, "status"))
 
     def test_callers_variables_do_not_shorten_a_part(self):
-        self.declare(command_part("a", 'test -z "${DUJIANG_SEQUENCE_STEPS:-}" -a "$DUJIANG_BANK_SEEDS" = 7') + 'env.DUJIANG_BANK_SEEDS = "7"\n')
-        caller = "import os; os.environ.update(DUJIANG_SEQUENCE_STEPS='1', DUJIANG_BANK_SEEDS='1'); "
+        self.declare(command_part("a", 'test -z "${DUJIANG_SEQUENCE_STEPS:-}${MAKEFLAGS:-}" -a "$DUJIANG_BANK_SEEDS" = 7') + 'env.DUJIANG_BANK_SEEDS = "7"\n')
+        caller = "import os; os.environ.update(DUJIANG_SEQUENCE_STEPS='1', DUJIANG_BANK_SEEDS='1', MAKEFLAGS='i'); "
         self.assertIn("Ignoring the variable DUJIANG_SEQUENCE_STEPS", self.verify(0, "run", prelude=caller))
 
 
