@@ -95,8 +95,8 @@ def list_tests(binary):
     return tests
 
 
-def output_of(command, directory=None):
-    result = subprocess.run(command, cwd=directory, capture_output=True, text=True)
+def output_of(command, directory=None, env=None):
+    result = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True)
     if result.returncode:
         raise Error(f"{command[0]} failed:\n{result.stderr}")
     return result.stdout

@@ -15,6 +15,7 @@ from fnmatch import fnmatchcase, filter as matching
 
 from . import Error, measurements, pages, record
 from .environment import MAKE_OPTIONS
+from .inventory import output_of
 from .scenarios import Scenarios
 
 # What programs read in a Markdown file: code blocks, table rows, and comments such as `<!-- needs: root -->`.
@@ -27,12 +28,10 @@ GENERATED = {record.PATH, pages.VERIFICATION, pages.MATRIX}
 BUILD_COMMANDS = "the build's commands"
 
 
-def output_of(root, command):
+def build_commands(root, catalog):
+    """The commands that compile the product, as text. The caller's options for Make do not change that text."""
     env = {name: value for name, value in os.environ.items() if name not in MAKE_OPTIONS}
-    result = subprocess.run(command, cwd=root, env=env, capture_output=True, text=True)
-    if result.returncode:
-        raise Error(f"{' '.join(command)} failed: {result.stderr.strip()}")
-    return result.stdout
+    return output_of(catalog.print_build_commands, root, env)
 
 
 def git(root, *arguments):
@@ -88,7 +87,7 @@ class Snapshot:
 
         outside = self._matching(catalog.outside_build) - self._matching(catalog.inside_build)
         self._build_inputs = {name: file.digest for name, file in self._files.items() if name not in outside}
-        self._build_inputs[BUILD_COMMANDS] = digest(output_of(root, catalog.print_build_commands))
+        self._build_inputs[BUILD_COMMANDS] = digest(build_commands(root, catalog))
         self.build = digest(self._build_inputs)
 
         self._commit = git(root, "rev-parse", "--short=8", "HEAD").strip()
