@@ -52,13 +52,11 @@ release: ## build optimized binaries
 release-tools: release
 	$(RELEASE) --bin dujiang-lists --bin chaos --example dujiang-next
 
+# The package stays in a temporary directory until it is known that no source file was edited during its build.
 package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
-	@scripts/verify status --brief || { echo "hint: run make verify. For an unverified package: make release && scripts/package $(TARGET)/release $(TARGET)/debian" >&2; exit 1; }
-	@$(MAKE) --no-print-directory release
-	@# The sources may have changed during that long build. Cargo notices an edit that was undone, and the record any other edit.
-	@$(MAKE) --no-print-directory release
-	@scripts/verify status --brief
-	@scripts/package $(TARGET)/release $(TARGET)/debian
+	@mkdir -p $(TARGET)/debian && staging=$$(mktemp -d) && trap 'rm -rf "$$staging"' EXIT && \
+	  scripts/verify release -- sh -c 'make release && scripts/package "$${CARGO_TARGET_DIR:-target}/release" "$$0" >/dev/null' "$$staging" && \
+	  package=$$(ls "$$staging") && mv "$$staging/$$package" $(TARGET)/debian && realpath "$(TARGET)/debian/$$package"
 
 provider: ## build the OpenTofu provider into target/opentofu
 	@scripts/build-provider target/opentofu

@@ -3,6 +3,7 @@
 catalog     reads parts.toml, the list of parts
 scenarios   finds the scenario modules that a part does not use
 sources     identifies a build, and the inputs of a part, by the contents of files
+edits       finds the files that were edited while a command ran
 record      keeps the latest result of each part in record.json
 inventory   asks the test binaries which tests they contain
 invariants  finds the tests and the parts of each invariant

@@ -76,6 +76,7 @@ class Catalog:
         self.outside_build = document["outside_build"]
         self.inside_build = document.get("inside_build", [])
         self.print_build_commands = document.get("print_build_commands", ["true"])
+        self.build_command_files = document.get("build_command_files", [])
         self.scenario_directories = document.get("scenario_directories", [])
         self.inputs_by_kind = document.get("inputs", {})
         self.needs = {name: Need(**need) for name, need in document.get("needs", {}).items()}

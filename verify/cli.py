@@ -12,6 +12,7 @@ from collections import Counter
 
 from . import Error, checks, environment, invariants, measurements, pages, session
 from .catalog import Catalog
+from .edits import Edits
 from .inventory import BUILD_COMMANDS, DEFAULT, TIERS, Inventory
 from .processes import Interrupted
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE, Record
@@ -58,6 +59,9 @@ def parse(arguments):
     command = add(status, "compare the record with the sources, without compiling")
     command.add_argument("parts", **patterns)
     command.add_argument("--brief", action="store_true", help="do not list the parts")
+
+    command = add(release, "run a command that builds a release, if the record is complete; fail if a source file is edited meanwhile")
+    command.add_argument("command", nargs="+", metavar="ARGUMENT", help="the command and its arguments, after --")
 
     command = add(test, "run one tier of tests without nextest, and record nothing")
     command.add_argument("substring", nargs="?", default="", help="only the tests whose name contains this")
@@ -148,6 +152,21 @@ def status(root, catalog, options):
     if options.parts:
         return exit_status
     return exit_status or release_status(root, catalog, record, snapshot)
+
+
+def release(root, catalog, options):
+    with session.exclusive(root), Edits(root, catalog) as edits:
+        if exit_status := status(root, catalog, parse(["status", "--brief"])):
+            print("hint: run `make verify`. For an unverified package, run `make release` and then scripts/package", file=sys.stderr)
+            return exit_status
+
+        sys.stdout.flush()
+        if subprocess.run(options.command, cwd=root, env=environment.without_make_options()).returncode:
+            raise Error(f"the build failed: {' '.join(options.command)}")
+
+    if edits.paths:
+        raise Error(f"{min(edits.paths)} changed during the build, so the release may not match the record; run this again")
+    return EXIT_PASSED
 
 
 def build_tests(root):

@@ -22,6 +22,10 @@ def compiler_overrides():
     return sorted(filter(COMPILER_OVERRIDE.fullmatch, os.environ))
 
 
+def without_make_options():
+    return {name: value for name, value in os.environ.items() if name not in MAKE_OPTIONS}
+
+
 def remove_overrides():
     """Removes the overrides from this process, and returns their names. A part sets its own variables in parts.toml."""
     names = compiler_overrides() + sorted(filter(TEST_OVERRIDE.fullmatch, os.environ))

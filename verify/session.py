@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 
 from . import Error, environment, invariants, measurements, pages
 from .builds import Builds
+from .edits import Edits
 from .execution import Executor
 from .inventory import target_dir
 from .processes import Supervisor
@@ -101,22 +102,20 @@ class Session:
         return True
 
     def _build(self, parts):
-        before = Snapshot(self._root, self._catalog)
-        self._builds.prepare(parts)
+        with Edits(self._root, self._catalog) as edits:
+            self._builds.prepare(parts)
 
-        after = Snapshot(self._root, self._catalog)
-        if changed := sorted({name for part in parts for name in self._changes(part, before, after)}):
+        if changed := sorted({name for part in parts for name in self._changes(part, edits)}):
             raise Error(f"{changed[0]} changed during the build, so the binaries may not match the sources; run this again")
 
         if self._builds.inventory:
             self._record.invariants = invariants.parts_by_invariant(self._root, self._catalog, self._builds.inventory.tests)
 
     def _run_part(self, part):
-        before = Snapshot(self._root, self._catalog)
-        result = self._changed_input(part, before, before) or self._executor.run(part)
+        with Edits(self._root, self._catalog) as edits:
+            result = self._changed_input(part, self.snapshot.changes(edits.before, part)) or self._executor.run(part)
 
-        after = Snapshot(self._root, self._catalog)
-        result = self._changed_input(part, before, after) or result
+        result = self._changed_input(part, self._changes(part, edits)) or result
         self._add(part, result)
 
         print(f"    {result.outcome} in {result.seconds} s{': ' if result.reason else ''}{result.reason}", flush=True)
@@ -126,12 +125,12 @@ class Session:
                 print(f"    | {line[:200]}")
             print(f"    The whole output is in {log}", flush=True)
 
-    def _changes(self, part, before, after):
-        """The part's inputs that differ from this session's snapshot, or that were written between the two later snapshots."""
-        return self.snapshot.changes(after, part) + before.rewritten(after, part)
+    def _changes(self, part, edits):
+        """The part's inputs that differ from this session's snapshot, or that were edited meanwhile."""
+        return self.snapshot.changes(edits.after, part) + edits.affecting(part)
 
-    def _changed_input(self, part, before, after):
-        """Returns a result of `not run` if the part may read a file that differs from this session's snapshot, or else None.
+    def _changed_input(self, part, changed):
+        """Returns a result of `not run` if the part may read one of the `changed` files, or else None.
 
         Rust files may be edited during a session, because its binaries are copies. The exception is a Rust file that the part's
         `inputs` name. Such a file is read from the work tree, as scripts and data are.
@@ -140,7 +139,6 @@ class Session:
         def is_only_compiled(name):
             return name.endswith(".rs") and not any(fnmatchcase(name, pattern) for pattern in part.inputs)
 
-        changed = self._changes(part, before, after)
         if part.kind == "tests" or part.is_optimized:
             changed = [name for name in changed if not is_only_compiled(name)]
         return Result(NOT_RUN, f"{changed[0]} changed during the session") if changed else None

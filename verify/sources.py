@@ -14,7 +14,7 @@ import tomllib
 from fnmatch import fnmatchcase, filter as matching
 
 from . import Error, measurements, pages, record
-from .environment import MAKE_OPTIONS
+from .environment import without_make_options
 from .inventory import output_of
 from .scenarios import Scenarios
 
@@ -30,8 +30,7 @@ BUILD_COMMANDS = "the build's commands"
 
 def build_commands(root, catalog):
     """The commands that compile the product, as text. The caller's options for Make do not change that text."""
-    env = {name: value for name, value in os.environ.items() if name not in MAKE_OPTIONS}
-    return output_of(catalog.print_build_commands, root, env)
+    return output_of(catalog.print_build_commands, root, without_make_options())
 
 
 def git(root, *arguments):
@@ -43,6 +42,10 @@ def git(root, *arguments):
 
 def digest(value):
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
+
+
+def matching_any(names, patterns):
+    return {name for pattern in patterns for name in matching(names, pattern)}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -85,8 +88,7 @@ class Snapshot:
         self._packages = self._read_packages(root)
         self._scenarios = [Scenarios(root, directory) for directory in catalog.scenario_directories]
 
-        outside = self._matching(catalog.outside_build) - self._matching(catalog.inside_build)
-        self._build_inputs = {name: file.digest for name, file in self._files.items() if name not in outside}
+        self._build_inputs = {name: self._files[name].digest for name in self._in_build(self._files)}
         self._build_inputs[BUILD_COMMANDS] = digest(build_commands(root, catalog))
         self.build = digest(self._build_inputs)
 
@@ -94,8 +96,24 @@ class Snapshot:
         changes = git(root, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all").split("\0")
         self._uncommitted = {change[3:] for change in changes if change} - GENERATED
 
+    def __contains__(self, name):
+        return name in self._files
+
+    def directories(self):
+        """Every directory that has a source file in it or below it. The root is the empty string."""
+        found = set()
+        for name in self._files:
+            while name:
+                name = os.path.dirname(name)
+                found.add(name)
+        return found
+
     def _matching(self, patterns):
-        return {name for pattern in patterns for name in matching(self._files, pattern)}
+        return matching_any(self._files, patterns)
+
+    def _in_build(self, names):
+        outside = matching_any(names, self._catalog.outside_build) - matching_any(names, self._catalog.inside_build)
+        return set(names) - outside
 
     def _read_packages(self, root):
         """Maps the directory of each Rust package to its name and the names of its dependencies."""
@@ -125,14 +143,16 @@ class Snapshot:
         paths = (os.path.join(os.path.dirname(name), path) for name in names for path in self._files[name].includes)
         return set(map(os.path.normpath, paths)) & self._files.keys()
 
-    def inputs(self, part):
-        """The digest of each file that can change the part's result: the build's files, and the part's tests and scripts."""
+    def _input_patterns(self, part):
         patterns = [*part.inputs, *self._catalog.inputs_by_kind.get(part.kind, [])]
         patterns += [pattern for need in part.needs for pattern in self._catalog.needs[need].inputs]
         if part.kind == "guides":
             patterns.append(f"docs/guides/{part.subject}.md")
+        return patterns
 
-        names = self._matching(patterns)
+    def inputs(self, part):
+        """The digest of each file that can change the part's result: the build's files, and the part's tests and scripts."""
+        names = self._matching(self._input_patterns(part))
         if part.kind == "tests":
             unused = {name for scenarios in self._scenarios for name in scenarios.unused_files(part.subject)}
             names |= self._package_files([selector.partition(" ")[0] for selector in part.subject]) - unused
@@ -156,10 +176,18 @@ class Snapshot:
         """The inputs of the part that differ in a later snapshot."""
         return sorted({name for name, _ in self.inputs(part).items() ^ later.inputs(part).items()})
 
-    def rewritten(self, later, part):
-        """The inputs of the part that have been written before a later snapshot, even if their contents are the same again."""
-        names = self.inputs(part).keys() & self._files.keys() & later._files.keys()
-        return sorted(name for name in names if self._files[name].changed_at != later._files[name].changed_at)
+    def read_by(self, part, names):
+        """The named files that the part or its build may read. The files need not exist in this snapshot."""
+        existing = names & {*self.inputs(part), *self._catalog.build_command_files}
+
+        new = names - self._files.keys()
+        # Cargo compiles a new file such as build.rs by itself, and a test may list a directory of its package.
+        in_packages = new - matching_any(new, ["*.md"]) if part.kind == "tests" else set()
+        return existing | in_packages | self._in_build(new) | matching_any(new, self._input_patterns(part))
+
+    def rewritten(self, later):
+        """The files that were added, removed or written before a later snapshot, even if their contents are the same again."""
+        return {name for name in self._files | later._files if self._files.get(name) != later._files.get(name)}
 
     def unmatched(self, patterns):
         return [pattern for pattern in patterns if not matching(self._files, pattern)]

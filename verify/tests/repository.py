@@ -17,6 +17,7 @@ HEADER = """
 outside_build = ["*.md", "docs/*", "scripts/*", "tests/*", "verify/*"]
 inside_build = ["docs/runbooks/*.md"]
 print_build_commands = ["cat", "scripts/flags"]
+build_command_files = ["scripts/flags"]
 [needs]
 absent = { probe = "false" }
 uninstallable = { install = "false" }

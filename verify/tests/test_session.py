@@ -207,14 +207,3 @@ class Builds(RepositoryTest):
         self.git("clone", ".", "target/clone")
         self.root = self.root / "target/clone"
         self.verify(0, "status")
-
-    def test_edit_during_a_part_voids_its_result(self):
-        self.declare(command_part("a", "echo edit >> src/main.rs"))
-        self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))
-        self.assertEqual(self.result("a")["outcome"], "not run")
-
-    def test_edit_that_is_undone_during_a_part_voids_its_result(self):
-        # File times advance in ticks of the kernel's clock, so the part repeats the edit until the time has changed.
-        undone_edit = "echo edit >> src/main.rs; git checkout -q src/main.rs"
-        self.declare(command_part("a", f"touch target/start; until [ src/main.rs -nt target/start ]; do {undone_edit}; done"))
-        self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))

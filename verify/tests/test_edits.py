@@ -1,0 +1,55 @@
+"""Edits of the sources while a part runs, or while a release is built."""
+
+from .repository import RepositoryTest, command_part
+
+
+def undone_edit(path):
+    # File times advance in ticks of the kernel's clock, so the command repeats the edit until the time has changed.
+    return f"cp {path} target/old; until [ {path} -nt target/old ]; do echo edit >> {path}; cat target/old > {path}; done"
+
+
+# Commands that leave the sources as they were, by the path that they edit.
+UNDONE_EDITS = {
+    "src/main.rs": undone_edit("src/main.rs"),
+    "scripts/flags": undone_edit("scripts/flags"),
+    "src/created.sql": "touch src/created.sql; rm src/created.sql",
+    "src/moved.sql": "touch target/file; mv target/file src/moved.sql; mv src/moved.sql target/file",
+    "scripts/input.py": "touch scripts/input.py; rm scripts/input.py",
+    "src/": "mv src target/src; mkdir src; rmdir src; mv target/src src",
+    ".cargo/": "mkdir .cargo; touch .cargo/config.toml; rm -r .cargo",
+}
+
+
+class Parts(RepositoryTest):
+    def test_edit_voids_the_result(self):
+        self.declare(command_part("a", "echo edit >> src/main.rs"))
+        self.assertIn("src/main.rs changed during the session", self.verify(3, "run"))
+        self.assertEqual(self.result("a")["outcome"], "not run")
+
+    def test_undone_edit_voids_only_the_running_part(self):
+        editors = [command_part(f"edit-{index}", command, inputs=["*.py"]) for index, command in enumerate(UNDONE_EDITS.values())]
+        self.declare(*editors, command_part("later", "true"))
+
+        self.assertIn(f"1 passed, 0 failed, {len(editors)} not run", self.verify(3, "run"))
+        for index, path in enumerate(UNDONE_EDITS):
+            self.assertEqual(self.result(f"edit-{index}")["reason"], f"{path} changed during the session")
+
+    def test_files_that_the_part_does_not_read_may_change(self):
+        self.write(".gitignore", "/target\n__pycache__\n")
+        self.declare(command_part("a", "mkdir src/__pycache__; touch docs/draft.md; rm docs/draft.md; sed -i s/Example/Other/ README.md"))
+        self.verify(0, "run")
+
+
+class Releases(RepositoryTest):
+    def test_needs_a_complete_record_and_unedited_sources(self):
+        self.declare(command_part("a", "true"))
+        self.verify(3, "release", "touch", "target/package")
+        self.assertFalse((self.root / "target/package").exists())
+
+        self.verify(0, "run")
+        self.verify(0, "release", "touch", "target/package")
+        self.assertTrue((self.root / "target/package").exists())
+        self.verify(2, "release", "false")
+
+        # No part reads the README, but a package may contain it.
+        self.assertIn("README.md changed during the build", self.verify(2, "release", "--", "sh", "-c", undone_edit("README.md")))
