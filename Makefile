@@ -54,7 +54,7 @@ release-tools: release
 
 # The package stays in a temporary directory until it is known that no source file was edited during its build.
 package: ## build the Debian package of a release; refuses unless every part of make verify has passed on these sources
-	@mkdir -p $(TARGET)/debian && staging=$$(mktemp -d) && trap 'rm -rf "$$staging"' EXIT && \
+	@mkdir -p $(TARGET)/debian && staging=$$(mktemp -d -p $(TARGET)) && trap 'rm -rf "$$staging"' EXIT && \
 	  scripts/verify release -- sh -c 'make release && scripts/package "$${CARGO_TARGET_DIR:-target}/release" "$$0" >/dev/null' "$$staging" && \
 	  package=$$(ls "$$staging") && mv "$$staging/$$package" $(TARGET)/debian && realpath "$(TARGET)/debian/$$package"
 

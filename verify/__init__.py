@@ -15,6 +15,7 @@ execution   runs one part and judges its outcome
 processes   runs a command, and stops every process that the command has left
 environment prepares the directories of a test run, and recognizes skipped tests
 measurements     keeps the published numbers equal to the record
+files       replaces a file atomically
 pages       writes the reference pages from the record
 """
 

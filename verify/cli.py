@@ -12,7 +12,7 @@ from collections import Counter
 
 from . import Error, checks, environment, invariants, measurements, pages, session
 from .catalog import Catalog
-from .edits import Edits
+from .edits import BuildEdits
 from .inventory import BUILD_COMMANDS, DEFAULT, TIERS, Inventory
 from .processes import Interrupted
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE, Record
@@ -155,7 +155,7 @@ def status(root, catalog, options):
 
 
 def release(root, catalog, options):
-    with session.exclusive(root), Edits(root, catalog) as edits:
+    with session.exclusive(root), BuildEdits(root, catalog) as edits:
         if exit_status := status(root, catalog, parse(["status", "--brief"])):
             print("hint: run `make verify`. For an unverified package, run `make release` and then scripts/package", file=sys.stderr)
             return exit_status

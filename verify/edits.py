@@ -21,6 +21,8 @@ IN_Q_OVERFLOW = 0x4000
 IN_ISDIR = 0x40000000
 # The watch descriptor, the mask, the cookie that pairs the two events of a rename, and the length of the name that follows.
 EVENT = struct.Struct("iIII")
+# The directories that scripts/build-console reads.
+CONSOLE_SOURCES = ("console/", "docs/")
 
 
 class Edits:
@@ -34,22 +36,22 @@ class Edits:
         self._catalog = catalog
 
     def __enter__(self):
-        self.before = Snapshot(self._root, self._catalog)
         self._inotify = call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
 
         mask = IN_CREATE | IN_MOVED_FROM | IN_MOVED_TO
         self._directories = {
             call("inotify_add_watch", self._inotify, os.fsencode(self._root / directory), mask): directory
-            for directory in self.before.directories()
+            for directory in source_directories(self._root)
         }
+
+        self.before = Snapshot(self._root, self._catalog)
         return self
 
-    def __exit__(self, error_type, *_):
+    def __exit__(self, *_):
         try:
-            if not error_type:
-                self.after = Snapshot(self._root, self._catalog)
-                created = not_ignored(self._root, self._new_entries()) - GENERATED
-                self.paths = created | self.before.rewritten(self.after)
+            self.after = Snapshot(self._root, self._catalog)
+            created = not_ignored(self._root, self._new_entries()) - GENERATED
+            self.paths = created | self.before.rewritten(self.after)
         finally:
             os.close(self._inotify)
 
@@ -68,13 +70,38 @@ class Edits:
 
             path = os.path.join(self._directories[watch], name) + ("/" if mask & IN_ISDIR else "")
             if mask & IN_MOVED_FROM:
-                old_paths[cookie] = path
+                old_paths[watch, cookie] = path
             elif mask & (IN_CREATE | IN_MOVED_TO):
                 # Editors and `sed -i` write a temporary file, and rename it over the source file. Only the source file counts.
-                if path in self.before:
-                    paths.discard(old_paths.get(cookie))
+                paths.discard(old_paths.get((watch, cookie)))
                 paths.add(path)
         return paths
+
+
+class BuildEdits(Edits):
+    """Observes a build. The outputs may contain an edit that is gone, so the next build must compile the edited files again."""
+
+    def __exit__(self, *_):
+        super().__exit__()
+
+        # Cargo compares modification times, and `mv` restores the old time together with the old contents.
+        for path in map(self._root.joinpath, self.paths):
+            for file in [path, *path.rglob("*")]:
+                with contextlib.suppress(FileNotFoundError):
+                    os.utime(file)
+
+        # scripts/build-console compares contents, as they were at the start of its last build.
+        if any(path.startswith(CONSOLE_SOURCES) for path in self.paths):
+            (self._root / "console/dist/index.html").unlink(missing_ok=True)
+
+
+def source_directories(root):
+    """Yields each directory that Git does not ignore, with a slash at its end. The root is the empty string."""
+    level = {""}
+    while level:
+        yield from level
+        entries = [(parent, entry) for parent in level for entry in os.scandir(root / parent) if entry.name != ".git"]
+        level = not_ignored(root, {f"{parent}{entry.name}/" for parent, entry in entries if entry.is_dir(follow_symlinks=False)})
 
 
 def call(function, *arguments):

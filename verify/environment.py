@@ -9,7 +9,7 @@ TMPFS_FREE_BYTES_MIN = 6 << 30
 # Our own convention, two summaries of Python's unittest, and the summary of vitest.
 SKIP = re.compile(r"^\s*(SKIP: .*|OK \(.*skipped=\d+.*|Ran 0 tests .*|Tests .*\d+ skipped.*)$", re.M)
 # Variables that change the compiled code.
-COMPILER_OVERRIDE = re.compile(r".*RUSTFLAGS|CARGO_PROFILE_.*|CARGO_BUILD_TARGET")
+COMPILER_OVERRIDE = re.compile(r".*RUSTFLAGS|CARGO_PROFILE_.*|CARGO_BUILD_TARGET|CFLAGS|NODE_ENV")
 # Variables that change the work of a test, or what a test accepts. DUJIANG_CARDDEMO only locates data.
 TEST_OVERRIDE = re.compile(
     r"DUJIANG_(?!CARDDEMO$).*|PROPTEST_.*|NEXTEST_.*|PYTHONOPTIMIZE|CONSOLE_DIST|GUIDE_ENGINE|PREVIOUS_PACKAGE|SEED|UPDATE"

@@ -9,6 +9,7 @@ The unit stays outside the marks, so that the Chinese edition has the same marks
 
 import re
 
+from . import files
 from .record import PASSED
 
 PAGES = ["README.md", "README.zh.md", "bench/README.md"]
@@ -47,7 +48,7 @@ def publish(root, record):
         return mark[1] + (recorded(record, mark[2], mark[3]) or mark[4]) + mark[5]
 
     for page in {page for page, *_ in marks(root)}:
-        (root / page).write_text(MARK.sub(replace, (root / page).read_text()))
+        files.replace(root / page, MARK.sub(replace, (root / page).read_text()))
 
 
 def unverified(root, record, outcomes):

@@ -3,7 +3,7 @@
 from collections import Counter
 from string import Template
 
-from . import measurements
+from . import files, measurements
 from .catalog import MATRIX_COLUMNS
 from .record import DEBUG, FAILED, NOT_RUN, PASSED, RELEASE
 
@@ -23,7 +23,7 @@ the test binaries never are. A result of `scripts/verify run --debug` never coun
 def write(root, catalog, record, snapshot):
     measurements.publish(root, record)
     for path, text in Pages(root, catalog, record, snapshot).texts().items():
-        (root / path).write_text(text)
+        files.replace(root / path, text)
 
 
 def outdated(root, catalog, record, snapshot):

@@ -2,10 +2,9 @@
 
 import dataclasses
 import json
-import os
 from dataclasses import dataclass, field
 
-from . import Error
+from . import Error, files
 
 PATH = "verify/record.json"
 PASSED = "passed"
@@ -81,9 +80,4 @@ class Record:
             for name in catalog.parts
             if name in self._results
         }
-        temporary = self._path.with_suffix(".new")
-        try:
-            temporary.write_text(json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")
-            os.replace(temporary, self._path)
-        finally:
-            temporary.unlink(missing_ok=True)
+        files.replace(self._path, json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 
 from . import Error, environment, invariants, measurements, pages
 from .builds import Builds
-from .edits import Edits
+from .edits import BuildEdits, Edits
 from .execution import Executor
 from .inventory import target_dir
 from .processes import Supervisor
@@ -102,7 +102,7 @@ class Session:
         return True
 
     def _build(self, parts):
-        with Edits(self._root, self._catalog) as edits:
+        with BuildEdits(self._root, self._catalog) as edits:
             self._builds.prepare(parts)
 
         if changed := sorted({name for part in parts for name in self._changes(part, edits)}):
@@ -115,7 +115,9 @@ class Session:
         with Edits(self._root, self._catalog) as edits:
             result = self._changed_input(part, self.snapshot.changes(edits.before, part)) or self._executor.run(part)
 
-        result = self._changed_input(part, self._changes(part, edits)) or result
+        # An edit never hides a failure, because the failing part may itself have written the file.
+        if result.outcome != FAILED:
+            result = self._changed_input(part, self._changes(part, edits)) or result
         self._add(part, result)
 
         print(f"    {result.outcome} in {result.seconds} s{': ' if result.reason else ''}{result.reason}", flush=True)

@@ -96,18 +96,6 @@ class Snapshot:
         changes = git(root, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all").split("\0")
         self._uncommitted = {change[3:] for change in changes if change} - GENERATED
 
-    def __contains__(self, name):
-        return name in self._files
-
-    def directories(self):
-        """Every directory that has a source file in it or below it. The root is the empty string."""
-        found = set()
-        for name in self._files:
-            while name:
-                name = os.path.dirname(name)
-                found.add(name)
-        return found
-
     def _matching(self, patterns):
         return matching_any(self._files, patterns)
 
@@ -119,7 +107,11 @@ class Snapshot:
         """Maps the directory of each Rust package to its name and the names of its dependencies."""
         packages = {}
         for name in self._matching(["*/Cargo.toml"]):
-            manifest = tomllib.loads((root / name).read_text())
+            try:
+                manifest = tomllib.loads((root / name).read_text())
+            except tomllib.TOMLDecodeError as error:
+                raise Error(f"{name}: {error}; correct the file, and run this again") from None
+
             dependencies = {*manifest.get("dependencies", {}), *manifest.get("dev-dependencies", {})}
             packages[os.path.dirname(name)] = (manifest.get("package", {}).get("name"), dependencies)
         return packages

@@ -1,5 +1,7 @@
 """Edits of the sources while a part runs, or while a release is built."""
 
+import os
+
 from .repository import RepositoryTest, command_part
 
 
@@ -15,6 +17,7 @@ UNDONE_EDITS = {
     "src/created.sql": "touch src/created.sql; rm src/created.sql",
     "src/moved.sql": "touch target/file; mv target/file src/moved.sql; mv src/moved.sql target/file",
     "scripts/input.py": "touch scripts/input.py; rm scripts/input.py",
+    "empty/file": "touch empty/file; rm empty/file",
     "src/": "mv src target/src; mkdir src; rmdir src; mv target/src src",
     ".cargo/": "mkdir .cargo; touch .cargo/config.toml; rm -r .cargo",
 }
@@ -29,14 +32,22 @@ class Parts(RepositoryTest):
     def test_undone_edit_voids_only_the_running_part(self):
         editors = [command_part(f"edit-{index}", command, inputs=["*.py"]) for index, command in enumerate(UNDONE_EDITS.values())]
         self.declare(*editors, command_part("later", "true"))
+        (self.root / "empty").mkdir()
 
         self.assertIn(f"1 passed, 0 failed, {len(editors)} not run", self.verify(3, "run"))
         for index, path in enumerate(UNDONE_EDITS):
             self.assertEqual(self.result(f"edit-{index}")["reason"], f"{path} changed during the session")
 
+    def test_edit_hides_no_failure(self):
+        self.declare(command_part("a", "touch src/seed.txt; false"))
+        self.verify(1, "run")
+
+        (self.root / "src/seed.txt").unlink()
+        self.verify(1, "status")
+
     def test_files_that_the_part_does_not_read_may_change(self):
         self.write(".gitignore", "/target\n__pycache__\n")
-        self.declare(command_part("a", "mkdir src/__pycache__; touch docs/draft.md; rm docs/draft.md; sed -i s/Example/Other/ README.md"))
+        self.declare(command_part("a", "mkdir src/__pycache__; touch NEW.md; sed -i s/Example/Other/ README.md NEW.md; rm NEW.md"))
         self.verify(0, "run")
 
 
@@ -53,3 +64,15 @@ class Releases(RepositoryTest):
 
         # No part reads the README, but a package may contain it.
         self.assertIn("README.md changed during the build", self.verify(2, "release", "--", "sh", "-c", undone_edit("README.md")))
+
+    def test_next_build_does_not_reuse_what_was_compiled_during_an_edit(self):
+        self.write(".gitignore", "/target\n/console/dist\n")
+        self.write("console/main.ts", "")
+        self.write("console/dist/index.html", "")
+        os.utime(self.root / "src/main.rs", (0, 0))
+        self.declare(command_part("a", "true"))
+        self.verify(0, "run")
+
+        self.verify(2, "release", "--", "sh", "-c", f"{undone_edit('console/main.ts')}; {UNDONE_EDITS['src/']}; false")
+        self.assertFalse((self.root / "console/dist/index.html").exists())
+        self.assertGreater((self.root / "src/main.rs").stat().st_mtime, 0)
