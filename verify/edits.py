@@ -21,12 +21,12 @@ IN_Q_OVERFLOW = 0x4000
 IN_ISDIR = 0x40000000
 # The watch descriptor, the mask, the cookie that pairs the two events of a rename, and the length of the name that follows.
 EVENT = struct.Struct("iIII")
-# The directories that scripts/build-console reads.
-CONSOLE_SOURCES = ("console/", "docs/")
+# Without this file, scripts/build-console builds the console again.
+CONSOLE_STAMP = "console/node_modules/.built-from"
 
 
 class Edits:
-    """A context manager that observes the work tree. `before` is the snapshot at the entry, and `after` the snapshot at the exit.
+    """A context manager that observes the work tree. `before` is the snapshot at the entry.
 
     After the exit, `paths` is the set of paths that were written, created or removed. The path of a directory ends with a slash.
     """
@@ -49,9 +49,8 @@ class Edits:
 
     def __exit__(self, *_):
         try:
-            self.after = Snapshot(self._root, self._catalog)
-            created = not_ignored(self._root, self._new_entries()) - GENERATED
-            self.paths = created | self.before.rewritten(self.after)
+            self.paths = self.before.rewritten()
+            self.paths |= not_ignored(self._root, self._new_entries()) - GENERATED
         finally:
             os.close(self._inotify)
 
@@ -73,7 +72,8 @@ class Edits:
                 old_paths[watch, cookie] = path
             elif mask & (IN_CREATE | IN_MOVED_TO):
                 # Editors and `sed -i` write a temporary file, and rename it over the source file. Only the source file counts.
-                paths.discard(old_paths.get((watch, cookie)))
+                if (watch, cookie) in old_paths and not_ignored(self._root, {path}):
+                    paths.discard(old_paths[watch, cookie])
                 paths.add(path)
         return paths
 
@@ -91,8 +91,8 @@ class BuildEdits(Edits):
                     os.utime(file)
 
         # scripts/build-console compares contents, as they were at the start of its last build.
-        if any(path.startswith(CONSOLE_SOURCES) for path in self.paths):
-            (self._root / "console/dist/index.html").unlink(missing_ok=True)
+        if self.paths:
+            (self._root / CONSOLE_STAMP).unlink(missing_ok=True)
 
 
 def source_directories(root):

@@ -78,8 +78,6 @@ class Executor:
             "DUJIANG_VIOLATIONS": str(scratch / "violations"),
             "VERIFY_RESULT": str(scratch / "result.json"),
             "NO_COLOR": "1",
-            # A failing property test would write its seed among the sources, and so invalidate the other parts.
-            "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1",
         }
 
     def _run_row(self, part):

@@ -129,7 +129,7 @@ class Session:
 
     def _changes(self, part, edits):
         """The part's inputs that differ from this session's snapshot, or that were edited meanwhile."""
-        return self.snapshot.changes(edits.after, part) + edits.affecting(part)
+        return self.snapshot.changes(edits.before, part) + edits.affecting(part)
 
     def _changed_input(self, part, changed):
         """Returns a result of `not run` if the part may read one of the `changed` files, or else None.

@@ -4,6 +4,7 @@ Binaries differ between machines, and a commit hash changes with every edit of p
 A digest of the sources has neither problem, so any clone can check the record without compiling.
 """
 
+import contextlib
 import dataclasses
 import hashlib
 import json
@@ -82,6 +83,7 @@ class Snapshot:
     """The work tree at one moment: every file that Git does not ignore and that a run does not generate, committed or not."""
 
     def __init__(self, root, catalog):
+        self._root = root
         self._catalog = catalog
         names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
         self._files = {name: read_file(root / name) for name in set(names) - GENERATED if (root / name).is_file()}
@@ -177,9 +179,14 @@ class Snapshot:
         in_packages = new - matching_any(new, ["*.md"]) if part.kind == "tests" else set()
         return existing | in_packages | self._in_build(new) | matching_any(new, self._input_patterns(part))
 
-    def rewritten(self, later):
-        """The files that were added, removed or written before a later snapshot, even if their contents are the same again."""
-        return {name for name in self._files | later._files if self._files.get(name) != later._files.get(name)}
+    def rewritten(self):
+        """The files that were removed or written since this snapshot, even if their contents are the same again."""
+
+        def changed_at(name):
+            with contextlib.suppress(OSError):
+                return (self._root / name).lstat().st_ctime_ns
+
+        return {name for name, file in self._files.items() if file.changed_at != changed_at(name)}
 
     def unmatched(self, patterns):
         return [pattern for pattern in patterns if not matching(self._files, pattern)]

@@ -2,7 +2,9 @@
 
 import os
 
-from .repository import RepositoryTest, command_part
+from verify.edits import CONSOLE_STAMP
+
+from .repository import ROOT, RepositoryTest, command_part
 
 
 def undone_edit(path):
@@ -17,6 +19,7 @@ UNDONE_EDITS = {
     "src/created.sql": "touch src/created.sql; rm src/created.sql",
     "src/moved.sql": "touch target/file; mv target/file src/moved.sql; mv src/moved.sql target/file",
     "scripts/input.py": "touch scripts/input.py; rm scripts/input.py",
+    "src/renamed.sql": "touch src/renamed.sql; mv src/renamed.sql src/renamed.sql~",
     "empty/file": "touch empty/file; rm empty/file",
     "src/": "mv src target/src; mkdir src; rmdir src; mv target/src src",
     ".cargo/": "mkdir .cargo; touch .cargo/config.toml; rm -r .cargo",
@@ -32,6 +35,7 @@ class Parts(RepositoryTest):
     def test_undone_edit_voids_only_the_running_part(self):
         editors = [command_part(f"edit-{index}", command, inputs=["*.py"]) for index, command in enumerate(UNDONE_EDITS.values())]
         self.declare(*editors, command_part("later", "true"))
+        self.write(".gitignore", "/target\n*~\n")
         (self.root / "empty").mkdir()
 
         self.assertIn(f"1 passed, 0 failed, {len(editors)} not run", self.verify(3, "run"))
@@ -66,13 +70,14 @@ class Releases(RepositoryTest):
         self.assertIn("README.md changed during the build", self.verify(2, "release", "--", "sh", "-c", undone_edit("README.md")))
 
     def test_next_build_does_not_reuse_what_was_compiled_during_an_edit(self):
-        self.write(".gitignore", "/target\n/console/dist\n")
+        self.write(".gitignore", "/target\nnode_modules\n")
         self.write("console/main.ts", "")
-        self.write("console/dist/index.html", "")
+        self.write(CONSOLE_STAMP, "")
         os.utime(self.root / "src/main.rs", (0, 0))
         self.declare(command_part("a", "true"))
         self.verify(0, "run")
 
-        self.verify(2, "release", "--", "sh", "-c", f"{undone_edit('console/main.ts')}; {UNDONE_EDITS['src/']}; false")
-        self.assertFalse((self.root / "console/dist/index.html").exists())
+        self.verify(2, "release", "--", "sh", "-c", f"{undone_edit('console/main.ts')}; {UNDONE_EDITS['src/']}; rm scripts/flags; false")
+        self.assertFalse((self.root / CONSOLE_STAMP).exists())
+        self.assertIn(CONSOLE_STAMP.removeprefix("console/"), (ROOT / "scripts/build-console").read_text())
         self.assertGreater((self.root / "src/main.rs").stat().st_mtime, 0)
