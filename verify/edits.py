@@ -65,7 +65,8 @@ class Edits:
         old_paths = {}
         for watch, mask, cookie, name in read_events(self._inotify):
             if mask & IN_Q_OVERFLOW:
-                raise Error("too many files have changed in the work tree; run this again")
+                # The kernel has dropped events, so any directory may have had new entries.
+                return set(self._directories.values()) - {""}
 
             path = os.path.join(self._directories[watch], name) + ("/" if mask & IN_ISDIR else "")
             if mask & IN_MOVED_FROM:

@@ -25,6 +25,15 @@ UNDONE_EDITS = {
     ".cargo/": "mkdir .cargo; touch .cargo/config.toml; rm -r .cargo",
 }
 
+# A program that causes more events than inotify can queue. Each rename causes two events.
+FLOOD = """
+import os, pathlib
+pathlib.Path("a~").touch()
+for _ in range(int(pathlib.Path("/proc/sys/fs/inotify/max_queued_events").read_text()) // 4 + 1):
+    os.rename("a~", "b~")
+    os.rename("b~", "a~")
+"""
+
 
 class Parts(RepositoryTest):
     def test_edit_voids_the_result(self):
@@ -48,6 +57,13 @@ class Parts(RepositoryTest):
 
         (self.root / "src/seed.txt").unlink()
         self.verify(1, "status")
+
+    def test_lost_events_void_a_pass_and_hide_no_failure(self):
+        # Git ignores the two files, so only the overflow of the kernel's queue can void a part.
+        self.write(".gitignore", "/target\n*~\n")
+        self.write("scripts/flood.py", FLOOD)
+        self.declare(command_part("a", "python3 scripts/flood.py"), command_part("b", "python3 scripts/flood.py; false"))
+        self.assertIn("0 passed, 1 failed, 1 not run", self.verify(1, "run"))
 
     def test_files_that_the_part_does_not_read_may_change(self):
         self.write(".gitignore", "/target\n__pycache__\n")
