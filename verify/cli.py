@@ -147,6 +147,9 @@ def status(root, catalog, options):
         if not options.brief:
             print(f"{outcome:<8} {name:<64} {remark}".rstrip())
 
+    if (complete := record.last_complete) and complete.build != snapshot.build:
+        print(f"The last complete run was on another build, {complete.build}, at {complete.commit}")
+
     print(f"Build {snapshot.build}: ", end="")
     exit_status = summarize(Counter(outcomes.values()))
     if options.parts:

@@ -107,6 +107,8 @@ class Pages:
             f"The record of build `{self._snapshot.build}` is **{state}**: {counts[PASSED]} of {len(self._outcomes)} parts passed, "
             f"{counts[FAILED]} failed, and {counts[NOT_RUN]} have not run.\n",
             *(f"* Machine: {machine}" for machine in machines),
+            "\n## Last complete run",
+            self._last_complete(),
             "\n## Parts",
             table(["Part", "Needs", "Result", "Last run", "Build", "Seconds", "Remarks"], part_rows),
             "\n## Published numbers",
@@ -117,6 +119,21 @@ class Pages:
             table(["Property", "Parts", "Result"], [self._invariant_row(*item) for item in self._record.invariants.items()]),
         ]
         return "\n".join(sections) + "\n"
+
+    def _last_complete(self):
+        run = self._record.last_complete
+        if not run:
+            return "None is recorded."
+
+        lines = [
+            f"All {run.parts} parts passed on build `{run.build}`, the last part on {run.date[:10]} at commit {run.commit}.",
+            f"The passes took {run.seconds / 3600:.1f} hours in total, without the builds.",
+        ]
+        if run.build != self._snapshot.build:
+            lines.append("**The product has changed since that run.**")
+
+        retries = [f"* `{name}` passed only in attempt {count + 1}." for name, count in run.earlier_failures.items()]
+        return "\n".join([*lines, "", *retries]).strip()
 
     def _invariant_row(self, text, names):
         outcomes = {self._outcomes.get(name, NOT_RUN) for name in names}

@@ -39,6 +39,21 @@ class Result:
                 raise TypeError(f"{member.name} is not of the type {member.type.__name__}")
 
 
+@dataclass
+class CompleteRun:
+    """The summary of a build on which every part has passed. The summary outlasts the results, which later runs replace."""
+
+    build: str
+    # The commit and the date of the result that completed the run.
+    commit: str
+    date: str
+    parts: int
+    # The sum of the parts' durations, without the builds and the failed attempts.
+    seconds: int
+    # The number of failed attempts of each part that did not pass at once, by name.
+    earlier_failures: dict
+
+
 class Record:
     def __init__(self, root):
         """Raises Error if the file is damaged, for example by a merge conflict."""
@@ -51,6 +66,9 @@ class Record:
             }
             # The names of the parts that test each invariant. Finding them needs the test binaries, so the record keeps them.
             self.invariants = {text: list(names) for text, names in document.get("invariants", {}).items()}
+
+            summary = document.get("last_complete")
+            self.last_complete = CompleteRun(**summary) if summary else None
         except (ValueError, TypeError, AttributeError) as error:
             raise Error(f"{PATH} is damaged: {error}; restore the committed file with `git checkout HEAD {PATH}`") from None
 
@@ -73,6 +91,25 @@ class Record:
             result.earlier_failures = previous.earlier_failures + (previous.outcome == FAILED)
         self._results.setdefault(name, {})[profile] = result
 
+        if profile == RELEASE and result.outcome == FAILED and self.last_complete and self.last_complete.build == result.build:
+            self.last_complete = None
+
+    def update_last_complete(self, catalog, snapshot):
+        """Replaces `last_complete` if every part has passed on the release build of the present sources."""
+        if {self.outcome(part, snapshot) for part in catalog.parts.values()} != {PASSED}:
+            return
+
+        results = {name: self.latest(name) for name in catalog.parts}
+        newest = max(results.values(), key=lambda result: result.date)
+        self.last_complete = CompleteRun(
+            build=snapshot.build,
+            commit=newest.commit,
+            date=newest.date,
+            parts=len(results),
+            seconds=sum(result.seconds for result in results.values()),
+            earlier_failures={name: result.earlier_failures for name, result in results.items() if result.earlier_failures},
+        )
+
     def save(self, catalog):
         """Replaces the file atomically. Drops the results of parts that no longer exist."""
         results = {
@@ -80,4 +117,6 @@ class Record:
             for name in catalog.parts
             if name in self._results
         }
-        files.replace(self._path, json.dumps({"results": results, "invariants": self.invariants}, indent=1, ensure_ascii=False) + "\n")
+        summary = dataclasses.asdict(self.last_complete) if self.last_complete else None
+        document = {"last_complete": summary, "results": results, "invariants": self.invariants}
+        files.replace(self._path, json.dumps(document, indent=1, ensure_ascii=False) + "\n")

@@ -78,6 +78,7 @@ class Session:
                     self._run_part(part)
         finally:
             self._executor.clean_up()
+            self._record.update_last_complete(self._catalog, self.snapshot)
             self._record.save(self._catalog)
             pages.write(self._root, self._catalog, self._record, Snapshot(self._root, self._catalog))
 

@@ -86,3 +86,34 @@ class AllPages(RepositoryTest):
         self.assert_has("README.zh.md", "bench/failover verdict_zh -->达成<")
         self.assert_has(pages.VERIFICATION, "**Not verified.** README.md: bench/move has not recorded")
         self.assertNotIn("bench/failover has not recorded", self.read(pages.VERIFICATION))
+
+
+class LastCompleteRun(RepositoryTest):
+    def setUp(self):
+        super().setUp()
+        self.declare(command_part("a", "true"), command_part("b", "[ ! -e target/broken ]"))
+
+    def test_outlasts_a_change_but_permits_no_release(self):
+        self.verify(3, "run", "--debug")
+        self.verify(0, "run", "a")
+        self.assertIsNone(Record(self.root).last_complete)
+
+        self.verify(0, "run")
+        claim = f"All 2 parts passed on build `{self.result('a')['build']}`"
+        self.assertIn(claim, self.read(pages.VERIFICATION))
+
+        self.write("src/main.rs", "fn main() { todo!() }\n")
+        self.verify(0, "run", "a")
+        for text in [claim, "is **incomplete**", "The product has changed since that run"]:
+            self.assertIn(text, self.read(pages.VERIFICATION))
+        self.verify(3, "release", "true")
+
+    def test_hides_no_failure_on_its_build(self):
+        self.verify(0, "run")
+        self.write("target/broken", "")
+        self.verify(1, "run", "--force")
+        self.assertIsNone(Record(self.root).last_complete)
+
+        (self.root / "target/broken").unlink()
+        self.verify(0, "run")
+        self.assertIn("`b` passed only in attempt 2", self.read(pages.VERIFICATION))
