@@ -54,7 +54,7 @@ def parse(arguments):
     command.add_argument("parts", **patterns)
     command.add_argument("--budget", type=duration_s, default=float("inf"), help="start no part that would end later; for example 60m")
     command.add_argument("--debug", action="store_true", help="use the debug build; the results never count for a release")
-    command.add_argument("--force", action="store_true", help="also run the parts that have passed")
+    command.add_argument("--force", action="store_true", help="also run the parts that have passed, and keep the order of verify/parts.toml")
 
     command = add(status, "compare the record with the sources, without compiling")
     command.add_argument("parts", **patterns)

@@ -19,7 +19,7 @@ from .sources import Snapshot
 LOG_TAIL_LINES = 15
 
 
-def pending(parts, record, snapshot, profile, is_forced):
+def pending(parts, record, snapshot, profile):
     """The parts without a current pass, in the order that finds defects soonest.
 
     Failed parts come first, then parts that have never run, then parts that passed on other sources, oldest first. Fixes
@@ -32,7 +32,7 @@ def pending(parts, record, snapshot, profile, is_forced):
             return (1, "")
         return (0, "") if latest.outcome == FAILED else (2, latest.date)
 
-    return sorted((part for part in parts if is_forced or record.outcome(part, snapshot, profile) != PASSED), key=priority)
+    return sorted((part for part in parts if record.outcome(part, snapshot, profile) != PASSED), key=priority)
 
 
 def describe_machine():
@@ -64,7 +64,10 @@ class Session:
 
     def run(self, parts, is_forced):
         """Raises Interrupted after a signal. The results up to then are in the record."""
-        parts = pending(parts, self._record, self.snapshot, self._profile, is_forced)
+        # A forced run keeps the catalog's order, so that a row of the fault matrix inherits the same platform as in a first run.
+        if not is_forced:
+            parts = pending(parts, self._record, self.snapshot, self._profile)
+
         minutes = sum(map(self._estimate_s, parts)) / 60
         print(f"Build {self.snapshot.build} ({self._profile}): {len(parts)} parts to run, about {minutes:.0f} min", flush=True)
 

@@ -55,6 +55,12 @@ class Outcomes(RepositoryTest):
         self.verify(1, "run", "--debug", "--force")
         self.verify(0, "status")
 
+    def test_forced_run_keeps_the_order_of_the_catalog(self):
+        self.declare(command_part("a", "true"), command_part("b", "false"))
+        self.verify(1, "run")
+        self.verify(1, "run", "--force")
+        self.assertEqual(self.take_ran(), ["a", "b", "a", "b"])
+
     def test_budget_leaves_a_long_part_for_a_later_session(self):
         self.declare(command_part("a", "true"), command_part("long", "true", minutes=10), command_part("c", "true"))
         self.verify(3, "run", "--budget", "9m")
