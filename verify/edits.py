@@ -61,13 +61,14 @@ class Edits:
         return sorted(directories | self.before.read_by(part, self.paths))
 
     def _new_entries(self):
+        events = list(read_events(self._inotify))
+        if any(mask & IN_Q_OVERFLOW for _, mask, _, _ in events):
+            # The kernel has dropped events, so any directory may have had new entries.
+            return set(self._directories.values()) - {""}
+
         paths = set()
         old_paths = {}
-        for watch, mask, cookie, name in read_events(self._inotify):
-            if mask & IN_Q_OVERFLOW:
-                # The kernel has dropped events, so any directory may have had new entries.
-                return set(self._directories.values()) - {""}
-
+        for watch, mask, cookie, name in events:
             path = os.path.join(self._directories[watch], name) + ("/" if mask & IN_ISDIR else "")
             if mask & IN_MOVED_FROM:
                 old_paths[watch, cookie] = path
