@@ -11,10 +11,19 @@ const THREADS_MAX: usize = 256;
 /// Runnable threads per CPU above which the machine is so busy that a probe may time out before it is sent.
 const RUNNABLE_PER_CPU_MAX: usize = 3;
 
-/// Samples whether the process `root` and its descendants are stopped by a signal, busy or asleep, so that a supervisor
-/// can recognize a hung process. On an overloaded machine, a tree that is not stopped counts as busy. Otherwise a
-/// process that has exited counts as asleep.
-pub fn activity_of_tree(root: i32) -> Activity {
+/// The processes that a sample examines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Only the process itself.
+    Process,
+    /// The process and its descendants, such as a sidecar and its program.
+    Tree,
+}
+
+/// Samples whether the process `root` is stopped by a signal, busy or asleep, so that a supervisor can recognize a hung
+/// process. On an overloaded machine, a process that is not stopped counts as busy. Otherwise a process that has exited
+/// counts as asleep.
+pub(super) fn activity_of(root: i32, scope: Scope) -> Activity {
     let mut pending = vec![root];
     let mut threads_left = THREADS_MAX;
     let mut is_busy = false;
@@ -29,7 +38,10 @@ pub fn activity_of_tree(root: i32) -> Activity {
                 Some('R' | 'D') => is_busy = true,
                 _ => {}
             }
-            pending.extend(children_of_thread(&thread));
+
+            if scope == Scope::Tree {
+                pending.extend(children_of_thread(&thread));
+            }
         }
     }
 

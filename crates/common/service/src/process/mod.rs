@@ -7,7 +7,7 @@ mod output;
 mod rate_limit;
 mod supervisor;
 
-pub use activity::{activity_of_tree, children_of, is_stopped};
+pub use activity::{children_of, is_stopped};
 pub(crate) use handle::ISOLATION_EXTENSION;
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
 pub use log::{append_log, remove_log, rotate, tail};

@@ -7,7 +7,7 @@ use dujiang_types::liveness::{Activity, Hang, Liveness, Probe};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::activity::activity_of_tree;
+use super::activity::{Scope, activity_of};
 use super::handle::{ISOLATION_EXTENSION, Priority, Process, Spec};
 use super::log;
 
@@ -118,14 +118,16 @@ type Stops = mpsc::Receiver<(Duration, oneshot::Sender<()>)>;
 /// sidecar keeps answering the probe for several seconds after its program has stopped.
 struct StopCheck {
     root: i32,
+    scope: Scope,
     checked_at: Instant,
     found_stopped: bool,
 }
 
 impl StopCheck {
-    fn new(root: i32) -> Self {
+    fn new(root: i32, scope: Scope) -> Self {
         Self {
             root,
+            scope,
             checked_at: Instant::now(),
             found_stopped: false,
         }
@@ -135,7 +137,7 @@ impl StopCheck {
     fn finds_stopped(&mut self) -> bool {
         if self.checked_at.elapsed() >= ROUTINE_SAMPLE_INTERVAL {
             self.checked_at = Instant::now();
-            self.found_stopped = activity_of_tree(self.root) == Activity::Stopped;
+            self.found_stopped = activity_of(self.root, self.scope) == Activity::Stopped;
         }
 
         self.found_stopped
@@ -286,7 +288,7 @@ impl Worker {
 
         // The lease protocol deals with a hung process on the lease path, and tolerates longer stalls than this check.
         let is_exempt = self.spec.priority == Priority::Critical;
-        let mut stop_check = (!is_exempt).then(|| StopCheck::new(process.pid()));
+        let mut stop_check = (!is_exempt).then(|| StopCheck::new(process.pid(), self.scope()));
 
         loop {
             let (probe, is_ready) = self.probe(started, stop_check.as_mut()).await;
@@ -311,6 +313,16 @@ impl Worker {
         }
     }
 
+    /// The processes whose states decide whether the supervised process is hung.
+    fn scope(&self) -> Scope {
+        match self.spec.priority {
+            // These processes supervise their own children. For example, the collector replaces a stopped Prometheus,
+            // and the agent must not kill the collector meanwhile.
+            Priority::Critical | Priority::Telemetry => Scope::Process,
+            Priority::Serving | Priority::Bulk => Scope::Tree,
+        }
+    }
+
     fn sample(
         &self,
         liveness: &mut Liveness,
@@ -319,7 +331,8 @@ impl Worker {
         elapsed: Duration,
     ) -> Option<Hang> {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        let hang = liveness.observe(probe, activity_of_tree(process.pid()), elapsed_ms)?;
+        let activity = activity_of(process.pid(), self.scope());
+        let hang = liveness.observe(probe, activity, elapsed_ms)?;
 
         // Telemetry has the lowest priority, so a busy machine may starve it for any length of time.
         let may_starve = self.spec.priority == Priority::Telemetry && hang == Hang::Unresponsive;

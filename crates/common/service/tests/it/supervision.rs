@@ -387,6 +387,36 @@ async fn restarts_a_stopped_process_whose_probe_succeeds() {
 }
 
 #[tokio::test]
+#[ignore = "extended: waits for the next probe of a telemetry process"]
+async fn collector_stays_ready_while_its_child_is_stopped() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/readyz", listener.local_addr().unwrap());
+    let mode = Arc::new(AtomicUsize::new(200));
+    let serving = tokio::spawn(serve_probe(listener, Arc::clone(&mode)));
+
+    let dir = Sandbox::new();
+    let spec = Spec {
+        ready: Some(url),
+        priority: Priority::Telemetry,
+        ..script(dir.path(), "sleep 1000 & echo $! > $D/child; wait")
+    };
+    let supervisor = ProcessSupervisor::start(spec, client());
+    let first = status(&supervisor, "a start", |status| status.ready).await;
+    send(dir.pid("child").await, Signal::SIGSTOP);
+
+    // After one failed probe, the process becomes ready again only through a new sample.
+    mode.store(503, Ordering::SeqCst);
+    status(&supervisor, "a failed probe", |status| !status.ready).await;
+    mode.store(200, Ordering::SeqCst);
+
+    let later = status(&supervisor, "readiness", |status| status.ready).await;
+    assert_eq!(later.pid, first.pid);
+
+    supervisor.stop(GRACE).await;
+    serving.abort();
+}
+
+#[tokio::test]
 async fn brief_probe_failures_do_not_restart() {
     let dir = Sandbox::new();
     let address = free_address();
