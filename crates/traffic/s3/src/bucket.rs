@@ -36,6 +36,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     pub(crate) uid: String,
+    /// When a request of the bucket's application last ended with a server error.
+    pub(crate) failed_at: Mutex<Option<Instant>>,
     state: Mutex<State>,
     /// The lock that is held while the bucket is being created, measured or erased, so that only one such attempt runs
     /// at a time.

@@ -10,6 +10,7 @@ use dujiang_assignment::{AssignedBucket, StorageAssignment, StorageReport};
 use dujiang_service::files::{self, FileVersion};
 use dujiang_service::lock;
 use dujiang_types::error::chain;
+use tokio::time::Instant;
 
 use crate::bucket::Bucket;
 use crate::error::Error;
@@ -31,6 +32,8 @@ pub(crate) struct Gateway {
     /// The result of the latest health check of the object store. It is the report for the agent, without the part
     /// about buckets.
     pub(crate) health: Mutex<StorageReport>,
+    /// When the latest successful probe began.
+    probed_at: Mutex<Option<Instant>>,
     buckets: Mutex<(Option<FileVersion>, Arc<Buckets>)>,
 }
 
@@ -50,6 +53,7 @@ impl Gateway {
             uid: assignment.uid,
             dir,
             health: Mutex::new(StorageReport::failed("starting".to_owned())),
+            probed_at: Mutex::default(),
             buckets: Mutex::default(),
         })
     }
@@ -83,6 +87,19 @@ impl Gateway {
 
     pub(crate) fn is_ready(&self) -> bool {
         lock(&self.health).failure.is_none()
+    }
+
+    /// Whether a request for the bucket has failed, and no later probe has succeeded. The bucket's application should
+    /// then retry through another gateway, because an S3 client uses all its attempts long before the next probe.
+    pub(crate) fn has_failed_since_probe(&self, bucket: &Bucket) -> bool {
+        let failed_at = *lock(&bucket.failed_at);
+        failed_at.is_some() && failed_at >= *lock(&self.probed_at)
+    }
+
+    /// Marks this gateway as ready, after a successful probe that began at `started_at`.
+    pub(crate) fn pass(&self, started_at: Instant) {
+        *lock(&self.probed_at) = Some(started_at);
+        lock(&self.health).failure = None;
     }
 
     /// Marks this gateway as not ready, so that sidecars send new connections to other gateways until the next

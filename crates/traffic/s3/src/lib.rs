@@ -20,6 +20,8 @@ mod listing;
 mod monitor;
 mod proxy;
 mod request;
+#[cfg(test)]
+mod tests;
 mod upstream;
 
 use std::io;

@@ -26,9 +26,10 @@ const CONCURRENCY: usize = 8;
 pub(crate) async fn probe_store(gateway: &Gateway) {
     let mut written_at = Instant::now();
     loop {
+        let started_at = Instant::now();
         let writes = !gateway.is_ready() || written_at.elapsed() >= WRITE_INTERVAL;
         if writes {
-            written_at = Instant::now();
+            written_at = started_at;
         }
 
         if let Err(error) = Box::pin(probe(gateway, writes)).await {
@@ -37,7 +38,7 @@ pub(crate) async fn probe_store(gateway: &Gateway) {
             continue;
         }
 
-        lock(&gateway.health).failure = None;
+        gateway.pass(started_at);
         let unreplicated = gateway.upstream.unreplicated_volumes().await;
         lock(&gateway.health).unreplicated_volumes = unreplicated;
         sleep(READ_INTERVAL).await;

@@ -9,18 +9,21 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{BoxError, Extension, Router};
 use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH};
+use dujiang_assignment::AssignedBucket;
 use dujiang_pki::{Peer, Role};
+use dujiang_service::lock;
 use dujiang_service::s3::signature::{Credentials, Message, PAYLOAD_HASH, header_text};
 use dujiang_service::s3::xml;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use tokio::time::Instant;
 
 use crate::bucket::Bucket;
 use crate::chunked::Decoder;
 use crate::connection_key::ConnectionKey;
 use crate::error::Error;
-use crate::gateway::Gateway;
+use crate::gateway::{Buckets, Gateway};
 use crate::listing::{ListQuery, PartsQuery, SeaweedBucket};
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
 use crate::upstream::send;
@@ -30,16 +33,25 @@ const DOCUMENT_BYTES_MAX: usize = 2 << 20;
 /// The most objects that one `DeleteObjects` request may list, as in Amazon S3.
 const DELETIONS_MAX: usize = 1_000;
 const CONCURRENT_DELETIONS: usize = 16;
+const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
     let readiness = |State(gateway): State<Arc<Gateway>>,
+                     Extension(peer): Extension<Peer>,
                      Extension(key): Extension<ConnectionKey>,
                      headers: HeaderMap| {
         key.set_from(&headers);
-        std::future::ready(if gateway.is_ready() {
-            StatusCode::OK
-        } else {
+
+        // Only the peer's own failures count, so that no tenant can turn other tenants away from this gateway.
+        let has_failed = bucket_of(&gateway.buckets(), &peer)
+            .is_some_and(|(_, bucket)| gateway.has_failed_since_probe(bucket));
+        std::future::ready(if !gateway.is_ready() {
             StatusCode::SERVICE_UNAVAILABLE
+        } else if has_failed {
+            // The sidecar still prefers this gateway to a gateway that is not ready.
+            StatusCode::MISDIRECTED_REQUEST
+        } else {
+            StatusCode::OK
         })
     };
 
@@ -50,6 +62,14 @@ pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
         .with_state(gateway)
 }
 
+/// The bucket of the application that the peer's certificate names.
+fn bucket_of<'a>(buckets: &'a Buckets, peer: &Peer) -> Option<&'a (AssignedBucket, Arc<Bucket>)> {
+    buckets.get(peer.name.subject()?).filter(|(assigned, _)| {
+        peer.name.role() == Role::Application
+            && assigned.application_uid.as_deref() == Some(peer.name.uid())
+    })
+}
+
 async fn serve(
     State(gateway): State<Arc<Gateway>>,
     Extension(peer): Extension<Peer>,
@@ -57,17 +77,9 @@ async fn serve(
     request: Request,
 ) -> Result<Response, Error> {
     let buckets = gateway.buckets();
-    let (assigned, bucket) = peer
-        .name
-        .subject()
-        .and_then(|application| buckets.get(application))
-        .filter(|(assigned, _)| {
-            peer.name.role() == Role::Application
-                && assigned.application_uid.as_deref() == Some(peer.name.uid())
-        })
-        .ok_or(Error::AccessDenied(
-            "the application has no bucket; declare `bucket` in dujiang.yaml",
-        ))?;
+    let (assigned, bucket) = bucket_of(&buckets, &peer).ok_or(Error::AccessDenied(
+        "the application has no bucket; declare `bucket` in dujiang.yaml",
+    ))?;
 
     let (parts, body) = request.into_parts();
     let query = parse_query(parts.uri.query().unwrap_or_default())?;
@@ -105,11 +117,18 @@ async fn serve(
     };
 
     // Other errors can be the program's fault, such as an upload that it has abandoned.
-    result.inspect_err(|error| {
-        if matches!(error, Error::Unreachable(cause) if cause.is_connect()) {
-            gateway.fail(error);
-        }
-    })
+    if let Err(error @ Error::Unreachable(cause)) = &result
+        && cause.is_connect()
+    {
+        gateway.fail(error);
+    }
+
+    let mut response = result.into_response();
+    if response.status().is_server_error() {
+        *lock(&bucket.failed_at) = Some(Instant::now());
+        response.headers_mut().insert(header::CONNECTION, CLOSE);
+    }
+    Ok(response)
 }
 
 /// Serves a program's request to list a bucket's objects or an upload's parts. For SeaweedFS, whose listings are
@@ -226,10 +245,8 @@ async fn forward(
     let mut response = http::Response::from(send(outgoing).await?).map(Body::new);
     // A client that expects `100 Continue` gets none for an empty body, and botocore then misreads the next response.
     let is_empty_upload = method == Method::PUT && payload.length == 0;
-    if response.status().is_server_error() || is_empty_upload {
-        response
-            .headers_mut()
-            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if is_empty_upload {
+        response.headers_mut().insert(header::CONNECTION, CLOSE);
     }
     Ok(response)
 }

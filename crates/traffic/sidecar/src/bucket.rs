@@ -23,6 +23,15 @@ const PROBE_BYTES_MAX: usize = 1_024;
 /// The size of the copy buffer in each direction: one TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 
+/// An S3 gateway's answer to the readiness probe, from the best answer to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Ready,
+    /// The gateway's last probe of the store has succeeded, but a later request of this application has failed.
+    Suspect,
+    NotReady,
+}
+
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     accept(listener, |mut client| {
         let context = context.clone();
@@ -43,22 +52,24 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
     let secret_key = context.key.bucket_secret().0;
 
     // If none is ready, the nearest is used: a store that cannot be written can often still be read.
-    let mut chosen = None;
+    let mut reachable = Vec::new();
     for address in context.bindings()?.s3_gateways {
-        let Ok(Ok((stream, is_ready))) =
+        let Ok(Ok((stream, readiness))) =
             timeout(CONNECT_TIMEOUT, connect(&connector, address, &secret_key)).await
         else {
             continue;
         };
 
-        if is_ready {
-            chosen = Some(stream);
+        reachable.push((stream, readiness));
+        if readiness == Readiness::Ready {
             break;
         }
-        chosen.get_or_insert(stream);
     }
 
-    let mut gateway = chosen.ok_or_else(|| io::Error::other("no S3 gateway is reachable"))?;
+    let chosen = reachable
+        .into_iter()
+        .min_by_key(|(_, readiness)| *readiness);
+    let (mut gateway, _) = chosen.ok_or_else(|| io::Error::other("no S3 gateway is reachable"))?;
     let _ = copy_bidirectional_with_sizes(client, &mut gateway, BUFFER_BYTES, BUFFER_BYTES).await;
     Ok(())
 }
@@ -69,7 +80,7 @@ async fn connect(
     connector: &Connector,
     address: SocketAddr,
     secret_key: &str,
-) -> io::Result<(TlsStream<TcpStream>, bool)> {
+) -> io::Result<(TlsStream<TcpStream>, Readiness)> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
 
@@ -87,5 +98,10 @@ async fn connect(
         }
     }
 
-    Ok((stream, response.starts_with(b"HTTP/1.1 200")))
+    let readiness = match response.split(u8::is_ascii_whitespace).nth(1) {
+        Some(b"200") => Readiness::Ready,
+        Some(b"421") => Readiness::Suspect,
+        _ => Readiness::NotReady,
+    };
+    Ok((stream, readiness))
 }
