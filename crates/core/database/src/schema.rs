@@ -23,6 +23,14 @@ pub struct SchemaState {
     pub objects: SchemaObjects,
 }
 
+impl SchemaState {
+    /// Whether the table of applied migrations exists. The SDK creates that table and the schema in one transaction.
+    pub fn has_migration_table(&self) -> bool {
+        self.objects
+            .contains_key("relation public.dujiang_migrations")
+    }
+}
+
 /// The SHA-256 of a migration's SQL, in hexadecimal.
 pub fn checksum(migration: &Migration) -> String {
     HEXLOWER.encode(&Sha256::digest(&migration.sql))
@@ -35,6 +43,9 @@ pub struct SchemaDrift {
     /// The highest version among the migrations that the unit has applied; `None` if there is none, or the schema could
     /// not be read.
     pub version: Option<i32>,
+    /// Whether the database lacks the table of applied migrations, as a new database does.
+    #[serde(default)]
+    pub uninitialized: bool,
     /// The versions of the migrations that the unit has yet to apply.
     pub pending: Vec<i32>,
     /// The versions that the unit has applied with other SQL than the `MigrationSet` has now.
@@ -51,6 +62,7 @@ impl SchemaDrift {
     pub fn of(state: &SchemaState, desired: &[Migration]) -> Self {
         let mut drift = Self {
             version: state.applied.keys().next_back().copied(),
+            uninitialized: !state.has_migration_table(),
             ..Self::default()
         };
         for migration in desired {

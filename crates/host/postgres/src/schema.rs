@@ -74,10 +74,7 @@ impl Replica {
             objects: objects(&session).await?,
             ..SchemaState::default()
         };
-        if state
-            .objects
-            .contains_key("relation public.dujiang_migrations")
-        {
+        if state.has_migration_table() {
             let rows = session
                 .rows("list the applied migrations", &self.applied_sql())
                 .await?;

@@ -1,5 +1,5 @@
 //! During `dujiang up`, applies the schema migrations of a new application version to the databases that an earlier run
-//! created.
+//! created, and waits until the application has created its schema in each new database.
 //!
 //! This applies to each SDK application in the manifest whose executable supports `COMMAND migrations DIR`, which
 //! writes its migrations into `DIR`.
@@ -15,14 +15,17 @@ use dujiang_commands::operations::{self, FollowOptions};
 use dujiang_commands::output::Format;
 use dujiang_database::schema::SchemaDrift;
 use dujiang_install::Reporter as _;
+use dujiang_install::readiness::SERVING_TIMEOUT;
 use dujiang_install::supervisor::Started;
 use dujiang_types::{AppId, Failure, UnitId};
 use tokio::process::Command;
+use tokio::time::{Instant, sleep};
 
 use super::report::Output;
 use crate::commands::db::list::AGENT_TIMEOUT;
 use crate::commands::db::migrate::{LOCK_TIMEOUT_MS, migration_job, read_migrations};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The options for waiting for a migration operation. The JSON format is chosen because it prints nothing while
 /// waiting.
@@ -31,7 +34,8 @@ const WAIT: FollowOptions = FollowOptions {
     output: Format::Json,
 };
 
-/// Migrates the units whose schema is older than their application. Fails if a migration fails or awaits approval.
+/// Migrates the units whose schema is older than their application. Fails if a migration fails or awaits approval, or
+/// if a new unit gets no schema.
 pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), Failure> {
     let client = &platform.client;
     let applications = platform.manifest.applications.iter();
@@ -42,8 +46,13 @@ pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), F
         };
 
         let path = format!("/v1/applications/{application}/schema");
-        let request = client.request(Method::GET, &path).timeout(AGENT_TIMEOUT);
-        let schemas: BTreeMap<UnitId, SchemaDrift> = request.json().await?;
+        let read = async || {
+            let request = client.request(Method::GET, &path).timeout(AGENT_TIMEOUT);
+            Ok(request.json().await?)
+        };
+
+        output.progress(&format!("checking the schema of {application}"));
+        let schemas = wait_until_created(read, SERVING_TIMEOUT).await?;
         for (unit, schema) in &schemas {
             if let Some(error) = &schema.error {
                 output.note(&format!("cannot check the schema of {unit}: {error}"));
@@ -61,6 +70,29 @@ pub(super) async fn migrate(platform: &Started, output: &Output) -> Result<(), F
     }
 
     Ok(())
+}
+
+/// Reads the units' schemas until no database is empty. An instance reports that it is ready before it has created the
+/// schema of a new unit. A unit whose schema cannot be read is not awaited, because the unit may await a restore.
+async fn wait_until_created(
+    mut read: impl AsyncFnMut() -> Result<BTreeMap<UnitId, SchemaDrift>, Failure>,
+    timeout: Duration,
+) -> Result<BTreeMap<UnitId, SchemaDrift>, Failure> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let schemas = read().await?;
+        let empty = schemas.iter().find(|(_, schema)| schema.uninitialized);
+
+        match empty {
+            None => return Ok(schemas),
+            Some((unit, _)) if Instant::now() >= deadline => {
+                return Err(Failure::failed(format!(
+                    "the application has not created its schema in {unit}; see `dujiang logs`"
+                )));
+            }
+            Some(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
 }
 
 /// Asks an application's executable for its schema migrations, by running `COMMAND migrations DIR`. The list is empty
@@ -90,7 +122,7 @@ async fn shipped_migrations(command: &str) -> Result<Vec<Migration>, Failure> {
     }
 }
 
-/// The units whose schema precedes the version `latest`. A unit without a version is new, and its instance creates the schema.
+/// The units whose schema precedes the version `latest`.
 fn outdated_units(schemas: &BTreeMap<UnitId, SchemaDrift>, latest: i32) -> Vec<&UnitId> {
     schemas
         .iter()
@@ -152,6 +184,34 @@ mod tests {
         let schemas = BTreeMap::from(schemas);
         let old: UnitId = "old".parse().unwrap();
         assert_eq!(outdated_units(&schemas, 15), [&old]);
+    }
+
+    #[tokio::test]
+    async fn waits_for_an_empty_database_but_not_for_an_unreadable_one() {
+        let new: UnitId = "new".parse().unwrap();
+        let schemas = |uninitialized| {
+            let readable = SchemaDrift {
+                uninitialized,
+                ..SchemaDrift::default()
+            };
+            let unreadable = SchemaDrift {
+                error: Some("no database".to_owned()),
+                ..SchemaDrift::default()
+            };
+            Ok([
+                (new.clone(), readable),
+                ("lost".parse().unwrap(), unreadable),
+            ]
+            .into())
+        };
+
+        let mut answers = [true, false].into_iter();
+        let read = async || schemas(answers.next().unwrap());
+        let created = wait_until_created(read, SERVING_TIMEOUT).await.unwrap();
+        assert!(!created[&new].uninitialized);
+
+        let never = wait_until_created(async || schemas(true), Duration::ZERO).await;
+        assert!(never.unwrap_err().to_string().contains("schema in new"));
     }
 
     #[tokio::test]
