@@ -128,12 +128,14 @@ class Pages:
         lines = [
             f"All {run.parts} parts passed on build `{run.build}`, the last part on {run.date[:10]} at commit {run.commit}.",
             f"The passes took {run.seconds / 3600:.1f} hours in total, without the builds.",
+            "A part can pass although it misses a speed target. The [benchmarks](../../bench/README.md#results) and the",
+            "[fault matrix](fault-matrix.md) show each miss.",
         ]
         if run.build != self._snapshot.build:
             lines.append("**The product has changed since that run.**")
 
-        retries = [f"* `{name}` passed only in attempt {count + 1}." for name, count in run.earlier_failures.items()]
-        return "\n".join([*lines, "", *retries]).strip()
+        failures = [f"* Failed attempts of `{name}` on that build: {count}" for name, count in run.failures.items()]
+        return "\n".join([*lines, "", *failures]).strip()
 
     def _invariant_row(self, text, names):
         outcomes = {self._outcomes.get(name, NOT_RUN) for name in names}

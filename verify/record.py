@@ -5,6 +5,7 @@ import json
 from dataclasses import dataclass, field
 
 from . import Error, files
+from .catalog import PATH as CATALOG_PATH
 
 PATH = "verify/record.json"
 PASSED = "passed"
@@ -12,6 +13,12 @@ FAILED = "failed"
 NOT_RUN = "not run"
 RELEASE = "release"
 DEBUG = "debug"
+
+
+def check_types(instance):
+    for member in dataclasses.fields(instance):
+        if not isinstance(getattr(instance, member.name), member.type):
+            raise TypeError(f"{member.name} is not of the type {member.type.__name__}")
 
 
 @dataclass
@@ -28,15 +35,13 @@ class Result:
     commit: str = ""
     build: str = ""
     fingerprint: str = ""
-    # Failed attempts with the same fingerprint before this one. A pass after a failure indicates an intermittent defect.
+    # Failed attempts on the same build before this one. A pass after a failure indicates an intermittent defect.
     earlier_failures: int = 0
 
     def __post_init__(self):
         if self.outcome not in (PASSED, FAILED, NOT_RUN):
             raise ValueError(f"unknown outcome {self.outcome!r}")
-        for member in dataclasses.fields(self):
-            if not isinstance(getattr(self, member.name), member.type):
-                raise TypeError(f"{member.name} is not of the type {member.type.__name__}")
+        check_types(self)
 
 
 @dataclass
@@ -50,8 +55,11 @@ class CompleteRun:
     parts: int
     # The sum of the parts' durations, without the builds and the failed attempts.
     seconds: int
-    # The number of failed attempts of each part that did not pass at once, by name.
-    earlier_failures: dict
+    # The number of failed attempts on this build, before or after the run was complete, by the name of the part.
+    failures: dict
+
+    def __post_init__(self):
+        check_types(self)
 
 
 class Record:
@@ -87,16 +95,19 @@ class Record:
         if result.outcome == NOT_RUN and previous and previous.outcome != NOT_RUN:
             return
 
-        if previous and previous.fingerprint == result.fingerprint:
+        if previous and previous.build == result.build:
             result.earlier_failures = previous.earlier_failures + (previous.outcome == FAILED)
         self._results.setdefault(name, {})[profile] = result
 
         if profile == RELEASE and result.outcome == FAILED and self.last_complete and self.last_complete.build == result.build:
-            self.last_complete = None
+            self.last_complete.failures[name] = result.earlier_failures + 1
 
     def update_last_complete(self, catalog, snapshot):
         """Replaces `last_complete` if every part has passed on the release build of the present sources."""
         if {self.outcome(part, snapshot) for part in catalog.parts.values()} != {PASSED}:
+            return
+        # A part may have been removed for an experiment.
+        if not snapshot.is_committed(CATALOG_PATH):
             return
 
         results = {name: self.latest(name) for name in catalog.parts}
@@ -107,7 +118,7 @@ class Record:
             date=newest.date,
             parts=len(results),
             seconds=sum(result.seconds for result in results.values()),
-            earlier_failures={name: result.earlier_failures for name, result in results.items() if result.earlier_failures},
+            failures={name: result.earlier_failures for name, result in results.items() if result.earlier_failures},
         )
 
     def save(self, catalog):

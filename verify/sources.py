@@ -166,6 +166,9 @@ class Snapshot:
         is_modified = deleted or self._uncommitted & self.inputs(part).keys()
         return self._commit + ("+" if is_modified else "")
 
+    def is_committed(self, name):
+        return name not in self._uncommitted
+
     def changes(self, later, part):
         """The inputs of the part that differ in a later snapshot."""
         return sorted({name for name, _ in self.inputs(part).items() ^ later.inputs(part).items()})

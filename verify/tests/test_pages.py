@@ -92,6 +92,7 @@ class LastCompleteRun(RepositoryTest):
     def setUp(self):
         super().setUp()
         self.declare(command_part("a", "true"), command_part("b", "[ ! -e target/broken ]"))
+        self.commit()
 
     def test_outlasts_a_change_but_permits_no_release(self):
         self.verify(3, "run", "--debug")
@@ -112,8 +113,18 @@ class LastCompleteRun(RepositoryTest):
         self.verify(0, "run")
         self.write("target/broken", "")
         self.verify(1, "run", "--force")
-        self.assertIsNone(Record(self.root).last_complete)
+        mark = "Failed attempts of `b` on that build: 1"
+        self.assertIn(mark, self.read(pages.VERIFICATION))
 
-        (self.root / "target/broken").unlink()
+        self.declare(command_part("a", "true"))
         self.verify(0, "run")
-        self.assertIn("`b` passed only in attempt 2", self.read(pages.VERIFICATION))
+        self.assertIn(mark, self.read(pages.VERIFICATION))
+
+    def test_change_of_a_part_keeps_its_failures(self):
+        self.write("target/broken", "")
+        self.verify(1, "run")
+
+        self.declare(command_part("b", "true"))
+        self.commit()
+        self.verify(0, "run")
+        self.assertEqual(Record(self.root).last_complete.failures, {"b": 1})
