@@ -192,8 +192,8 @@ impl Storage {
         self.processes.report()
     }
 
-    /// The host's object storage report: a failure if any storage process is not ready, and otherwise the S3 gateway's
-    /// own report. `None` if the host is not part of the object store.
+    /// The host's object storage report: a failure if any storage process is not ready or the disk is full, and
+    /// otherwise the S3 gateway's own report. `None` if the host is not part of the object store.
     pub(crate) fn report(&self) -> Option<StorageReport> {
         let stopped = self
             .processes()
@@ -205,7 +205,13 @@ impl Storage {
             return Some(StorageReport::failed(cause));
         }
 
-        self.prepared.as_ref()?;
+        let assignment = self.prepared.as_ref()?;
+        if assignment.s3.is_none()
+            && let Some(cause) = seaweedfs::disk_failure(&self.dir.join(&assignment.uid))
+        {
+            return Some(StorageReport::failed(cause));
+        }
+
         let report = files::read_json(&self.dir.join(StorageReport::FILE)).unwrap_or_default();
         report.or_else(|| {
             Some(StorageReport::failed(

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
 use dujiang_pki::StorageKey;
+use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::files::{self, MODE_SECRET};
 use dujiang_service::process::{Priority, Spec};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
@@ -22,6 +23,9 @@ use crate::options::Options;
 /// The name of a marker file that makes the storage's etcd member join an existing cluster. An operator creates the
 /// file after adding a reinstalled host to that etcd cluster again.
 const REJOIN_FILE: &str = "rejoin";
+
+/// With less free space than this, a volume server makes all its volumes read-only.
+const FREE_GIB_MIN: u64 = 1;
 
 /// The sections of SeaweedFS's `security.toml` in which mutual TLS is enabled, which cover every server and client.
 const TLS_SECTIONS: [&str; 9] = [
@@ -47,6 +51,18 @@ fs.log.purge -daysAgo 1
 s3.clean.uploads -timeAgo 24h
 """
 "#;
+
+/// Returns a reason if the volume server in `dir` lacks the disk space for new objects. The S3 gateway's probe does not
+/// reveal this fault, because the other two hosts can store both copies of the probe object.
+pub(super) fn disk_failure(dir: &Path) -> Option<String> {
+    match DiskSpace::of(&dir.join("volumes")) {
+        Ok(space) if space.available_bytes >= FREE_GIB_MIN << 30 => None,
+        Ok(_) => Some(format!(
+            "the disk has less than {FREE_GIB_MIN} GiB free and accepts no objects; free some space"
+        )),
+        Err(error) => Some(format!("cannot measure the object store's disk: {error}")),
+    }
+}
 
 /// Writes SeaweedFS's configuration files and certificates for the host at `address` into `dir`, and creates its data
 /// directories.
@@ -177,7 +193,7 @@ pub(super) fn servers(
          -raftHashicorp -resumeState -electionTimeout=4s -heartbeatInterval=2s"
     );
     let volume = format!(
-        "-dir=volumes -master={masters} -dataCenter={dc} -max=8000 -minFreeSpace=1GiB -preStopSeconds=0"
+        "-dir=volumes -master={masters} -dataCenter={dc} -max=8000 -minFreeSpace={FREE_GIB_MIN}GiB -preStopSeconds=0"
     );
     let filer = format!(
         "-master={masters} -dataCenter={dc} -localSocket=filer.sock \
@@ -234,4 +250,19 @@ fn etcd_flags(
         options.host,
         members.join(",")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_a_missing_or_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(disk_failure(dir.path()).unwrap().contains("cannot measure"));
+
+        // procfs has no free blocks, like a full disk.
+        std::os::unix::fs::symlink("/proc", dir.path().join("volumes")).unwrap();
+        assert!(disk_failure(dir.path()).unwrap().contains("1 GiB free"));
+    }
 }
