@@ -234,6 +234,7 @@ async fn forward(
         (!method.is_safe()).then(|| bucket.track_change())
     };
 
+    let key = request.key.clone();
     let mut outgoing = upstream.sign(&bucket.uid, request)?;
     if method == Method::PUT || method == Method::POST {
         outgoing = outgoing.header(header::CONTENT_LENGTH, payload.length);
@@ -243,6 +244,16 @@ async fn forward(
     }
 
     let mut response = http::Response::from(send(outgoing).await?).map(Body::new);
+
+    // If only `a/b` exists, SeaweedFS answers a GET of `a` with an empty object, but a HEAD of `a` with 404.
+    let is_empty = header_text(response.headers(), "content-length") == "0";
+    if method == Method::GET && response.status() == StatusCode::OK && is_empty {
+        let head = S3Request::new(Method::HEAD, &key);
+        if upstream.call(&bucket.uid, head).await?.is_none() {
+            return Err(Error::NoSuchKey);
+        }
+    }
+
     // A client that expects `100 Continue` gets none for an empty body, and botocore then misreads the next response.
     let is_empty_upload = method == Method::PUT && payload.length == 0;
     if is_empty_upload {

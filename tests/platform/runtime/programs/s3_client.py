@@ -43,6 +43,7 @@ assert keys() == sorted(key + suffix for key in objects for suffix in ["", "-cop
 forger = boto3.client("s3", aws_access_key_id=NAME, aws_secret_access_key="wrong")
 refused("SignatureDoesNotMatch", forger.list_objects_v2)
 refused("404", s3.head_object, Key="check/missing")
+refused("NoSuchKey", s3.get_object, Key="check")
 refused("AccessDenied", s3.list_objects_v2, Bucket="other")
 refused("InvalidArgument", s3.copy_object, Key="check/stolen", CopySource=f"{NAME}/../other/key")
 refused("NotImplemented", s3.delete_bucket)
