@@ -84,6 +84,8 @@ impl SchemaDrift {
         *self
             == Self {
                 version: self.version,
+                // An application that migrates its own schema never has the table of applied migrations.
+                uninitialized: self.uninitialized,
                 ..Self::default()
             }
     }
