@@ -16,6 +16,7 @@ use dujiang_control_core::controller::{Action, Controller, Event, Queue, SINGLET
 use dujiang_control_core::deletion::{DependencyGraph, PURGE_FINALIZER};
 use dujiang_control_core::error::ApiResult;
 use dujiang_store::Txn;
+use dujiang_types::HostId;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::keys::AssignmentKeys;
@@ -79,11 +80,12 @@ struct Observation {
     /// For each working S3 gateway, the number of volumes that lack a second copy, or `None` if the gateway does not
     /// know.
     unreplicated_volumes: Vec<Option<usize>>,
-    /// The reports of the working S3 gateways about the one bucket that is being examined.
+    /// The reports of the S3 gateways about the one bucket that is being examined.
     bucket: Vec<BucketReport>,
     /// A description of each host that is silent or failing. Tenants must not read these texts.
     problems: Vec<String>,
     has_reports: bool,
+    has_low_disk: bool,
 }
 
 impl Observation {
@@ -92,28 +94,34 @@ impl Observation {
         for host in &store.hosts {
             let work = work_report(cluster, host);
             let report = work.as_ref().and_then(|work| work.storage.as_deref());
-            observation.has_reports |= report.is_some();
-
-            match report {
-                None => observation
-                    .problems
-                    .push(format!("{host} is not reporting")),
-                Some(StorageReport {
-                    failure: Some(cause),
-                    ..
-                }) => observation.problems.push(format!("{host}: {cause}")),
-                Some(report) => {
-                    observation
-                        .unreplicated_volumes
-                        .push(report.unreplicated_volumes);
-                    observation
-                        .bucket
-                        .extend(bucket_uid.and_then(|uid| report.buckets.get(uid)).cloned());
-                }
-            }
+            observation.add(host, report, bucket_uid);
         }
 
         observation
+    }
+
+    fn add(&mut self, host: &HostId, report: Option<&StorageReport>, bucket_uid: Option<&str>) {
+        let Some(report) = report else {
+            self.problems.push(format!("{host} is not reporting"));
+            return;
+        };
+
+        let causes = report.failure.iter().chain(&report.disk_failure);
+        self.problems
+            .extend(causes.map(|cause| format!("{host}: {cause}")));
+        self.has_reports = true;
+        self.has_low_disk |= report.disk_failure.is_some();
+
+        let is_working = report.failure.is_none();
+        if is_working {
+            self.unreplicated_volumes.push(report.unreplicated_volumes);
+        }
+
+        // A failing gateway's measurements are outdated, but an erasure is final.
+        let bucket = bucket_uid
+            .and_then(|uid| report.buckets.get(uid))
+            .filter(|bucket| is_working || **bucket == BucketReport::Erased);
+        self.bucket.extend(bucket.cloned());
     }
 
     fn ready(&self) -> Verdict {
@@ -137,6 +145,11 @@ impl Observation {
             )
         } else if !self.has_reports {
             self.ready()
+        } else if self.has_low_disk {
+            (
+                ConditionStatus::False,
+                "a host of the object store is low on disk space",
+            )
         } else if !self.problems.is_empty() || self.unreplicated_volumes.contains(&None) {
             (
                 ConditionStatus::False,
@@ -383,4 +396,37 @@ fn export_metrics(cluster: &Cluster) {
         "Size beyond which uploads are refused",
         quotas,
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_disks_degrade_replication_but_only_the_probe_decides_readiness() {
+        let store: ObjectStoreSpec = serde_json::from_str(r#"{"hosts": ["a", "b", "c"]}"#).unwrap();
+
+        for (failure, ready) in [
+            (None, ConditionStatus::True),
+            (Some("500"), ConditionStatus::False),
+        ] {
+            let report = StorageReport {
+                failure: failure.map(str::to_owned),
+                disk_failure: Some("full".to_owned()),
+                unreplicated_volumes: Some(0),
+                buckets: [("1".to_owned(), BucketReport::Erased)].into(),
+                ..StorageReport::default()
+            };
+            let mut observation = Observation::default();
+            for host in &store.hosts {
+                observation.add(host, Some(&report), Some("1"));
+            }
+
+            let (replicated, reason) = observation.replicated(&store);
+            assert_eq!(observation.ready().0, ready);
+            assert_eq!(replicated, ConditionStatus::False);
+            assert!(reason.contains("disk space"), "{reason}");
+            assert!(observation.bucket.contains(&BucketReport::Erased));
+        }
+    }
 }

@@ -87,8 +87,9 @@ fn obstacle(cluster: &Cluster, host: &HostId, versions: &[u32]) -> Option<String
         return Some("it does not report, and the store needs all its hosts".to_owned());
     };
 
-    if report.failure.is_some() {
-        report.failure.clone()
+    // While one host restarts, both other hosts must have room for new objects.
+    if let Some(cause) = report.failure.as_ref().or(report.disk_failure.as_ref()) {
+        Some(cause.clone())
     } else if report.unreplicated_volumes != Some(0) {
         Some("not all volumes are replicated".to_owned())
     } else {

@@ -50,6 +50,9 @@ pub struct AssignedBucket {
 pub struct StorageReport {
     /// The reason why the S3 gateway cannot write and read its probe object, if it cannot.
     pub failure: Option<String>,
+    /// The reason why this host's disk cannot take new objects, which the agent adds. The S3 gateway can still serve
+    /// uploads, if the other hosts store both copies.
+    pub disk_failure: Option<String>,
     /// The SeaweedFS volumes with data and only one copy; `None` unless all volume servers have responded.
     pub unreplicated_volumes: Option<usize>,
     /// The versions of the object store's key with which the S3 gateway was started.

@@ -22,6 +22,10 @@ pub(crate) enum Error {
     LengthRequired,
     #[error("the object does not exist")]
     NoSuchKey,
+    #[error(
+        "this store cannot use one path as an object and as a directory, such as `a` and `a/b`; use another key"
+    )]
+    PathConflict,
     #[error("the bucket is full; delete objects, or raise bucket.quota_mib")]
     QuotaExceeded,
     #[error("the object store is unreachable")]
@@ -38,7 +42,7 @@ impl Error {
             Self::AccessDenied(_) => (StatusCode::FORBIDDEN, "AccessDenied"),
             Self::Signature => (StatusCode::FORBIDDEN, "SignatureDoesNotMatch"),
             Self::Skewed => (StatusCode::FORBIDDEN, "RequestTimeTooSkewed"),
-            Self::Invalid(_) => (StatusCode::BAD_REQUEST, "InvalidArgument"),
+            Self::Invalid(_) | Self::PathConflict => (StatusCode::BAD_REQUEST, "InvalidArgument"),
             Self::Unsupported(_) => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             Self::LengthRequired => (StatusCode::LENGTH_REQUIRED, "MissingContentLength"),
             Self::NoSuchKey => (StatusCode::NOT_FOUND, "NoSuchKey"),

@@ -18,6 +18,7 @@ mod error;
 mod gateway;
 mod listing;
 mod monitor;
+mod paths;
 mod proxy;
 mod request;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
+use dujiang_api::bucket::BucketPhase;
 use dujiang_assignment::StorageReport;
 use dujiang_service::files::{self, MODE_SECRET};
 use dujiang_service::lock;
@@ -27,7 +28,12 @@ pub(crate) async fn probe_store(gateway: &Gateway) {
     let mut written_at = Instant::now();
     loop {
         let started_at = Instant::now();
-        let writes = !gateway.is_ready() || written_at.elapsed() >= WRITE_INTERVAL;
+        let has_failed_request = gateway
+            .buckets()
+            .values()
+            .any(|(_, bucket)| gateway.has_failed_since_probe(bucket));
+        let writes =
+            has_failed_request || !gateway.is_ready() || written_at.elapsed() >= WRITE_INTERVAL;
         if writes {
             written_at = started_at;
         }
@@ -87,7 +93,8 @@ pub(crate) async fn maintain_buckets(gateway: &Arc<Gateway>) {
                 .extend(bucket.report().map(|report| (bucket.uid.clone(), report)));
 
             let phase = assigned.phase;
-            if report.failure.is_none()
+            // A full store fails the probe, and erasing a bucket is the way to free space.
+            if (report.failure.is_none() || phase == BucketPhase::Erasing)
                 && bucket.has_work(phase)
                 && !tasks.contains_key(&bucket.uid)
             {

@@ -25,6 +25,7 @@ use crate::connection_key::ConnectionKey;
 use crate::error::Error;
 use crate::gateway::{Buckets, Gateway};
 use crate::listing::{ListQuery, PartsQuery, SeaweedBucket};
+use crate::paths::PathChecks;
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
 use crate::upstream::send;
 
@@ -224,6 +225,14 @@ async fn forward(
         return Err(Error::Invalid("the document exceeds 2 MiB"));
     }
 
+    let paths = PathChecks::of(upstream, &bucket.uid).await?;
+    if let Some(paths) = &paths {
+        if request.deletes_object() && !paths.has_object(&request.key).await? {
+            return Ok(StatusCode::NO_CONTENT.into_response());
+        }
+        paths.check_request(&request, payload.length).await?;
+    }
+
     let starts_upload = method == Method::POST && request.query.contains_key("uploads");
     let _reservation = if method == Method::PUT || starts_upload {
         let bytes = payload
@@ -243,16 +252,11 @@ async fn forward(
         }
     }
 
-    let mut response = http::Response::from(send(outgoing).await?).map(Body::new);
-
-    // If only `a/b` exists, SeaweedFS answers a GET of `a` with an empty object, but a HEAD of `a` with 404.
-    let is_empty = header_text(response.headers(), "content-length") == "0";
-    if method == Method::GET && response.status() == StatusCode::OK && is_empty {
-        let head = S3Request::new(Method::HEAD, &key);
-        if upstream.call(&bucket.uid, head).await?.is_none() {
-            return Err(Error::NoSuchKey);
-        }
+    let response = send(outgoing).await?;
+    if let Some(paths) = &paths {
+        paths.check_response(&method, &key, &response).await?;
     }
+    let mut response = http::Response::from(response).map(Body::new);
 
     // A client that expects `100 Continue` gets none for an empty body, and botocore then misreads the next response.
     let is_empty_upload = method == Method::PUT && payload.length == 0;
@@ -362,6 +366,12 @@ async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Resul
 
 async fn delete_object(gateway: &Gateway, bucket: &Bucket, key: &str) -> Result<(), Error> {
     check_key(key)?;
+    if let Some(paths) = PathChecks::of(&gateway.upstream, &bucket.uid).await?
+        && !paths.has_object(key).await?
+    {
+        return Ok(());
+    }
+
     gateway
         .upstream
         .call(&bucket.uid, S3Request::new(Method::DELETE, key))

@@ -128,6 +128,13 @@ impl S3Request {
         self.method == Method::GET && self.query.contains_key("uploadId")
     }
 
+    /// Whether this request is the S3 operation `DeleteObject`.
+    pub(crate) fn deletes_object(&self) -> bool {
+        self.method == Method::DELETE
+            && !self.query.contains_key("tagging")
+            && !self.query.contains_key("uploadId")
+    }
+
     pub(crate) fn with(mut self, parameter: &str, value: &str) -> Self {
         self.query.insert(parameter.to_owned(), value.to_owned());
         self

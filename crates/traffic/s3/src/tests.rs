@@ -1,4 +1,4 @@
-//! Tests of the gateway's routes, in front of a store that answers every request with 500.
+//! Tests of the gateway's routes, in front of a store that answers every request for an object with 500.
 
 use std::fs;
 use std::future::pending;
@@ -51,7 +51,9 @@ async fn start_failing_store(dir: &Path) {
 
     let certificates = CertificateReloader::open(&[dir.join("member")]).unwrap();
     let listener = TlsListener::public(tcp, certificates.acceptor());
-    let router = Router::new().fallback(StatusCode::INTERNAL_SERVER_ERROR);
+    let router = Router::new()
+        .route("/{bucket}", axum::routing::head(StatusCode::OK))
+        .fallback(StatusCode::INTERNAL_SERVER_ERROR);
     tokio::spawn(Server::new(router, LIMITS).serve(listener, pending()));
 }
 

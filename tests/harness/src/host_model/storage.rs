@@ -21,6 +21,7 @@ pub(super) fn storage_report(assignment: &StorageAssignment) -> StorageReport {
 
     StorageReport {
         failure: None,
+        disk_failure: None,
         key_versions: assignment.key.numbers(),
         unreplicated_volumes: Some(0),
         buckets: buckets.collect(),

@@ -43,12 +43,26 @@ assert keys() == sorted(key + suffix for key in objects for suffix in ["", "-cop
 forger = boto3.client("s3", aws_access_key_id=NAME, aws_secret_access_key="wrong")
 refused("SignatureDoesNotMatch", forger.list_objects_v2)
 refused("404", s3.head_object, Key="check/missing")
-refused("NoSuchKey", s3.get_object, Key="check")
 refused("AccessDenied", s3.list_objects_v2, Bucket="other")
 refused("InvalidArgument", s3.copy_object, Key="check/stolen", CopySource=f"{NAME}/../other/key")
 refused("NotImplemented", s3.delete_bucket)
 refused("QuotaExceeded", s3.upload_part_copy, Key="check/huge", UploadId="1", PartNumber=1,
         CopySource=f"{NAME}/check/large", CopySourceRange=f"bytes=0-{1 << 30}")
+
+# A directory is not an object, and a request for one key never affects a similar key.
+s3.put_object(Bucket=NAME, Key="check/folder/")
+before = keys()
+for key in ["check", "check/", "check/folder", "check/large/"]:
+    refused("404", s3.head_object, Key=key)
+    refused("NoSuchKey", s3.get_object, Key=key)
+    refused("NoSuchKey", s3.get_object, Key=key, IfNoneMatch="*")
+    refused("NoSuchKey", s3.get_object_tagging, Key=key)
+    refused("NoSuchKey", s3.copy_object, Key="check/copy", CopySource=f"{NAME}/{key}")
+    refused("InvalidArgument", s3.put_object, Key=key, Body=b"text")
+    s3.delete_object(Bucket=NAME, Key=key)
+    s3.delete_objects(Bucket=NAME, Delete={"Objects": [{"Key": key}]})
+refused("InvalidArgument", s3.put_object, Key="check/empty/a/b")
+assert keys() == before and read("check/folder/") == b"", keys()
 
 result = s3.delete_objects(Bucket=NAME, Delete={"Objects": [{"Key": key} for key in [*keys(), "../other/key"]]})
 assert [error["Key"] for error in result["Errors"]] == ["../other/key"], result

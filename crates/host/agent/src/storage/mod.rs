@@ -192,8 +192,8 @@ impl Storage {
         self.processes.report()
     }
 
-    /// The host's object storage report: a failure if any storage process is not ready or the disk is full, and
-    /// otherwise the S3 gateway's own report. `None` if the host is not part of the object store.
+    /// The host's object storage report: a failure if any storage process is not ready, and otherwise the S3 gateway's
+    /// own report, each with the state of the disk. `None` if the host is not part of the object store.
     pub(crate) fn report(&self) -> Option<StorageReport> {
         let stopped = self
             .processes()
@@ -201,23 +201,22 @@ impl Storage {
             .find(|(_, process)| !process.ready);
         let stopped = stopped
             .map(|(name, process)| format!("{name}: {}", process.failure.unwrap_or(process.note)));
-        if let Some(cause) = self.failure.clone().or(stopped) {
-            return Some(StorageReport::failed(cause));
-        }
+        let mut report = match self.failure.clone().or(stopped) {
+            Some(cause) => StorageReport::failed(cause),
+            None if self.prepared.is_none() => return None,
+            None => files::read_json(&self.dir.join(StorageReport::FILE))
+                .unwrap_or_default()
+                .unwrap_or_else(|| {
+                    StorageReport::failed("the S3 gateway has not reported".to_owned())
+                }),
+        };
 
-        let assignment = self.prepared.as_ref()?;
-        if assignment.s3.is_none()
-            && let Some(cause) = seaweedfs::disk_failure(&self.dir.join(&assignment.uid))
-        {
-            return Some(StorageReport::failed(cause));
-        }
-
-        let report = files::read_json(&self.dir.join(StorageReport::FILE)).unwrap_or_default();
-        report.or_else(|| {
-            Some(StorageReport::failed(
-                "the S3 gateway has not reported".to_owned(),
-            ))
-        })
+        report.disk_failure = self
+            .prepared
+            .as_ref()
+            .filter(|assignment| assignment.s3.is_none())
+            .and_then(|assignment| seaweedfs::disk_failure(&self.dir.join(&assignment.uid)));
+        Some(report)
     }
 
     pub(crate) async fn stop(&mut self) {

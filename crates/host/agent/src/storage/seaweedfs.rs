@@ -58,7 +58,7 @@ pub(super) fn disk_failure(dir: &Path) -> Option<String> {
     match DiskSpace::of(&dir.join("volumes")) {
         Ok(space) if space.available_bytes >= FREE_GIB_MIN << 30 => None,
         Ok(_) => Some(format!(
-            "the disk has less than {FREE_GIB_MIN} GiB free and accepts no objects; free some space"
+            "the disk has less than {FREE_GIB_MIN} GiB free; free some space"
         )),
         Err(error) => Some(format!("cannot measure the object store's disk: {error}")),
     }

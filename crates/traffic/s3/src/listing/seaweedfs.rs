@@ -15,6 +15,20 @@ pub(crate) struct SeaweedBucket<'a> {
     pub(crate) uid: &'a str,
 }
 
+impl SeaweedBucket<'_> {
+    /// Whether an object with the key `directory`, which ends with a slash, has been uploaded.
+    pub(crate) async fn has_folder_marker(&self, directory: &str) -> Result<bool, Error> {
+        let first_page = Read {
+            directory: directory.to_owned(),
+            start_after: String::new(),
+            entries_max: 2,
+        };
+
+        let page = self.read(&first_page).await?;
+        Ok(page.objects.iter().any(|object| object.key == directory))
+    }
+}
+
 impl Directories for SeaweedBucket<'_> {
     async fn read(&self, read: &Read) -> Result<DirectoryPage, Error> {
         // SeaweedFS skips entries with its own continuation tokens, and with a prefix that ends inside a name.
