@@ -29,8 +29,25 @@ impl<'a> PathChecks<'a> {
         request: &S3Request,
         body_bytes: u64,
     ) -> Result<(), Error> {
-        if request.query.contains_key("tagging") {
-            return self.require_object(&request.key).await;
+        // SeaweedFS ignores the conditions and the range in a request for a folder marker, and cannot tag a marker.
+        let is_marker = request.key.ends_with('/');
+        let is_conditional = request
+            .headers
+            .keys()
+            .any(|name| name == "range" || name.as_str().starts_with("if-"));
+        if request.query.contains_key("tagging") || is_marker && is_conditional {
+            let creates = request.method == Method::PUT && request.query.is_empty();
+            if !creates {
+                self.require_object(&request.key).await?;
+            }
+
+            return if is_marker {
+                Err(Error::Unsupported(
+                    "a condition, a range or a tag on a folder marker".to_owned(),
+                ))
+            } else {
+                Ok(())
+            };
         }
         if !matches!(request.method, Method::PUT | Method::POST) {
             return Ok(());
@@ -38,7 +55,7 @@ impl<'a> PathChecks<'a> {
 
         let has_content =
             body_bytes > 0 || request.method == Method::POST || request.copy_source.is_some();
-        if request.key.ends_with('/') && has_content {
+        if is_marker && has_content {
             return Err(Error::Invalid(
                 "a key that ends with `/` can only be created by an empty PutObject",
             ));

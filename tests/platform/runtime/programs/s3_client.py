@@ -62,6 +62,8 @@ for key in ["check", "check/", "check/folder", "check/large/"]:
     s3.delete_object(Bucket=NAME, Key=key)
     s3.delete_objects(Bucket=NAME, Delete={"Objects": [{"Key": key}]})
 refused("InvalidArgument", s3.put_object, Key="check/empty/a/b")
+refused("NotImplemented", s3.get_object, Key="check/folder/", IfMatch='"other"')
+refused("NotImplemented", s3.put_object_tagging, Key="check/folder/", Tagging={"TagSet": []})
 assert keys() == before and read("check/folder/") == b"", keys()
 
 result = s3.delete_objects(Bucket=NAME, Delete={"Objects": [{"Key": key} for key in [*keys(), "../other/key"]]})
