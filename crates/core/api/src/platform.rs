@@ -492,6 +492,19 @@ pub struct RouteRule {
     /// is still running. Only then is a write sent again after it may have been executed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deduplicates: bool,
+    /// Sends all requests of a client to the same instance, for a program that keeps sessions in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<SessionAffinity>,
+}
+
+/// How gateways recognize the requests of one client, on a route with session affinity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SessionAffinity {
+    /// By a cookie that the gateway sets in its first response.
+    Cookie,
+    /// By the client's IP address, for clients that keep no cookies.
+    ClientAddress,
 }
 
 /// The limits of one route. An omitted one has the gateway's default.

@@ -10,12 +10,13 @@ use std::ops::Range;
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule};
+use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule, SessionAffinity};
 use dujiang_types::ids::SLOT_COUNT;
 use dujiang_types::import::is_alias;
 use dujiang_types::scope::{name_of, sibling_id};
 use dujiang_types::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId, slot_of};
 
+use crate::affinity::AffinityHost;
 use crate::boundary::{is_internal_path, may_resolve_to};
 use crate::table::{ApplicationRoute, BackendRoute, Grant};
 use crate::{Mode, RoutingTable, slot_of_key};
@@ -102,6 +103,8 @@ pub struct CompiledApplication {
     pub canary_instances: Vec<SocketAddr>,
     /// The mesh addresses of other hosts with instances, starting with hosts in the same data center.
     pub fallbacks: Vec<SocketAddr>,
+    /// All hosts with instances of the application; empty unless a route has session affinity.
+    pub affinity_hosts: Vec<AffinityHost>,
     /// The callers that may call the application, and the paths that each may use.
     pub grants: Vec<Grant>,
     /// Whether the application runs behind sidecars.
@@ -151,6 +154,7 @@ impl CompiledApplication {
                 .cloned()
                 .unwrap_or_default(),
             fallbacks: others(true).chain(others(false)).collect(),
+            affinity_hosts: affinity_hosts(table, host, route),
             grants: route.grants.clone(),
             cache: route.cache,
             has_sidecars: route.has_sidecars,
@@ -190,6 +194,16 @@ impl CompiledApplication {
     /// Whether the route that serves a path executes a write at most once for each idempotency key.
     pub fn deduplicates(&self, path: &str) -> bool {
         self.rule(path).is_some_and(|rule| rule.deduplicates)
+    }
+
+    /// The session affinity of the route that serves `path`; `None` if the route has none, or no instance exists.
+    pub fn affinity(&self, path: &str) -> Option<SessionAffinity> {
+        // Most applications have no affinity, and do not pay for a second search of their routes.
+        if self.affinity_hosts.is_empty() {
+            return None;
+        }
+
+        self.rule(path)?.affinity
     }
 
     /// Whether an instance on any host may serve `path`, using the primary of the application's only unit. Otherwise a
@@ -569,6 +583,34 @@ impl CompiledTable {
             unit => Ok(usize::from(unit)),
         }
     }
+}
+
+fn affinity_hosts(
+    table: &RoutingTable,
+    local: &HostId,
+    route: &ApplicationRoute,
+) -> Vec<AffinityHost> {
+    if route.routes.iter().all(|rule| rule.affinity.is_none()) {
+        return Vec::new();
+    }
+
+    let hosts = route
+        .instances
+        .iter()
+        .filter(|(_, instances)| !instances.is_empty());
+    hosts
+        .filter_map(|(name, _)| {
+            let gateway = if name == local {
+                None
+            } else {
+                Some(*table.mesh.get(name)?)
+            };
+            Some(AffinityHost {
+                name: name.clone(),
+                gateway,
+            })
+        })
+        .collect()
 }
 
 fn alias_range(rule: &RouteRule, path: &str) -> Option<Range<usize>> {

@@ -53,6 +53,7 @@ fn exposed_route(application: &CompiledApplication) -> ApplicationRoute {
         limits: Some(limits),
         aliases: false,
         deduplicates: false,
+        affinity: None,
     };
 
     let routes = if application.is_in_dmz {

@@ -1,5 +1,6 @@
 //! Request routing: keys, slots and the routing table. Performs no IO; shared by gateways and applications.
 
+pub mod affinity;
 pub mod authorization;
 pub mod boundary;
 pub mod canary;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
 use dujiang_api::platform::RouteLimits;
+use dujiang_routing::affinity::AffinityKey;
 use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;
 use dujiang_routing::decision::CompiledApplication;
@@ -79,6 +80,8 @@ pub(crate) struct Route {
     pub(crate) is_canary: bool,
     /// Whether instances outside the unit's home may serve the request.
     pub(crate) is_active_active: bool,
+    /// The key that selects the client's host and instance, if the route has session affinity.
+    pub(crate) affinity: Option<AffinityKey>,
 }
 
 impl Route {
@@ -243,7 +246,8 @@ impl RequestContext<'_> {
         let limits = compiled
             .map(|compiled| compiled.limits(request.path))
             .unwrap_or_default();
-        let (customer, is_canary) = self.select_canary(&view.compiled, target, request);
+        let affinity = compiled.and_then(|compiled| self.affinity_key(compiled, request));
+        let (customer, is_canary) = self.select_canary(&view.compiled, target, request, affinity);
         let route = Route {
             view,
             target,
@@ -253,6 +257,7 @@ impl RequestContext<'_> {
             customer,
             is_canary,
             is_active_active,
+            affinity,
         };
 
         self.route = Some(route.clone());
@@ -283,6 +288,7 @@ impl RequestContext<'_> {
         table: &CompiledTable,
         target: Target,
         request: &ValidRequest<'_>,
+        affinity: Option<AffinityKey>,
     ) -> (Option<Customer>, bool) {
         if table.canaries.is_empty() {
             return (None, false);
@@ -293,12 +299,14 @@ impl RequestContext<'_> {
         } else {
             request.text(BAGGAGE)
         };
-        let address = self.address.ip().to_string();
+
+        // A client with an affinity cookie must not switch between stable and canary when its address changes.
+        let client = affinity.map_or_else(|| self.address.ip().to_string(), |key| key.to_string());
         let (customer, is_selected) = table.select_canary(
             (target, request.path),
             |name| request.header(name),
             baggage.and_then(Customer::from_baggage),
-            address.as_bytes(),
+            client.as_bytes(),
         );
         let forwarded = if self.client.is_gateway() {
             request.text(HEADER_CALLER)

@@ -187,6 +187,12 @@ impl RequestContext<'_> {
         route: &Route,
         application: usize,
     ) -> AttemptResult {
+        if let Some(key) = route.affinity
+            && !self.client.is_gateway()
+        {
+            return Box::pin(self.via_affinity_host(outgoing, route, application, key)).await;
+        }
+
         let worker = self.worker;
         let in_flight = || route.unit().map(|unit| worker.in_flight(&unit.shard));
         let mut result = self
@@ -223,7 +229,7 @@ impl RequestContext<'_> {
     /// Makes one attempt to send the request to `target`, another gateway or an external system. If nothing could be
     /// sent, the result is "not executed" with the message `unreachable`. `in_flight` keeps the request counted for its
     /// unit until the response ends.
-    async fn via(
+    pub(crate) async fn via(
         &mut self,
         outgoing: &mut UpstreamRequest<'_>,
         route: &Route,
@@ -246,10 +252,10 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Sends the request to the application's healthy instances on this host, round-robin, until one responds or may
+    /// Sends the request to the application's healthy instances on this host, one by one, until one responds or may
     /// have executed it. Records each instance's success or failure for its circuit breaker. The result is "not
     /// executed" if all are busy or unreachable.
-    async fn via_instances(
+    pub(crate) async fn via_instances(
         &mut self,
         outgoing: &mut UpstreamRequest<'_>,
         route: &Route,
@@ -258,7 +264,8 @@ impl RequestContext<'_> {
     ) -> AttemptResult {
         let view = &route.view.applications[application];
         let mut is_any_busy = false;
-        for instance in view.round_robin(route.is_canary).filter(|instance| {
+        let candidates = view.candidates(route.is_canary, route.affinity);
+        for instance in candidates.filter(|instance| {
             instance
                 .health
                 .as_ref()
@@ -274,7 +281,8 @@ impl RequestContext<'_> {
                 && head.headers.contains_key(HEADER_PROGRAM_BUSY)
             {
                 is_any_busy = true;
-                if outgoing.payload.is_replayable() {
+                // A busy instance still has the client's session, so a request with affinity waits for that instance.
+                if outgoing.payload.is_replayable() && route.affinity.is_none() {
                     continue;
                 }
                 break;

@@ -51,6 +51,7 @@ mod response_head;
 mod response_journal;
 mod revocation;
 mod sanitize;
+mod session_affinity;
 mod shedding;
 mod spool;
 mod stats;

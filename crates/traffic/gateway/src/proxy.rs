@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use dujiang_routing::Target;
+use dujiang_routing::affinity::AFFINITY_NAME;
 use dujiang_routing::boundary::is_internal_path;
 use dujiang_types::error::is_final_status;
 use dujiang_types::headers::{
@@ -168,6 +169,7 @@ impl RequestContext<'_> {
             self.client.grant.replace(grant);
         }
 
+        self.set_affinity_cookie(request, &route, response.headers_mut());
         if let Some(sunset) = route
             .grant()
             .and_then(|(grant, _)| HeaderValue::from_str(grant.sunset.as_ref()?).ok())
@@ -366,7 +368,7 @@ impl RequestContext<'_> {
 
     /// The scheme that the client used. If this gateway has not terminated the client's TLS, the scheme comes from the
     /// `X-Forwarded-Proto` header of the proxy in front of it.
-    fn scheme(&self, request: &ValidRequest<'_>) -> Scheme {
+    pub(crate) fn scheme(&self, request: &ValidRequest<'_>) -> Scheme {
         let has_tls = self.worker.tls.clients.is_some() && !self.client.is_dmz_gateway();
 
         if has_tls || request.text(FORWARDED_PROTO) == Some("https") {
@@ -410,6 +412,16 @@ impl RequestContext<'_> {
             if let Some(value) = value {
                 line(&mut head, name.as_bytes(), value.as_bytes());
             }
+        }
+
+        if let Some(key) = route.affinity
+            && !self.client.is_gateway()
+        {
+            line(
+                &mut head,
+                AFFINITY_NAME.as_bytes(),
+                key.to_string().as_bytes(),
+            );
         }
 
         UpstreamRequest {

@@ -12,8 +12,10 @@ use std::time::Instant;
 use dujiang_api::rate_limit::RateLimiter;
 use dujiang_pki::{Acceptor, Connector, Identity, PublicAcceptor};
 use dujiang_routing::Destination;
+use dujiang_routing::affinity::AffinityKey;
 use dujiang_routing::decision::CompiledTable;
 use dujiang_service::eviction::{self, Candidate};
+use dujiang_types::HostId;
 use dujiang_types::headers::{HEADER_EPOCH, HEADER_UNIT};
 use tokio::sync::{Notify, watch};
 
@@ -148,6 +150,8 @@ pub(crate) struct ApplicationView {
     /// The gateways of other hosts that run instances of the application, nearest first. A request that any instance
     /// may serve goes there if no local instance takes it.
     pub(crate) fallbacks: Vec<Rc<Upstream>>,
+    /// All hosts with instances of the application; empty unless a route has session affinity.
+    pub(crate) affinity_hosts: Vec<AffinityHostView>,
     /// The request counters for calls to this application from external clients that have no identity or API key.
     pub(crate) anonymous: EdgeView,
     /// The request counters, rate limit and retry budget for each of the application's access grants, such as API
@@ -155,14 +159,39 @@ pub(crate) struct ApplicationView {
     pub(crate) grants: Vec<EdgeView>,
 }
 
+/// One worker's state for a host that serves routes with session affinity.
+pub(crate) struct AffinityHostView {
+    pub(crate) name: HostId,
+    /// The host's gateway; `None` for the local host.
+    pub(crate) gateway: Option<Rc<Upstream>>,
+    /// The time until which the host is tried last, because a connection to its gateway has timed out.
+    pub(crate) ejected_until: Cell<Option<Instant>>,
+}
+
 impl ApplicationView {
     /// Iterates over the application's local canary instances if `is_canary` is true, and otherwise over its stable
-    /// instances. Each call starts one instance further, which spreads the load.
-    pub(crate) fn round_robin(&self, is_canary: bool) -> impl Iterator<Item = &Rc<Upstream>> {
+    /// instances. With an `affinity` key, the order is always the same. Otherwise each call starts one instance
+    /// further, which spreads the load.
+    pub(crate) fn candidates(
+        &self,
+        is_canary: bool,
+        affinity: Option<AffinityKey>,
+    ) -> impl Iterator<Item = &Rc<Upstream>> {
         let instances = &self.instances[usize::from(is_canary)];
         let first = self.next.get();
-        self.next.set(first.wrapping_add(1));
-        (0..instances.len()).map(move |step| &instances[first.wrapping_add(step) % instances.len()])
+        let mut ranked = Vec::new();
+
+        if let Some(key) = affinity {
+            ranked.extend(instances);
+            ranked.sort_by_cached_key(|instance| key.instance_rank(instance.address));
+        } else {
+            self.next.set(first.wrapping_add(1));
+        }
+
+        (0..instances.len()).map(move |step| match ranked.get(step) {
+            Some(instance) => *instance,
+            None => &instances[first.wrapping_add(step) % instances.len()],
+        })
     }
 }
 
@@ -328,6 +357,17 @@ impl Worker {
                     .fallbacks
                     .iter()
                     .map(|address| self.upstream(*address, UpstreamKind::Gateway))
+                    .collect(),
+                affinity_hosts: application
+                    .affinity_hosts
+                    .iter()
+                    .map(|host| AffinityHostView {
+                        name: host.name.clone(),
+                        gateway: host
+                            .gateway
+                            .map(|address| self.upstream(address, UpstreamKind::Gateway)),
+                        ejected_until: Cell::default(),
+                    })
                     .collect(),
                 anonymous: edge([ANONYMOUS, application.id.as_str(), ""]),
                 grants: application

@@ -15,6 +15,7 @@ use crate::instances::{
 };
 use crate::platform::{
     ANY_HOST, Application, ApplicationSpec, DataCenterSpec, KeyForm, KeySource, RouteRule,
+    SessionAffinity,
 };
 use crate::publication::{ApiSpec, check_hostname};
 use crate::telemetry::{PLATFORM_PROCESSES, Slo};
@@ -156,6 +157,7 @@ impl Kind for ApplicationSpec {
         validate_cache(spec, old, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
+        validate_affinity(spec, errors);
         validate_shared_routes(new, others, errors);
         errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
         errors.nested(
@@ -468,6 +470,20 @@ fn validate_shared_routes(new: &Application, others: &ResourceSet, errors: &mut 
             }
         }
     }
+}
+
+/// Rejects affinity by cookie on the shared hostnames, where a browser would send the cookie to other applications too.
+fn validate_affinity(spec: &ApplicationSpec, errors: &mut FieldErrors) {
+    let uses_cookie = spec
+        .routes
+        .iter()
+        .any(|route| route.affinity == Some(SessionAffinity::Cookie));
+
+    errors.require(
+        !(uses_cookie && spec.shares_default_host()),
+        "spec.routes.affinity",
+        "a cookie would reach the other applications on the shared hostnames; use `client_address`",
+    );
 }
 
 fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {

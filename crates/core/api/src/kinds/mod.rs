@@ -212,6 +212,7 @@ mod tests {
             [{"routes": [route("v1")]}, "spec.routes[0].prefix"],
             [{"routes": [route("/"), route("/v1")]}, "spec.routes[1].prefix"],
             [{"instances": 0}, "spec.instances"],
+            [{"hostnames": ["*"], "routes": [{"prefix": "/", "affinity": "cookie"}]}, "spec.routes.affinity"],
             [{"database_options": {"locale": "zh-CN"}}, "spec.database_options.locale"],
             [{"database_options": {"extensions": ["file_fdw"]}}, "spec.database_options.extensions"],
             [{"database_options": {"roles": ["pg_read_server_files"]}}, "spec.database_options.roles"],

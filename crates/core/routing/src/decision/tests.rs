@@ -22,6 +22,7 @@ fn rule(prefix: &str, key: KeySource) -> RouteRule {
         limits: None,
         aliases: false,
         deduplicates: false,
+        affinity: None,
     }
 }
 

@@ -14,4 +14,5 @@ mod overload;
 mod retry;
 mod routing;
 mod service_calls;
+mod session_affinity;
 mod support;

@@ -59,6 +59,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         limits: None,
         aliases: false,
         deduplicates: true,
+        affinity: None,
     };
 
     let segment = |prefix: &str, form| RouteRule {
@@ -67,6 +68,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         limits: None,
         aliases: false,
         deduplicates: true,
+        affinity: None,
     };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),
@@ -83,6 +85,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
             limits: None,
             aliases: false,
             deduplicates: true,
+            affinity: None,
         },
         header("/", "x-customer"),
     ];
@@ -127,6 +130,7 @@ pub(crate) fn plain_rule(prefix: &str) -> RouteRule {
         limits: None,
         aliases: false,
         deduplicates: false,
+        affinity: None,
     }
 }
 
