@@ -49,6 +49,9 @@ pub struct DatabaseOptions {
     /// The ICU locale by which text is sorted, such as `zh-CN`. Default: by code point. Cannot change once a database exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    /// The character type (`LC_CTYPE`), which defines letters and their case. Default: `C.UTF-8`. Cannot change once a database exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ctype: Option<CharacterType>,
     /// Trusted extensions to install in schema `public`. Removing an entry does not drop the extension.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub extensions: BTreeSet<String>,
@@ -60,15 +63,31 @@ pub struct DatabaseOptions {
     pub size_mib: Option<u32>,
 }
 
+/// The character type of a database. The encoding is UTF-8 with either type.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub enum CharacterType {
+    /// Functions such as `upper` know all Unicode letters.
+    #[default]
+    #[serde(rename = "C.UTF-8")]
+    Unicode,
+    /// Functions such as `upper` know only ASCII letters.
+    C,
+}
+
 impl DatabaseOptions {
-    /// Whether the application declares no locale, extension, role or size limit for its databases.
+    /// Whether the application declares no option for its databases.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// The options of `initdb` that select the encoding and the locale. None of them needs a locale package on the host.
     pub fn initdb_args(&self) -> Vec<&str> {
-        let mut args = vec!["--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"];
+        let ctype = match self.ctype.unwrap_or_default() {
+            CharacterType::Unicode => "--lc-ctype=C.UTF-8",
+            CharacterType::C => "--lc-ctype=C",
+        };
+
+        let mut args = vec!["--encoding=UTF8", "--locale=C", ctype];
         if let Some(locale) = &self.locale {
             args.extend(["--locale-provider=icu", "--icu-locale", locale.as_str()]);
         }
@@ -128,7 +147,8 @@ impl<'de> Visitor<'de> for Shorthand {
     type Value = Option<DatabaseOptions>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("true, false, or a map with locale, extensions, roles and size_mib")
+        formatter
+            .write_str("true, false, or a map with locale, ctype, extensions, roles and size_mib")
     }
 
     fn visit_bool<E: Error>(self, is_wanted: bool) -> Result<Self::Value, E> {

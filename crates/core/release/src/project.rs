@@ -338,6 +338,17 @@ mod tests {
     }
 
     #[test]
+    fn ctype_reaches_initdb() {
+        for (database, expected) in [
+            ("true", "--lc-ctype=C.UTF-8"),
+            ("{ctype: C}", "--lc-ctype=C"),
+        ] {
+            let project = Project::parse(&format!("name: a\ndatabase: {database}")).unwrap();
+            assert!(project.database.unwrap().initdb_args().contains(&expected));
+        }
+    }
+
+    #[test]
     fn rejects_unsafe_paths_and_ambiguous_steps() {
         for (text, cause) in [
             ("files: [../key]", "not a relative path"),

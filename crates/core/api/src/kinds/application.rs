@@ -399,6 +399,17 @@ fn validate_database(
         "spec.database_options.locale",
         "cannot change, because the database's indexes are sorted by it; use COLLATE on a column instead",
     );
+
+    let Some(old) = old.map(|old| &old.spec.database_options) else {
+        return;
+    };
+    if old.ctype.unwrap_or_default() != options.ctype.unwrap_or_default() {
+        errors.require(
+            others.find::<UnitSpec>(new.id()).is_empty(),
+            "spec.database_options.ctype",
+            "cannot change once the database exists; export the data, and import it into a new application",
+        );
+    }
 }
 
 fn validate_cache(spec: &ApplicationSpec, old: Option<&Application>, errors: &mut FieldErrors) {

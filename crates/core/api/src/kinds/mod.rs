@@ -214,6 +214,7 @@ mod tests {
             [{"instances": 0}, "spec.instances"],
             [{"hostnames": ["*"], "routes": [{"prefix": "/", "affinity": "cookie"}]}, "spec.routes.affinity"],
             [{"database_options": {"locale": "zh-CN"}}, "spec.database_options.locale"],
+            [{"database_options": {"ctype": "C"}}, "spec.database_options.ctype"],
             [{"database_options": {"extensions": ["file_fdw"]}}, "spec.database_options.extensions"],
             [{"database_options": {"roles": ["pg_read_server_files"]}}, "spec.database_options.roles"],
             [{"database_options": {"roles": ["dujiang"]}}, "spec.database_options.roles"],
