@@ -1,4 +1,5 @@
 //! The applications service: processes, secrets and hostnames.
 
 mod domains;
+mod durability;
 pub(crate) mod workflows;

@@ -8,19 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dujiang_api::initial_unit::initial_unit;
 use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, UnitSpec};
+use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, Kind as _};
 use dujiang_control_core::cache::transaction;
 use dujiang_control_core::controller::{Action, Controller, Event, Queue};
-use dujiang_control_core::error::{ApiError, ApiResult};
+use dujiang_control_core::error::{ApiError, ApiResult, rejected};
 use dujiang_control_core::{Cluster, admission, deletion};
 use dujiang_service::lock;
+use dujiang_types::DcId;
 use dujiang_types::shadow::is_shadow;
-use dujiang_types::{AppId, DcId, SlotRange};
 use jiff::Timestamp;
 
 use crate::canary;
@@ -166,24 +167,12 @@ fn without_database(application: &Application, cause: &str, now: Timestamp) -> A
 /// Creates the database for an application that asks for one and has no unit yet: a single unit with all slots, and a
 /// replica in each of the application's data centers. The unit passes admission like any other resource.
 async fn create_unit(cluster: &Cluster, application: &Application) -> ApiResult<()> {
-    let replicas = &application.spec.data_centers;
-    let home = replicas
-        .first()
+    let spec = initial_unit(application)
         .ok_or_else(|| ApiError::invalid("spec.data_centers: must not be empty"))?;
-    let spec = UnitSpec {
-        application: AppId::new(application.id()).map_err(ApiError::internal)?,
-        home: home.clone(),
-        replicas: replicas.clone(),
-        slots: vec![SlotRange::ALL],
-        durability: Durability::Synchronous,
-        failure_domain: FailureDomain::default(),
-        failover: FailoverPolicy::default(),
-        port: None,
-        buffers_mb: BUFFERS_MB_DEFAULT,
-        version: None,
-        parameters: BTreeMap::new(),
-        backup_repository: None,
-    };
+    let options = &application.spec.database_options;
+    options
+        .check_data_centers(spec.replicas.len())
+        .map_err(rejected)?;
 
     transaction(|| async {
         let has_unit = cluster

@@ -2,9 +2,13 @@
 //!
 //! Deletions and the standards' own resources are never evaluated, so a broken rule can always be repaired.
 
+use dujiang_api::initial_unit::initial_unit;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::{Durability, UnitSpec};
 use dujiang_api::{Document, Kind as _};
-use dujiang_control_core::admission::{AdmissionContext, AdmissionRequest, AdmissionStep};
+use dujiang_control_core::admission::{
+    AdmissionContext, AdmissionRequest, AdmissionStep, new_object,
+};
 use dujiang_control_core::approval::Requirement;
 use dujiang_control_core::error::{ApiError, ApiResult};
 use dujiang_control_core::visibility::Visibility;
@@ -30,6 +34,10 @@ impl AdmissionStep for StandardsAdmission {
         context: &AdmissionContext<'_>,
         request: &mut AdmissionRequest<'_>,
     ) -> ApiResult<()> {
+        if let Some(unit) = requested_asynchronous_unit(context, request) {
+            Box::pin(admit_resource(context, request, unit, None)).await?;
+        }
+
         // A rollout checks its release before it changes anything, and must be able to roll back.
         let Some(new) = request
             .new
@@ -45,11 +53,42 @@ impl AdmissionStep for StandardsAdmission {
             }
             WaiverSpec::KIND => admit_waiver(request, new, context.now()),
             kind if RESOURCE_KINDS.iter().any(|(known, _)| *known == kind) => {
-                admit_resource(context, request, new).await
+                let stored = request.old.clone();
+                admit_resource(context, request, new, stored).await
             }
             _ => Ok(()),
         }
     }
+}
+
+/// The asynchronous unit that a write of an application newly asks for, if any.
+///
+/// A controller creates that unit later, and the writes of controllers are not checked. Without a check now, a team
+/// could use `database.durability` to avoid the standards for units.
+fn requested_asynchronous_unit(
+    context: &AdmissionContext<'_>,
+    request: &AdmissionRequest<'_>,
+) -> Option<Document> {
+    if request.kind.info.kind != ApplicationSpec::KIND {
+        return None;
+    }
+
+    let unit_of = |document: &Document| initial_unit(&document.typed::<ApplicationSpec>().ok()?);
+    let application = request.new.as_ref()?;
+    let unit = unit_of(application)?;
+    if unit.durability == Durability::Synchronous
+        || request.old.as_ref().and_then(unit_of).as_ref() == Some(&unit)
+    {
+        return None;
+    }
+
+    let key = ApplicationSpec::key(application.id());
+    let is_first = context.reader.referring::<UnitSpec>(&key).next().is_none();
+    is_first.then(|| {
+        new_object(application.name(), unit)
+            .in_scope(application.scope())
+            .to_document()
+    })
 }
 
 /// Checks a resource against the standards, and rejects violations of enforced standards. A violation that the old
@@ -59,6 +98,7 @@ async fn admit_resource(
     context: &AdmissionContext<'_>,
     request: &mut AdmissionRequest<'_>,
     new: Document,
+    stored: Option<Document>,
 ) -> ApiResult<()> {
     // A placeholder application runs nothing, and its first deployment is checked in full.
     if new.kind == ApplicationSpec::KIND
@@ -75,10 +115,7 @@ async fn admit_resource(
             .ok()
             .map(|application| application.spec.template())
     };
-    let old = request
-        .old
-        .clone()
-        .filter(|old| template(old) == template(&new));
+    let old = stored.clone().filter(|old| template(old) == template(&new));
 
     // Advisories and the names of teams are read unguarded. The standards, the waivers and the zone are guarded.
     let cluster = context.unguarded();
@@ -89,7 +126,7 @@ async fn admit_resource(
         .tenant_standards
         .retain(|_, standard| has_subjects(&new.kind, &standard.scope));
 
-    let input = input_of_resource(cluster, new, request.old.clone()).await?;
+    let input = input_of_resource(cluster, new, stored).await?;
     let findings = evaluator
         .check_resource(rulebook.clone(), input)
         .await?

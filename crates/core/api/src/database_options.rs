@@ -9,6 +9,8 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use crate::durability::Durability;
+
 /// The extensions that PostgreSQL 15 to 18 let an ordinary role install (manual, "Additional Supplied Modules").
 const TRUSTED_EXTENSIONS: [&str; 20] = [
     "btree_gin",
@@ -52,6 +54,9 @@ pub struct DatabaseOptions {
     /// The character type (`LC_CTYPE`), which defines letters and their case. Default: `C.UTF-8`. Cannot change once a database exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ctype: Option<CharacterType>,
+    /// The durability with which the application's database is created. Default: `synchronous`, which needs two data centers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durability: Option<Durability>,
     /// Trusted extensions to install in schema `public`. Removing an entry does not drop the extension.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub extensions: BTreeSet<String>,
@@ -74,10 +79,34 @@ pub enum CharacterType {
     C,
 }
 
+/// A new database is synchronous, but has no second data center for a standby.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a database in one data center has no standby; add a data center, or set `database.durability` to `asynchronous` and accept that only backups survive the loss of its host"
+)]
+pub struct NoStandby;
+
 impl DatabaseOptions {
     /// Whether the application declares no option for its databases.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The durability of a new database: the declared durability, or else synchronous.
+    pub fn initial_durability(&self) -> Durability {
+        self.durability.unwrap_or(Durability::Synchronous)
+    }
+
+    /// Checks that a database with these options can be created in `count` data centers.
+    ///
+    /// # Errors
+    /// If there is only one data center, and the options do not accept asynchronous durability.
+    pub fn check_data_centers(&self, count: usize) -> Result<(), NoStandby> {
+        if count == 1 && self.initial_durability() == Durability::Synchronous {
+            return Err(NoStandby);
+        }
+
+        Ok(())
     }
 
     /// The options of `initdb` that select the encoding and the locale. None of them needs a locale package on the host.
@@ -147,8 +176,9 @@ impl<'de> Visitor<'de> for Shorthand {
     type Value = Option<DatabaseOptions>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .write_str("true, false, or a map with locale, ctype, extensions, roles and size_mib")
+        formatter.write_str(
+            "true, false, or a map with locale, ctype, durability, extensions, roles and size_mib",
+        )
     }
 
     fn visit_bool<E: Error>(self, is_wanted: bool) -> Result<Self::Value, E> {

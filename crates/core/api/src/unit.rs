@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database_import::DatabaseImport;
+pub use crate::durability::Durability;
 use crate::health::RebuildRequest;
 use crate::ownership::{Exchange, Handover, Ownership, ReplicationLink};
 use crate::platform::TimingProfile;
@@ -45,16 +46,6 @@ pub const LOGICAL_REPLICATION: &str = "LogicalReplication";
 pub const VERSIONS_MATCH: &str = "VersionsMatch";
 /// The unit condition that is `False` if the last test restore found a corrupt table or index.
 pub const DATA_INTACT: &str = "DataIntact";
-
-/// Whether a unit's commits wait for a standby before they are acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Durability {
-    /// RPO 0: a commit is acknowledged once two data centers hold it. Writes block otherwise.
-    Synchronous,
-    /// Commits do not wait for a standby. A failover that may lose data needs an operator.
-    Asynchronous,
-}
 
 /// The largest outage that a synchronous unit survives without losing an acknowledged commit.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -72,7 +72,7 @@ pub struct Project {
     instances: Option<u16>,
     hosts_per_data_center: Option<u16>,
     autoscale: Option<AutoscaleSpec>,
-    data_centers: Option<BTreeSet<DcId>>,
+    pub data_centers: Option<BTreeSet<DcId>>,
     #[serde(default)]
     pub hostnames: Vec<String>,
     #[serde(default)]
@@ -345,6 +345,21 @@ mod tests {
         ] {
             let project = Project::parse(&format!("name: a\ndatabase: {database}")).unwrap();
             assert!(project.database.unwrap().initdb_args().contains(&expected));
+        }
+    }
+
+    #[test]
+    fn one_data_center_needs_asynchronous_durability() {
+        for (database, count, is_valid) in [
+            ("true", 1, false),
+            ("true", 2, true),
+            ("{durability: asynchronous}", 1, true),
+        ] {
+            let project = Project::parse(&format!("name: a\ndatabase: {database}")).unwrap();
+            assert_eq!(
+                project.database.unwrap().check_data_centers(count).is_ok(),
+                is_valid
+            );
         }
     }
 

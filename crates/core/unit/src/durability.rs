@@ -33,10 +33,12 @@ pub(crate) fn may_acknowledge(
 /// stronger guarantee only afterwards.
 pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, String) {
     if spec.durability == Durability::Asynchronous {
-        return (
-            ConditionStatus::False,
-            "the unit replicates asynchronously".to_owned(),
-        );
+        let reason = if spec.replicas.len() == 1 {
+            "the unit has no standby; the loss of its host loses every commit that is not in a backup repository"
+        } else {
+            "the unit replicates asynchronously"
+        };
+        return (ConditionStatus::False, reason.to_owned());
     }
 
     if let Some(interval) = status.open_unverified() {

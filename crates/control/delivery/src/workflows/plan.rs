@@ -10,6 +10,7 @@ use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
+use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::Metadata;
 use dujiang_control_core::approval::{self, APPROVAL_TTL};
 use dujiang_control_core::caller::Caller;
@@ -300,6 +301,18 @@ impl Plan {
                 .map_err(|error| vec![error])?;
 
         dujiang_applications::check_routes(&spec, None)?;
+
+        let key = ApplicationSpec::key(stage.application.as_str());
+        let has_unit = cluster
+            .unguarded_snapshot()
+            .referring::<UnitSpec>(&key)
+            .next()
+            .is_some();
+        if spec.database && !has_unit {
+            spec.database_options
+                .check_data_centers(spec.data_centers.len())
+                .map_err(rejected)?;
+        }
 
         // A release that declares no size limit for its database keeps the current one.
         let current = application

@@ -410,6 +410,17 @@ fn validate_database(
             "cannot change once the database exists; export the data, and import it into a new application",
         );
     }
+
+    // The option does not reconfigure a unit, so a changed option must not claim a durability that a unit lacks.
+    let durability = options.initial_durability();
+    if old.durability != options.durability {
+        let units = others.find::<UnitSpec>(new.id());
+        errors.require(
+            units.iter().all(|unit| unit.spec.durability == durability),
+            "spec.database_options.durability",
+            "differs from the durability of the existing database; keep the previous value",
+        );
+    }
 }
 
 fn validate_cache(spec: &ApplicationSpec, old: Option<&Application>, errors: &mut FieldErrors) {

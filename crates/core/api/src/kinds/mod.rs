@@ -215,6 +215,7 @@ mod tests {
             [{"hostnames": ["*"], "routes": [{"prefix": "/", "affinity": "cookie"}]}, "spec.routes.affinity"],
             [{"database_options": {"locale": "zh-CN"}}, "spec.database_options.locale"],
             [{"database_options": {"ctype": "C"}}, "spec.database_options.ctype"],
+            [{"database_options": {"durability": "asynchronous"}}, "spec.database_options.durability"],
             [{"database_options": {"extensions": ["file_fdw"]}}, "spec.database_options.extensions"],
             [{"database_options": {"roles": ["pg_read_server_files"]}}, "spec.database_options.roles"],
             [{"database_options": {"roles": ["dujiang"]}}, "spec.database_options.roles"],

@@ -27,6 +27,7 @@ async fn declarations_grant_no_existing_privilege() {
     let mut options = DatabaseOptions {
         locale: None,
         ctype: None,
+        durability: None,
         size_mib: None,
         extensions: ["pg_trgm".to_owned()].into(),
         roles: roles.map(str::to_owned).into(),
@@ -71,6 +72,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
     let options = DatabaseOptions {
         locale: None,
         ctype: None,
+        durability: None,
         size_mib: None,
         extensions: ["citext".to_owned()].into(),
         roles: ["clerk".to_owned()].into(),

@@ -187,6 +187,7 @@ fn units(status: &Status) -> Table {
         let replication = match view.rpo.durability.fully_replicated {
             ConditionStatus::True => Cell::new("synchronous", Tone::Good),
             ConditionStatus::Unknown => Cell::new("unknown", Tone::Warning),
+            _ if view.unit.spec.replicas.len() == 1 => Cell::new("no standby", Tone::Warning),
             _ if view.unit.spec.durability == Durability::Asynchronous => {
                 Cell::new("asynchronous", Tone::Warning)
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::UnitSpec;
 use dujiang_artifact::pack_source;
 use dujiang_client::{Client, Method};
 use dujiang_release::build::BuildProgress;
@@ -41,6 +42,29 @@ pub(super) async fn is_deployed(client: &Client, name: &AppId) -> Result<bool, F
         .is_none_or(|pipeline| !is_implicit(&pipeline) || !pipeline.status.deployments.is_empty()))
 }
 
+/// Fails if the project asks for a new database that its data centers cannot hold. The server refuses such a release
+/// too, but only after the build.
+async fn check_database(client: &Client, project: &Project) -> Result<(), Failure> {
+    let (Some(options), Some(data_centers)) = (&project.database, &project.data_centers) else {
+        return Ok(());
+    };
+    let Err(error) = options.check_data_centers(data_centers.len()) else {
+        return Ok(());
+    };
+
+    // An administrator may have created the unit, which then has its own durability.
+    let id = client.scope().qualify(project.name.as_str());
+    let units = client.resources::<UnitSpec>().list(None).await?;
+    if units
+        .iter()
+        .any(|unit| unit.spec.application.as_str() == id)
+    {
+        return Ok(());
+    }
+
+    Err(Failure::usage(error))
+}
+
 /// Packs and uploads the project in `dir`, and returns the pipeline run that builds it, without waiting for the build.
 /// Ignored files are left out unless the project names them.
 pub(super) async fn upload(
@@ -48,6 +72,8 @@ pub(super) async fn upload(
     project: &Project,
     dir: &Path,
 ) -> Result<Operation, Failure> {
+    check_database(client, project).await?;
+
     let scratch = tempfile::tempdir()
         .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
     let mut names = dujiang_runner::unignored_files(dir, scratch.path())
